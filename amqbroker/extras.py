@@ -5,11 +5,12 @@ from __future__ import annotations
 from importlib.util import find_spec
 from typing import Final
 
-# The top-level modules that each extra installs.
+# The modules that each extra installs.
 MODULES_BY_EXTRA: Final = {
     "encryption": ("cryptography",),
     "oauth": ("cryptography", "jwt"),
     "proxy": ("proxyprotocol",),
+    "tracing": ("opentelemetry.sdk.trace", "opentelemetry.exporter.otlp.proto.http"),
 }
 
 
@@ -22,8 +23,16 @@ def require_extra(extra: str, feature: str) -> None:
 
     Call this before importing the module that uses the extra's libraries.
     """
-    if any(find_spec(module) is None for module in MODULES_BY_EXTRA[extra]):
+    if not all(_is_installed(module) for module in MODULES_BY_EXTRA[extra]):
         raise MissingExtraError(
             f"{feature} needs the extra '{extra}', which is not installed:"
             f" run pip install 'amqbroker[{extra}]'"
         )
+
+
+def _is_installed(module: str) -> bool:
+    try:
+        return find_spec(module) is not None
+    except ModuleNotFoundError:
+        # The module's parent package is missing.
+        return False

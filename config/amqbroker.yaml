@@ -356,6 +356,13 @@ links:
   # "[fd00::/8]:5671" or "10.2.0.7". Host names in URIs are resolved before the check. Administrators may name any host.
   allowed: []
 
+# OpenTelemetry spans for messages that have a sampled traceparent header (docs/internals/TRACING.md). Needs the extra "tracing".
+tracing:
+  # The URL of an OTLP/HTTP receiver, such as http://localhost:4318. If empty, tracing is off.
+  endpoint: ""
+  # The number of messages that this node traces per second. Each costs about 0.5 ms of CPU time.
+  messages_per_second_max: 200
+
 # Logs go to standard error.
 log:
   # debug, info, warning or error.

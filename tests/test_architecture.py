@@ -93,6 +93,7 @@ THIRD_PARTY = {
     ],
     "jwt": ["amqbroker.server.oauth.key_files", "amqbroker.server.oauth.keys"],
     "prometheus_client": ["amqbroker.api.metrics"],
+    "opentelemetry": ["amqbroker.server.traces.exporter", "amqbroker.server.traces.spans"],
     "psutil": ["amqbroker.server.monitor"],
     "cryptography": ["amqbroker.server.aes", "amqbroker.server.oauth.key_files"],
     "pcre2": ["amqbroker.patterns"],
@@ -139,7 +140,7 @@ ATTRIBUTE_COUNTS = {
     "sessions/client.py:Client": 47,
     "core/broker.py:Broker": 45,
     "sessions/channel.py:Channel": 36,
-    "queues/turn.py:Turn": 36,
+    "queues/turn.py:Turn": 37,
 }
 # How often other modules assign the attributes of these classes. An attribute that one module sets
 # for another to read is a hidden argument, and a nested call can overwrite it. Pass an argument, or

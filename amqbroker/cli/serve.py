@@ -266,7 +266,7 @@ def check_config(file: str) -> None:
 
     config = load_config(file, {})
     load_keyring_or_exit(config, Path(config.data_dir or default_data_dir()))
-    _check_login_settings(config)
+    _check_extras_and_files(config)
     if config.definitions.file:
         from amqbroker.server.definitions_file import check_file
 
@@ -280,8 +280,8 @@ def check_config(file: str) -> None:
     click.echo(f"{file}: ok")
 
 
-def _check_login_settings(config: Config) -> None:
-    """Exit if the PROXY protocol, HTTPS or a login back end lacks its extra or its files."""
+def _check_extras_and_files(config: Config) -> None:
+    """Exit if the PROXY protocol, HTTPS, a login back end or tracing lacks its extra or files."""
     from amqbroker.server.listeners import StartConfigError, check_proxy_extra
     from amqbroker.server.tls import TlsError, make_https_context
 
@@ -297,6 +297,10 @@ def _check_login_settings(config: Config) -> None:
             from amqbroker.server.http_backend import service_tls_context
 
             service_tls_context(config.auth.http.ca_certificates)
+        if config.tracing.endpoint:
+            from amqbroker.server.traces.service import require_tracing_extra
+
+            require_tracing_extra()
     except (StartConfigError, TlsError) as error:
         fail(EXIT_USAGE, str(error))
 

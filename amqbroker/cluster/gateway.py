@@ -416,11 +416,9 @@ class ClusterGateway(ClusterApi):
         """Send a direct reply to a requester connected to `node`."""
         self.sessions.reply(node, key, message)
 
-    def open_session(
-        self, node: str, client_id: int, name: str, host: str, user: str, vhost: str
-    ) -> None:
+    def open_session(self, node: str, client_id: int, introduction: list[str]) -> None:
         """Open a session in which `node` runs commands for a local client."""
-        self.sessions.open(node, client_id, name, host, user, vhost)
+        self.sessions.open(node, client_id, introduction)
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send a client's frames to its proxy on `node`."""

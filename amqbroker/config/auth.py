@@ -35,7 +35,7 @@ def _http_problems(http: HttpAuth) -> Iterator[tuple[str, str]]:
     for key, url in urls.items():
         if not url and key != "topic_path":
             yield f"http.{key}", "user_path, vhost_path and resource_path must be set together"
-        elif url and not _is_http_url(url):
+        elif url and not is_http_url(url):
             # The value is not quoted, because a URL may contain a password.
             yield f"http.{key}", "expected a URL that starts with http:// or https://"
 
@@ -60,7 +60,7 @@ def _oauth_problems(oauth: OAuth) -> Iterator[tuple[str, str]]:
                 f"oauth.{key}",
                 "expected an https:// URL (or http:// on localhost) without a user",
             )
-    if oauth.proxy and not _is_http_url(oauth.proxy):
+    if oauth.proxy and not is_http_url(oauth.proxy):
         yield "oauth.proxy", "expected a URL such as http://proxy.example.com:3128"
     for key, names in (
         ("additional_issuers", oauth.additional_issuers),
@@ -73,14 +73,15 @@ def _oauth_problems(oauth: OAuth) -> Iterator[tuple[str, str]]:
 
 def is_secure_url(text: str) -> bool:
     """Return whether a URL is safe from tampering: it uses HTTPS, or HTTP on this machine."""
-    if not _is_http_url(text):
+    if not is_http_url(text):
         return False
     url = urlsplit(text)
     is_protected = url.scheme == "https" or _LOOPBACK_HOST.fullmatch(url.hostname or "")
     return bool(is_protected and _AUTHORITY.fullmatch(url.netloc))
 
 
-def _is_http_url(text: str) -> bool:
+def is_http_url(text: str) -> bool:
+    """Return whether the text is a URL with the scheme http or https, and a host."""
     try:
         url = urlsplit(text)
         return url.scheme in ("http", "https") and bool(url.hostname) and url.port != 0

@@ -35,6 +35,8 @@ SETTINGS_NEEDING_RESTART: Final = (
     "store.small_writes",
     "tls.mechanisms",
     "tls_listeners",
+    "tracing.endpoint",
+    "tracing.messages_per_second_max",
 )
 
 

@@ -42,6 +42,7 @@ from amqbroker.config.model import (
 )
 from amqbroker.config.sizes import parse_fraction, parse_integer, parse_size
 from amqbroker.config.text import decode_text, without_fences
+from amqbroker.config.tracing import endpoint_problem
 from amqbroker.config.tree import (
     ConfigError,
     Leaf,
@@ -393,6 +394,8 @@ class _Checker:
             self._report(_locate(tree, "encryption", key), f"encryption.{key}", text)
         for key, text in auth_problems(config.auth):
             self._report(_locate(tree, "auth", *key.split(".")), f"auth.{key}", text)
+        if problem := endpoint_problem(config.tracing.endpoint):
+            self._report(_locate(tree, "tracing", "endpoint"), "tracing.endpoint", problem)
         for i, network in enumerate(config.links.allowed):
             try:
                 parse_allowed_network(network)

@@ -451,6 +451,13 @@ class Links(Struct, frozen=True, forbid_unknown_fields=True):
     allowed: tuple[str, ...] = ()
 
 
+class Tracing(Struct, frozen=True, forbid_unknown_fields=True):
+    """The export of message traces to an OTLP/HTTP receiver. It is off if `endpoint` is empty."""
+
+    endpoint: str = ""
+    messages_per_second_max: Annotated[int, Meta(ge=1, le=5000)] = 200
+
+
 class Log(Struct, frozen=True, forbid_unknown_fields=True):
     """The level and format of the log, which is written to standard error."""
 
@@ -486,6 +493,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     cluster: Cluster = field(default_factory=Cluster)
     management: Management = field(default_factory=Management)
     links: Links = field(default_factory=Links)
+    tracing: Tracing = field(default_factory=Tracing)
     log: Log = field(default_factory=Log)
 
     def https(self) -> Tls:

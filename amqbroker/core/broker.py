@@ -37,6 +37,7 @@ from amqbroker.queues.memory import Memory
 from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.traces.recorder import recorder_for
 from amqbroker.queues.turn import Turn
 from amqbroker.queues.types import type_of
 from amqbroker.queues.unacked import ExternalHolder, Holder
@@ -77,7 +78,7 @@ class Broker:
         self.journal = journal
         self.random = random
         self.memory = Memory(journal.segments, config.memory.queue_bytes_max)
-        self.turn = Turn(self.memory, self.holders, random)
+        self.turn = Turn(self.memory, self.holders, random, recorder_for(config.tracing))
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}

@@ -272,10 +272,12 @@ class ClusterApi(Forwarder):
         """
         raise NotImplementedError
 
-    def open_session(
-        self, node: str, client_id: int, name: str, host: str, user: str, vhost: str
-    ) -> None:
-        """Open a session on `node`, so that it can execute commands on behalf of a local client."""
+    def open_session(self, node: str, client_id: int, introduction: list[str]) -> None:
+        """Open a session on `node`, so that it can execute commands on behalf of a local client.
+
+        `introduction` is the connection's name, host, user and virtual host, followed by the
+        client properties in `SHARED_CLIENT_PROPERTIES`.
+        """
         raise NotImplementedError
 
     def send(self, node: str, client_id: int, data: bytes) -> None:

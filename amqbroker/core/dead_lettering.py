@@ -614,7 +614,10 @@ class DeadLettering(TimerTarget):
             return
         if pending.reason == MAXLEN and not pending.served:
             self._warnings.overflow_lost(pending.queue)
-        pending.entry.line.settle(pending.entry, pending.removal_reason())
+        line = pending.entry.line
+        if line.traced is not None:
+            line.traced.dead_letter_stored(pending.entry, pending.served)
+        line.settle(pending.entry, pending.removal_reason())
 
     def _forget_sent(self, pending: PendingDeadLetter) -> None:
         pending.position = REMOVED

@@ -25,6 +25,8 @@ def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: 
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
+    if turn.traces is not None and not _needs_no_listener(name, routing_key):
+        turn.traces.unroutable(vhost.name, message, reason, turn.now)
     if reason is reasons.RETURNED:
         turn.ledger.totals.add(reason, 1)
         if exchange is not None:

@@ -62,6 +62,8 @@ class DeadLetterBacklog:
         """Dead-letter entries in order."""
         for entry in entries:
             entry.line.add_dead_letter(entry)
+            if entry.line.traced is not None:
+                entry.line.traced.dead_lettering(entry, reason)
         self.queue.turn.dead_letter_counts[reason] += len(entries)
         self.queue.traffic.dead_lettered += len(entries)
         self.route(entries, reason)

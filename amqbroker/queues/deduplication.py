@@ -253,6 +253,9 @@ class DeduplicationCache(TimerTarget):
             return False
         self.dropped_count += 1
         ledger.record(self._queue, reasons.DUPLICATE, 1)
+        traces = self._queue.turn.traces
+        if traces is not None:
+            traces.refused(self._queue, message, reasons.DUPLICATE)
         if self._queue.turn.now >= self._next_duplicate_log_at:
             self._log_dropped()
         return True

@@ -193,6 +193,8 @@ def _refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
     source queue.
     """
     record(queue, reasons.REFUSED, 1)
+    if queue.turn.traces is not None:
+        queue.turn.traces.refused(queue, message, reasons.REFUSED)
     rules = queue.rules
     if rules.overflow != REJECT_PUBLISH_DLX or rules.dead_letter_exchange is None:
         return

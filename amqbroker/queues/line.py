@@ -40,6 +40,7 @@ from amqbroker.queues.memory import NOTHING_TO_SPILL, READ_BYTES, SMALL_READ_BYT
 from amqbroker.queues.ready import ReadyList
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.traces.recorder import NO_INDEX, TracedLine
 from amqbroker.queues.watermark import ALL_COMMITTED
 from amqbroker.store.backlog import Backlog
 from amqbroker.store.queue_log import QueueLog
@@ -50,11 +51,14 @@ if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
     from amqbroker.queues.memory import Memory
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.unacked import Holder
 
 # The value of `Line.timed_index` while no message's queueing latency is being measured.
 NOT_TIMED: Final = -1
 # The minimum interval between two queueing latency samples of one line.
 LATENCY_SAMPLE_INTERVAL_S: Final = 1.0
+# The value of `Line.observed_from_time` while a message is being timed.
+NEVER: Final = 1e300
 # The number of messages at the head that stay in memory when a line with consumers is paged out.
 HEAD_MESSAGES_KEPT: Final = 4096
 
@@ -75,6 +79,8 @@ class Line:
         "memory",
         "next_index",
         "next_read_bytes",
+        "observed_from_index",
+        "observed_from_time",
         "offered_index",
         "oldest_unacked_index",
         "overflow_drops",
@@ -85,6 +91,7 @@ class Line:
         "stores_transient",
         "timed_index",
         "timing_started_at",
+        "traced",
         "unacked_being_written",
         "unacked_bytes",
         "unacked_writing_bytes",
@@ -122,6 +129,12 @@ class Line:
         self.timed_index: i64 = NOT_TIMED
         # The time at which the latest latency measurement started.
         self.timing_started_at = 0.0
+        traces = queue.turn.traces
+        self.traced = None if traces is None else TracedLine(traces)
+        # Arrivals from this time on and deliveries from this index on are timed or traced. The two
+        # features share these fields, so that tracing adds no test to the message path.
+        self.observed_from_time = 0.0
+        self.observed_from_index: i64 = NO_INDEX if traces is None else 0
         self.arrivals = ArrivalTimes()
         # The total body size of the unacknowledged messages.
         self.unacked_bytes: i64 = 0
@@ -142,12 +155,8 @@ class Line:
         queue = self.queue
         queue.traffic.published += 1
         queue.ledger.entered += 1
-        if (
-            self.timed_index == NOT_TIMED
-            and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
-        ):
-            self.timed_index = self.next_index
-            self.timing_started_at = queue.turn.now
+        if queue.turn.now >= self.observed_from_time:
+            self._observe_arrival(message, False)
         self.next_index += 1
         self.memory.hold(message)
         self.ready.append(entry)
@@ -173,15 +182,12 @@ class Line:
         queue = self.queue
         queue.traffic.published += 1
         queue.ledger.entered += 1
-        if (
-            self.timed_index == NOT_TIMED
-            and queue.turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
-        ):
-            self.timing_started_at = queue.turn.now
-            queue.turn.queueing_latency.add(0.0)
+        is_traced = queue.turn.now >= self.observed_from_time and self._observe_arrival(
+            message, True
+        )
         log = self.log
         is_logged = log is not None and (message.persistent or self.stores_transient)
-        if consumer.no_ack and not is_logged and not queue.rewrites_headers:
+        if consumer.no_ack and not is_logged and not queue.rewrites_headers and not is_traced:
             record(queue, reasons.ACKNOWLEDGED, 1)
             consumer.send_direct(message)
             return 0
@@ -194,10 +200,35 @@ class Line:
         consumer.send(entry)
         return position
 
+    def _observe_arrival(self, message: Message, is_direct: bool) -> bool:
+        """Time the line's next message if a sample is due. Return whether it is traced."""
+        turn = self.queue.turn
+        is_due = turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
+        if is_due and self.timed_index == NOT_TIMED:
+            self.timing_started_at = turn.now
+            if is_direct:
+                turn.queueing_latency.add(0.0)
+            self._set_timed(NOT_TIMED if is_direct else self.next_index)
+        return self.traced is not None and self.traced.arrived(self, message)
+
+    def _set_timed(self, index: i64) -> None:
+        self.timed_index = index
+        if self.traced is None:
+            next_sample_at = self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
+            self.observed_from_time = next_sample_at if index == NOT_TIMED else NEVER
+            self.observed_from_index = NO_INDEX if index == NOT_TIMED else index
+
+    def record_delivery(self, entry: QueueEntry, holder: Holder, consumer_tag: str) -> None:
+        """Time or trace the delivery of an entry to a client."""
+        if entry.index >= self.observed_from_index:
+            self.record_latency(entry)
+            if self.traced is not None:
+                self.traced.delivered(entry, holder, consumer_tag)
+
     def record_latency(self, entry: QueueEntry) -> None:
         """Record the queueing latency of an entry that leaves the queue, if it was being timed."""
         if entry.index == self.timed_index:
-            self.timed_index = NOT_TIMED
+            self._set_timed(NOT_TIMED)
             turn = self.queue.turn
             turn.queueing_latency.add(turn.now - self.timing_started_at)
 
@@ -208,7 +239,7 @@ class Line:
         first = self.first_index()
         if self.timed_index < first:
             # The timed message left the queue without being delivered.
-            self.timed_index = NOT_TIMED
+            self._set_timed(NOT_TIMED)
         self.arrivals.record_all_states(now, oldest, first, self.next_index)
 
     def first_index(self) -> i64:
@@ -230,6 +261,8 @@ class Line:
             self.queue.stream.settle(entry)
             return
         record(self.queue, reason, 1)
+        if self.traced is not None:
+            self.traced.settled(entry, reason)
         self.release(entry)
 
     def release(self, entry: QueueEntry) -> None:
@@ -270,6 +303,8 @@ class Line:
         """
         self.unacked_bytes = 0
         self.dead_letter_bytes = 0
+        if self.traced is not None:
+            self.traced.abandon(self.queue.turn.now)
         if self.dead_letters is not None:
             for entry in self.dead_letters.entries():
                 entry.is_dead_lettering = False
@@ -318,6 +353,7 @@ class Line:
     def purge(self) -> None:
         """Drop every ready message."""
         record(self.queue, reasons.PURGED, self.ready.count)
+        self._trace_drops(0, NO_INDEX, reasons.PURGED)
         for entry in self.ready.take_all():
             self.release(entry)
         if self.backlog is not None:
@@ -330,6 +366,7 @@ class Line:
     def close(self) -> None:
         """Release all ready messages and the line's storage, because the queue is deleted."""
         record(self.queue, reasons.QUEUE_DELETED, self.ready.count)
+        self._trace_drops(0, NO_INDEX, reasons.QUEUE_DELETED)
         for entry in self.ready.take_all():
             self.memory.release(entry.message)
         if self.log is not None:
@@ -337,6 +374,10 @@ class Line:
             self.log = None
         elif self.backlog is not None:
             self.backlog.close()
+
+    def _trace_drops(self, first: i64, last: i64, reason: Reason) -> None:
+        if self.traced is not None:
+            self.traced.dropped_ready(first, last, reason, self.queue.turn.now)
 
     def release_entries(self) -> None:
         """Drop all references to entries at shutdown, without settling them."""
@@ -645,7 +686,9 @@ class Line:
         """Drop the unread messages of the next segment."""
         backlog = self.backlog
         assert backlog is not None, self.id
-        self._notify_unread_settled(backlog.next_segment())
+        segment = backlog.next_segment()
+        self._trace_drops(segment.next_read_index, segment.last, reason)
+        self._notify_unread_settled(segment)
         dropped = backlog.drop_next_segment()
         self._settle_dropped(backlog)
         self.ready.load([], 0, 0, dropped, backlog.next_index)

@@ -58,6 +58,8 @@ def count_attempts(queue: Queue, entries: list[QueueEntry], failed: bool) -> lis
             entry.deliveries += 1
             attempted.append(entry)
         entry.consumer = None
+        if entry.line.traced is not None:
+            entry.line.traced.requeued(entry, failed)
     if queue.rules.counts_deliveries and attempted:
         attempted = record_requeues(queue, attempted, failed)
     return from_links + attempted if from_links else attempted
@@ -101,6 +103,8 @@ def _apply_backoff(
             delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
         if delay_ms > 0 and (groups is None or groups.retain_slot(entry)):
             retries.add(entry, queue.turn.now + delay_ms / 1000)
+            if entry.line.traced is not None:
+                entry.line.traced.backed_off(entry, delay_ms)
         else:
             immediate.append(entry)
     retries.update_timer()

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.retries import Retries
     from amqbroker.queues.skipped import SkippedMessages
+    from amqbroker.queues.traces.recorder import TraceRecorder
     from amqbroker.queues.unacked import Holder
     from amqbroker.queues.watermark import Watermark
 
@@ -83,6 +84,7 @@ class Turn:
         memory: Memory | None = None,
         holders: Callable[[], list[Holder]] | None = None,
         random: Random | None = None,
+        traces: TraceRecorder | None = None,
     ) -> None:
         self.memory = memory if memory is not None else Memory(SegmentOutbox(bytes(8)))
         self.timers = Timers()
@@ -134,6 +136,7 @@ class Turn:
         self.queueing_latency = WaitHistogram()
         self.damage = DiskDamage()
         self.ledger = NodeLedger()
+        self.traces = traces
         self.census = Census()
         # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0

@@ -42,6 +42,10 @@ class Holder:
         """Drop all references to the held entries without settling them."""
         raise NotImplementedError
 
+    def client_identity(self) -> tuple[str, str, str]:
+        """Return the host, user and name of the AMQP client that holds the entries, if any."""
+        return "", "", ""
+
 
 class ExternalHolder(Holder):
     """A holder of unacknowledged messages that is not a local channel, such as a lease or a

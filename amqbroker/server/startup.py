@@ -73,6 +73,7 @@ from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
 from amqbroker.server.stalled import StallDetector
 from amqbroker.server.tasks import start
+from amqbroker.server.traces.service import export_tasks
 from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.files import DataDirectory, open_data_directory
 
@@ -201,7 +202,7 @@ async def serve(
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         runner = _make_runner(config, directory, environment, local_node)
         node = runner.node
-        backend_tasks = _add_login_backends(runner, config)
+        optional_tasks = _add_login_backends(runner, config) + export_tasks(runner)
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         add_commands(runner, listeners, admin)
@@ -219,7 +220,7 @@ async def serve(
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
                 stalls = StallDetector(runner)
-                for task in (runner.run, monitor.run, stalls.run, reloader.run, *backend_tasks):
+                for task in (runner.run, monitor.run, stalls.run, reloader.run, *optional_tasks):
                     start(tasks, task)
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:

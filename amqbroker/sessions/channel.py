@@ -362,6 +362,12 @@ class Channel(Holder):
         self.deferred_bytes = 0
         return deferred
 
+    def client_identity(self) -> tuple[str, str, str]:
+        client = self.client
+        hello = client.hello
+        name = "" if hello is None else hello.connection_name or hello.library()
+        return client.host, client.user.name, name
+
     def held_entries(self) -> list[QueueEntry]:
         """Return the unacknowledged deliveries, including those settled but not yet committed."""
         entries = self.unacked.entries()

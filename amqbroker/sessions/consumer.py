@@ -91,7 +91,7 @@ class ChannelConsumer(Consumer):
     def send(self, entry: QueueEntry) -> None:
         """Deliver a queue entry. In no-ack mode, the entry is settled immediately."""
         channel = self.channel
-        entry.line.record_latency(entry)
+        entry.line.record_delivery(entry, channel, self.tag)
         original = entry.message
         message = original
         if self.queue.rewrites_headers:

@@ -265,7 +265,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
         queue.touch()
         channel.send(m.BasicGetEmpty())
         return
-    entry.line.record_latency(entry)
+    entry.line.record_delivery(entry, channel, "")
     count_get(channel, queue, no_ack, entry.redelivered)
     original = entry.message
     message = original

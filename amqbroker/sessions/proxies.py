@@ -7,7 +7,7 @@ towards connection limits.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
@@ -18,18 +18,28 @@ from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.handshake import ClientHello
 
+if TYPE_CHECKING:
+    from pamqp.common import FieldTable
+
 # The flow control window: a proxy stops sending once this many bytes await credit from the client's
 # node.
 WINDOW_BYTES: Final = 1024 * 1024
 
 
 def open_proxy(
-    broker: Broker, node: str, client_id: int, name: str, host: str, user_name: str, vhost: str
+    broker: Broker,
+    node: str,
+    client_id: int,
+    name: str,
+    host: str,
+    user_name: str,
+    vhost: str,
+    properties: dict[str, str] | None = None,
 ) -> Client | None:
     """Open a proxy for a client that is connected to `node`.
 
     `user_name` is in the format of `User.qualified_name`. Return None if the user or the virtual
-    host is unknown on this node.
+    host is unknown on this node. `properties` are the client properties that its node has sent.
     """
     virtual_host = broker.vhosts.get(vhost)
     if virtual_host is None:
@@ -40,9 +50,10 @@ def open_proxy(
     proxy = Client(broker, client_id, name, host, broker.now)
     proxy.proxy_for = node
     proxy.handshake.state = handshake.RUNNING
-    proxy.hello = ClientHello(
-        m.ConnectionStartOk({"capabilities": {"consumer_cancel_notify": True}}, "PLAIN", "", "")
-    )
+    table: FieldTable = {"capabilities": {"consumer_cancel_notify": True}}
+    for key, value in (properties or {}).items():
+        table[key] = value
+    proxy.hello = ClientHello(m.ConnectionStartOk(table, "PLAIN", "", ""))
     proxy.user = user
     proxy.vhost = virtual_host
     proxy.vhost_name = vhost

@@ -40,6 +40,7 @@ from amqbroker.sessions.remote_confirms import ChannelPublisher
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
+from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, string_field
 from amqbroker.wire.replies import Content, StreamStart, read_replies
 from amqbroker.wire.writer import append_ack, write_get_ok
 
@@ -161,14 +162,7 @@ class RemoteSession:
         self._stream_start = StreamStart(0, 0)
         # Bytes received for which flow control credit has not been returned yet.
         self.uncredited_bytes: i64 = 0
-        cluster.open_session(
-            node,
-            client.id,
-            client.name,
-            client.host,
-            client.user.qualified_name(),
-            client.vhost_name,
-        )
+        cluster.open_session(node, client.id, _introduction(client))
 
     def remote_channel(self, channel: Channel) -> RemoteChannel:
         """Return the channel's counterpart on the other node, opening the counterpart if needed.
@@ -710,3 +704,12 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)
     return cluster.publish(queue, message, flags, channel.publisher, sequence)
+
+
+def _introduction(client: Client) -> list[str]:
+    """Return the texts with which a session introduces a client to another node."""
+    texts = [client.name, client.host, client.user.qualified_name(), client.vhost_name]
+    hello = client.hello
+    if hello is not None:
+        texts.extend([string_field(hello.properties, key) for key in SHARED_CLIENT_PROPERTIES])
+    return texts

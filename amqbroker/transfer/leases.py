@@ -215,7 +215,7 @@ class Lease(TimerTarget):
     def add_entry(self, entry: QueueEntry) -> None:
         """Add a message that the queue has delivered to the lease."""
         queue = self.queue
-        entry.line.record_latency(entry)
+        entry.line.record_delivery(entry, self._leases, self.consumer.tag)
         for traffic in (queue.traffic, self.vhost.traffic):
             traffic.gets += 1
             if entry.redelivered:

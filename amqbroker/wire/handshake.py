@@ -76,6 +76,8 @@ LINK_IDS_CAPABILITY: Final = "link_ids"
 # From a server, announces the consumer argument `x-link` (queues/consumers.py) and ordered
 # publishing (sessions/confirms.py). From a client, requests ordered publishing.
 ORDERED_LINKS_CAPABILITY: Final = "ordered_links"
+# The client properties that other cluster nodes learn, so that they can describe a consumer.
+SHARED_CLIENT_PROPERTIES: Final = ("connection_name", "product", "version")
 CAPABILITIES: Final = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -163,6 +165,10 @@ class ClientHello:
         self.is_link = capabilities.get(ORDERED_LINKS_CAPABILITY) is True
         self.connection_blocked = capabilities.get("connection.blocked") is True
         self.authentication_failure_close = capabilities.get("authentication_failure_close") is True
+
+    def library(self) -> str:
+        """Return the name and version of the client library, as far as the client has sent them."""
+        return f"{self.product} {self.version}".strip()
 
 
 @final

@@ -30,6 +30,7 @@ from amqbroker.sessions import proxies, remote_sessions, revoked
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.reply_to import deliver_reply
 from amqbroker.wire import methods as m
+from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES
 
 
 @final
@@ -51,11 +52,11 @@ class RemoteSessions:
 
     # Outgoing messages.
 
-    def open(self, node: str, client_id: int, name: str, host: str, user: str, vhost: str) -> None:
+    def open(self, node: str, client_id: int, introduction: list[str]) -> None:
         """Open a session on `node` for a client that this node has already authenticated."""
         packer = Packer()
         packer.number(client_id)
-        for text in (name, host, user, vhost):
+        for text in introduction:
             packer.text(text)
         self._nodes.send(node, protocol.SESSION, packer)
 
@@ -149,7 +150,13 @@ class RemoteSessions:
         client_id = unpacker.number()
         name, host = unpacker.text(), unpacker.text()
         user, vhost = unpacker.text(), unpacker.text()
-        proxy = proxies.open_proxy(self._broker, node, client_id, name, host, user, vhost)
+        # Nodes before release 0.5 neither send nor read the client properties.
+        properties: dict[str, str] = {}
+        for key in SHARED_CLIENT_PROPERTIES:
+            properties[key] = unpacker.text() if unpacker.has_more() else ""
+        proxy = proxies.open_proxy(
+            self._broker, node, client_id, name, host, user, vhost, properties
+        )
         if proxy is None:
             self._refuse_if_external(node, client_id, user)
             self.end(node, client_id)

@@ -65,7 +65,8 @@ STORAGE_ACK_REQUEST: Final = 10
 
 # Sessions of clients whose commands run on another node (clients/remote_sessions.py).
 
-# Opens a session. Fields: client id, connection name, host, user, virtual host.
+# Opens a session. Fields: client id, connection name, host, user, virtual host. From release 0.5
+# on, the values of SHARED_CLIENT_PROPERTIES (wire/handshake.py) follow.
 SESSION: Final = 16
 # Carries a session's frames in either direction. Fields: client id, AMQP frames.
 SESSION_BYTES: Final = 17

@@ -1,0 +1,1 @@
+"""The export of message traces to an OpenTelemetry collector. It needs the extra `tracing`."""

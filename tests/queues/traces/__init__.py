@@ -1,0 +1,1 @@
+"""Tests of the records of traced messages."""
