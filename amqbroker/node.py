@@ -553,6 +553,7 @@ class Node:
             or (broker.turn.scheduled_queues and not self._is_cut_off())
             or (self.relay.is_active and self.relay.has_work())
             or self._link_definitions_version != broker.link_definitions_version
+            or (self._gateway is not None and self._gateway.nodes.pace.is_behind)
         ):
             return True
         return broker.dead_letters.has_work() or any(

@@ -57,7 +57,7 @@ IO_LAYER = len(LAYERS) - 1
 
 # The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
 CLUSTER_LAYERS = (
-    *("transport", "membership", "definitions", "replication", "clients"),
+    *("pace", "transport", "membership", "definitions", "replication", "clients"),
     *("new_leader", "claims", "failover", "handover", "cluster", "gateway", "broker", "join"),
 )
 

@@ -47,6 +47,7 @@ class BrokerDefinitions(Definitions):
 
     def _apply(self, changes: list[Change], *, from_snapshot: bool) -> None:
         journal = self._broker.journal
+        self.gateway.nodes.pace.spend(len(changes))
         journal.begin_remote_changes()
         for change in changes:
             apply_definition(
@@ -168,10 +169,7 @@ class BrokerHost(ClusterHost):
 
     def member_left(self, member_id: str) -> None:
         """Delete the transient queues that the departed member led."""
-        for vhost in self._broker.vhosts.values():
-            for queue in list(vhost.queues.values()):
-                if not queue.durable and queue.leader == member_id:
-                    self._broker.delete_queue(vhost, queue)
+        self.gateway.deletions.delete_transient_queues_of(member_id)
 
     def connection_lost(self, member_id: str) -> None:
         self.gateway.connection_lost(member_id)

@@ -97,9 +97,14 @@ class Claims:
         waiting, and the notification is deferred to a later packet.
         """
         for node, settlements in list(self._unacked_settlements.items()):
-            to_resend = [each for each in settlements if self._needs_resend(each, node)]
+            to_resend: list[Settlement] = []
+            for _ in range(len(settlements)):
+                each = settlements.popleft()
+                if self._needs_resend(each, node):
+                    to_resend.append(each)
+                else:
+                    settlements.append(each)
             for each in to_resend:
-                settlements.remove(each)
                 self._send_settlement(each)
         for queue_id, (term, ignored) in list(self._ignored_settlements.items()):
             queue = self._broker.queues_by_id.get(queue_id)

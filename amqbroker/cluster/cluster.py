@@ -29,7 +29,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import Packet
-from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import release_of
 from amqbroker.store.journal import Journal
@@ -103,6 +103,7 @@ class Cluster:
         self.deadline: float | None = None
         self._messages_sent_at = 0.0
         self._is_flush_requested = False
+        self._has_unprocessed_packets = False
 
     def has_foreign_definitions(self, register: Register) -> bool:
         """Return whether this node has definitions that did not come from the given cluster.
@@ -215,8 +216,11 @@ class Cluster:
 
     def connection_closed(self, member_id: str, now: float) -> None:
         """Handle a lost connection."""
-        if self.connections.pop(member_id, None) is None:
+        connection = self.connections.pop(member_id, None)
+        if connection is None:
             return
+        connection.is_socket_full = True
+        self.nodes.lost_connections.append(connection)
         self.election.connection_lost(member_id)
         self.commits.connection_lost(member_id)
         self._host.connection_lost(member_id)
@@ -243,7 +247,7 @@ class Cluster:
         connection = self.connections.get(member_id)
         if connection is None:
             return
-        if now - connection.last_received_at > FAILURE_TIMEOUT_S - HEARTBEAT_S:
+        if _is_stale(connection, now):
             self.connection_closed(member_id, now)
             return
         connection.last_received_at = now
@@ -252,7 +256,42 @@ class Cluster:
             # out and is removed.
             self.election.record_contact(member_id, now)
         for packet in connection.reader.receive(data):
-            self._process_packet(connection, packet, now)
+            if connection.unprocessed_packets or self.nodes.pace.is_used_up():
+                connection.unprocessed_packets.append(packet)
+                self._has_unprocessed_packets = True
+            else:
+                self._process_packet(connection, packet, now)
+
+    def resume_input(self, now: float) -> None:
+        """Process packets that had to wait: one from each peer, and more if the budget allows.
+
+        A connection that has become stale or has a malformed packet is dropped. Its socket is
+        closed at the next call of `received`.
+        """
+        if not self._has_unprocessed_packets:
+            return
+        self._has_unprocessed_packets = False
+        for connection in list(self.connections.values()):
+            if connection.unprocessed_packets and not self._resume_connection(connection, now):
+                self.connection_closed(connection.id, now)
+            elif connection.unprocessed_packets:
+                self._has_unprocessed_packets = True
+                self.nodes.pace.postpone()
+
+    def _resume_connection(self, connection: PeerLink, now: float) -> bool:
+        """Process a connection's waiting packets, and return whether it may stay open."""
+        if _is_stale(connection, now):
+            return False
+        packets = connection.unprocessed_packets
+        try:
+            self._process_packet(connection, packets.popleft(), now)
+            while packets and not self.nodes.pace.is_used_up():
+                self._process_packet(connection, packets.popleft(), now)
+        except PacketError as error:
+            name = self.nodes.name_of(connection.id)
+            self._host.log(30, f"node '{name}' sent a malformed packet: {error}")
+            return False
+        return True
 
     def _process_packet(self, connection: PeerLink, packet: Packet, now: float) -> None:
         is_awaited = False
@@ -569,6 +608,10 @@ class Cluster:
             self.deadline = deadline
             return True
         return False
+
+
+def _is_stale(connection: PeerLink, now: float) -> bool:
+    return now - connection.last_received_at > FAILURE_TIMEOUT_S - HEARTBEAT_S
 
 
 def _needs_packet(connection: PeerLink, now: float) -> bool:

@@ -258,7 +258,7 @@ class Failover:
         """Return the queue's messages that are neither ready nor settled."""
         found = [
             entry
-            for holder in self._broker.holders()
+            for holder in leader_changes.holders_of(self._broker, queue)
             for entry in holder.held_entries()
             if entry.line.queue is queue
         ]

@@ -31,6 +31,7 @@ from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.cluster.replication.replica_states import ReplicaStates
 from amqbroker.cluster.replication.reports import ReplacedNodeReports, ReplicationReports
+from amqbroker.cluster.replication.upkeep import LeaderUpkeep
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
@@ -82,6 +83,7 @@ class ClusterGateway(ClusterApi):
             broker.journal, recovered.numbers, source_id(nodes.own_id, self.incarnation)
         )
         self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
+        self._upkeep = LeaderUpkeep(broker, self.queue_leaders)
         self.mirrored_queues = MirroredQueues(
             broker, nodes, self.repairs, self.publish_numbers, self.queue_leaders
         )
@@ -91,7 +93,9 @@ class ClusterGateway(ClusterApi):
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
-        self.deletions = Deletions(broker, nodes, self.placements.latest_placement)
+        self.deletions = Deletions(
+            broker, nodes, self.placements.window, self.placements.latest_placement
+        )
         self.new_leader = NewLeader(
             broker, nodes, self.queue_leaders, self.forwarding, self.sessions
         )
@@ -141,6 +145,8 @@ class ClusterGateway(ClusterApi):
             handler = self._handlers.get(kind)
             if handler is not None:
                 handler(node, Unpacker(body))
+            if kind in protocol.PACED_KINDS:
+                self.nodes.pace.spend(1)
 
     def _build_handlers(self) -> dict[int, Callable[[str, Unpacker], None]]:
         """Return the handlers for the less frequent message types. `Cluster` handles membership and
@@ -236,7 +242,8 @@ class ClusterGateway(ClusterApi):
         self.forwarding.separate_queues(self.slow_disks.may_delay_confirms())
         if self.forwarding.queue_acks is None:
             self.confirmable_position = -1
-        self.queue_leaders.set_slow_nodes(self.slow_disks.slow_nodes)
+        self._upkeep.set_slow_nodes(self.slow_disks.slow_nodes)
+        self.placements.window.has_slow_disk = bool(self.slow_disks.slow_nodes)
 
     def why_abandoned(self, position: i64) -> str:
         return self.uncommitted_changes.why_abandoned(position)
@@ -484,7 +491,7 @@ class ClusterGateway(ClusterApi):
         self.slow_disks.tick(now)
         self._adapt_to_slow_disks()
         self.mirrored_queues.tick()
-        self.queue_leaders.tick(now)
+        self._upkeep.tick()
         self.forwarding.tick(now)
         self.commit_checks.tick()
         self.capacity_checks.tick(now)
@@ -516,9 +523,13 @@ class ClusterGateway(ClusterApi):
         self.acked_position = min(self.acked_position, self._acked_up_to())
         if self.confirmable_position >= 0:
             self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
+        self.nodes.pace.end_turn()
 
     def progress(self) -> bool:
-        """Process acknowledgements from peers, and return whether waiting work can continue."""
+        """Continue paced work, process acknowledgements from peers, and return whether waiting work
+        can continue.
+        """
+        self._resume_backlogs()
         self._process_acks()
         before = self.acked_position
         self.acked_position = self._acked_up_to()
@@ -528,6 +539,16 @@ class ClusterGateway(ClusterApi):
             self._process_queue_acks()
         position_advanced, self._position_advanced = self._position_advanced, False
         return position_advanced or self.acked_position > before
+
+    def _resume_backlogs(self) -> None:
+        self.cluster.resume_input(self._broker.now)
+        if self.new_leader.has_backlog:
+            self.new_leader.serve_ready_queues()
+        self.placements.resume()
+        self.handovers.resume()
+        self.deletions.resume()
+        self._upkeep.resume()
+        self.mirrored_queues.resume()
 
     def _process_queue_acks(self) -> None:
         """Release the confirms that do not depend on a slow disk."""
@@ -569,6 +590,7 @@ class ClusterGateway(ClusterApi):
         self.replica_states.send_to(connection)
         self.slow_disks.send_to(connection)
         self.lost_writes.remind(connection)
+        self._upkeep.connection_established()
         self.new_leader.connection_changed(node)
         self.failover.connection_established(node)
         self.claims.connection_established(node)
@@ -582,7 +604,7 @@ class ClusterGateway(ClusterApi):
         """Notify all components that the connection to `node` is lost."""
         self.forwarding.connection_lost(node)
         self.commit_checks.connection_lost(node)
-        self.queue_leaders.connection_lost(node)
+        self._upkeep.connection_lost(node)
         self.mirrored_queues.connection_lost(node)
         self.replica_states.connection_lost(node)
         self.claims.connection_lost(node)

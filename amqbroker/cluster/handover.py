@@ -5,7 +5,8 @@
                   nodes. It replies (RESIGNED) once its mirrors have all messages and settlements
     controller    appoints the next leader, as in a failover
 
-Clients do not have to republish anything, and notice only a pause.
+Clients do not have to republish anything, and notice only a pause. Of many queues, only some
+hundreds are handed over at a time, and the others are served until their turn comes.
 """
 
 from __future__ import annotations
@@ -14,8 +15,10 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.definitions.log import Change
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.pace import DELIVERIES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.placement import Placements
@@ -27,6 +30,8 @@ from amqbroker.queues.queue import Queue
 
 # The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
 RESEND_INTERVAL_S: Final = 0.5
+# The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
+HANDOVER_WINDOW_TURNS: Final = 4
 
 
 @final
@@ -83,40 +88,67 @@ class Handovers:
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
         self._resignations: dict[int, Resignation] = {}
+        # The backlogs, by queue id: the new leaders that the last rebalance has chosen, the
+        # placement versions in RESIGN requests, and the senders and versions of RESIGNED replies.
+        self._planned_leaders: dict[int, str] = {}
+        self._resign_requests: dict[int, int] = {}
+        self._resigned_leaders: dict[int, tuple[str, int]] = {}
+
+    def resume(self) -> None:
+        """Continue with the backlogs."""
+        if self._resigned_leaders:
+            self._appoint_next_leaders()
+        if self._resign_requests:
+            self._resign_as_requested()
+        if self._planned_leaders:
+            self._start_planned_moves()
 
     # Controller side.
 
     def became_controller(self) -> None:
         """Forget the handovers of an earlier epoch."""
+        self._forget_handovers()
+
+    def _forget_handovers(self) -> None:
         self._handovers = {}
+        self._planned_leaders = {}
+        self._resigned_leaders = {}
 
     def rebalance(self) -> int:
         """Spread the leaders of replicated queues evenly, and return the number of queues to
         move.
         """
-        may_lead = self._placements.may_lead
         loads = dict.fromkeys(self._nodes.members(), 0)
-        queues: list[tuple[Queue, Placement]] = []
+        candidates = [node for node in loads if self._placements.may_lead(node)]
         for queue in self._broker.queues_by_id.values():
             placement = self._placements.latest_placement(queue)
-            if placement is not None and placement.leader in loads and not queue.deleted:
+            if placement is not None and placement.leader in loads:
                 loads[placement.leader] += 1
-                queues.append((queue, placement))
-        moved = 0
-        for queue, placement in queues:
-            eligible = [each for each in placement.in_sync if may_lead(each)]
-            if not eligible:
+        self._planned_leaders = {}
+        for queue_id, queue in self._broker.queues_by_id.items():
+            placement = self._placements.latest_placement(queue)
+            if placement is None or placement.leader not in loads:
                 continue
-            best = min(eligible, key=lambda node: (loads.get(node, 0), node))
-            is_drained = not may_lead(placement.leader)
-            if best != placement.leader and (
-                is_drained or loads[placement.leader] - loads.get(best, 0) > 1
-            ):
-                loads[placement.leader] -= 1
-                loads[best] = loads.get(best, 0) + 1
-                self.move(queue, best)
-                moved += 1
-        return moved
+            leader, best = placement.leader, ""
+            for node in candidates:
+                if node in placement.in_sync and (not best or loads[node] < loads[best]):
+                    best = node
+            if best and (leader not in candidates or loads[leader] - loads[best] > 1):
+                loads[leader] -= 1
+                loads[best] += 1
+                self._planned_leaders[queue_id] = best
+        count = len(self._planned_leaders)
+        self._start_planned_moves()
+        return count
+
+    def _start_planned_moves(self) -> None:
+        pace = self._nodes.pace
+        space = HANDOVER_WINDOW_TURNS * pace.steps_per_turn - len(self._handovers)
+        for queue_id in pace.next_batch(self._planned_leaders, space):
+            leader = self._planned_leaders.pop(queue_id)
+            queue = self._broker.queues_by_id.get(queue_id)
+            if queue is not None and self._placements.may_lead(leader):
+                self.move(queue, leader)
 
     def move(self, queue: Queue, leader: str) -> None:
         """Start transferring a queue's leadership to node `leader`, which must have an in-sync
@@ -140,7 +172,7 @@ class Handovers:
             return
         handover.requested_at = now
         if handover.old_leader == self._nodes.own_id:
-            self._resign(queue.id, placement.version)
+            self._add_resign_request(queue.id, placement.version)
             return
         packer = Packer()
         packer.number(queue.id)
@@ -151,23 +183,37 @@ class Handovers:
         """Appoint the next leader of a queue whose leader has resigned."""
         if self._nodes.is_controller:
             queue_id = unpacker.number()
-            self._appoint_next_leader(node, queue_id, unpacker.number())
+            self._add_resigned_leader(node, queue_id, unpacker.number())
 
-    def _appoint_next_leader(self, node: str, queue_id: i64, version: i64) -> None:
+    def _add_resigned_leader(self, node: str, queue_id: int, version: int) -> None:
+        self._resigned_leaders[queue_id] = (node, version)
+        if len(self._resigned_leaders) == 1:
+            self._appoint_next_leaders()
+
+    def _appoint_next_leaders(self) -> None:
+        changes: list[Change] = []
+        for queue_id in self._placements.window.next_batch(self._resigned_leaders):
+            node, version = self._resigned_leaders.pop(queue_id)
+            change = self._appoint_next_leader(node, queue_id, version)
+            if change is not None:
+                changes.append(change)
+        self._placements.window.propose(changes)
+
+    def _appoint_next_leader(self, node: str, queue_id: i64, version: i64) -> Change | None:
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self._placements.latest_placement(queue)
         if queue is None or placement is None or placement.version != version:
-            return
+            return None
         incarnation_of = self._nodes.incarnation_of
         eligible = self._placements.succession.trusted(queue, placement)
         if node != placement.leader or not eligible:
-            return
+            return None
         handover = self._handovers.pop(queue_id, None)
         successor = "" if handover is None else handover.new_leader
         if successor not in eligible:
             loads = self._leader_counts.counts_for(self._nodes.members())
             successor = self._placements.next_leader(eligible, node, loads)
-        self._placements.propose(
+        return self._placements.record_decision(
             queue,
             placement.next_version(
                 placement.in_sync, placement.replicas, successor, incarnation_of(successor)
@@ -179,7 +225,26 @@ class Handovers:
     def on_resign(self, _node: str, unpacker: Unpacker) -> None:
         """Stop serving a queue at the controller's request."""
         queue_id = unpacker.number()
-        self._resign(queue_id, unpacker.number())
+        self._add_resign_request(queue_id, unpacker.number())
+
+    def _add_resign_request(self, queue_id: int, version: int) -> None:
+        self._resign_requests[queue_id] = version
+        if self._nodes.pace.is_used_up():
+            self._nodes.pace.postpone()
+        else:
+            self._resign_as_requested()
+
+    def _resign_as_requested(self) -> None:
+        pace, turn = self._nodes.pace, self._broker.turn
+        allowance = pace.allowance()
+        while self._resign_requests and allowance > 0:
+            queue_id, work = next(iter(self._resign_requests)), turn.work
+            self._resign(queue_id, self._resign_requests.pop(queue_id))
+            steps = 1 + int(turn.work - work) // DELIVERIES_PER_STEP
+            pace.spend(steps)
+            allowance -= steps
+        if self._resign_requests:
+            pace.postpone()
 
     def _resign(self, queue_id: i64, version: i64) -> None:
         queue = self._broker.queues_by_id.get(queue_id)
@@ -198,7 +263,7 @@ class Handovers:
     def tick(self, now: float) -> None:
         """Advance all handovers in progress."""
         if not self._nodes.is_controller:
-            self._handovers = {}
+            self._forget_handovers()
         for handover in list(self._handovers.values()):
             self._request_resignation(handover, now)
         for queue_id, resignation in list(self._resignations.items()):
@@ -217,7 +282,7 @@ class Handovers:
 
     def _send_resigned(self, queue_id: i64, version: i64) -> None:
         if self._nodes.is_controller:
-            self._appoint_next_leader(self._nodes.own_id, queue_id, version)
+            self._add_resigned_leader(self._nodes.own_id, queue_id, version)
             return
         packer = Packer()
         packer.number(queue_id)

@@ -18,6 +18,7 @@ from amqbroker.cluster.clients.reservations import RESERVATION_TIMEOUT_S
 from amqbroker.cluster.definitions.log import NONE, Version, read_version
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.pace import DELIVERIES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
@@ -255,11 +256,13 @@ class NewLeader:
         # The definitions version up to which each peer has sent all claims on its current
         # connection.
         self._claimed_versions: dict[str, Version] = {}
-        # The claims of remote clients, keyed by (queue id, term). The term is needed because a
+        # The claims of remote clients, keyed by queue id and term. The term is needed because a
         # claim can arrive before this node learns that it is the leader.
-        self._remote_claims: dict[tuple[int, int], list[RemoteClaim]] = {}
+        self._remote_claims: dict[int, dict[int, list[RemoteClaim]]] = {}
         self._local_claims: dict[int, list[Claim]] = {}
         self._settlements: dict[int, list[Settlement]] = {}
+        # Whether some takeovers have all their claims, and wait for the budget of a later turn.
+        self.has_backlog = False
 
     def begin(self, queue: Queue, term: i64, *, is_forced: bool) -> None:
         """Start taking over a queue. With `is_forced`, this node leads even if its replica is
@@ -290,14 +293,20 @@ class NewLeader:
         self.takeovers.pop(queue_id, None)
         for own in self._local_claims.pop(queue_id, []):
             leader_changes.detach(own)
-        for key in list(self._remote_claims):
-            if key[0] == queue_id and key[1] < term:
-                for claim in self._remote_claims.pop(key):
-                    if term == NO_TERM:
-                        self._cancel_claimed_consumer(claim)
+        for earlier in [each for each in self._remote_claims.get(queue_id, {}) if each < term]:
+            for claim in self._take_remote_claims(queue_id, earlier):
+                if term == NO_TERM:
+                    self._cancel_claimed_consumer(claim)
         return self._settlements.pop(queue_id, [])
 
     # Claims and settlements.
+
+    def _take_remote_claims(self, queue_id: int, term: int) -> list[RemoteClaim]:
+        by_term = self._remote_claims.get(queue_id, {})
+        claims = by_term.pop(term, [])
+        if not by_term:
+            self._remote_claims.pop(queue_id, None)
+        return claims
 
     def add_local_claims(self, claims: list[Claim]) -> None:
         """Record the claims of local clients."""
@@ -328,7 +337,7 @@ class NewLeader:
             # Hold the claim until this node serves the queue. A claim that is not held here,
             # because this node has restarted or is handing the queue over, will be resent to the
             # next leader.
-            self._remote_claims.setdefault((queue_id, term), []).append(claim)
+            self._remote_claims.setdefault(queue_id, {}).setdefault(term, []).append(claim)
 
     def drop_claimed_consumer(self, node: str, client_id: int, number: int, tag: str) -> None:
         """Remove a cancelled consumer from the claims that are held. Its messages stay claimed."""
@@ -338,11 +347,12 @@ class NewLeader:
                 is_match = key == ("", int(own.channel.client.id), int(own.channel.number))
                 if is_match and own.consumer is not None and own.consumer.tag == tag:
                     own.consumer = None
-        for claims in self._remote_claims.values():
-            for claim in claims:
-                is_match = key == (claim.node, int(claim.client_id), int(claim.channel_number))
-                if is_match and claim.consumer_tag == tag:
-                    claim.consumer_tag = None
+        for by_term in self._remote_claims.values():
+            for claims in by_term.values():
+                for claim in claims:
+                    is_match = key == (claim.node, int(claim.client_id), int(claim.channel_number))
+                    if is_match and claim.consumer_tag == tag:
+                        claim.consumer_tag = None
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
@@ -432,19 +442,44 @@ class NewLeader:
                 takeover.version = version
 
     def serve_ready_queues(self) -> None:
-        """Start serving the queues for which all nodes have sent their claims."""
+        """Start serving the queues for which all nodes have sent their claims, as far as the turn's
+        budget allows.
+        """
+        self.has_backlog = False
+        if not self.takeovers:
+            return
+        pace, members = self._nodes.pace, self._nodes.members()
+        allowance, steps = pace.allowance(), 0
         for takeover in list(self.takeovers.values()):
-            if takeover.version is not None and self._has_all_claims(takeover, takeover.version):
+            version = takeover.version
+            if version is not None and self._has_all_claims(takeover, version, members):
+                if steps >= allowance:
+                    self.has_backlog = True
+                    pace.postpone()
+                    break
+                steps += self._steps_to_serve(takeover)
                 self._serve(takeover)
+        if steps > 0:
+            pace.spend(steps)
+            self._forwarding.resend(self._nodes.own_id)
+            remote_sessions.retry_waiting_commands(self._broker)
 
-    def _has_all_claims(self, takeover: Takeover, version: Version) -> bool:
+    def _steps_to_serve(self, takeover: Takeover) -> int:
+        queue_id = int(takeover.queue.id)
+        own = self._local_claims.get(queue_id, [])
+        remote = self._remote_claims.get(queue_id, {}).get(int(takeover.term), [])
+        # Restoring a local claim searches all deliveries of its channel.
+        searched = sum([int(claim.channel.unacked.count) for claim in own])
+        return 1 + len(own) + len(remote) + searched // DELIVERIES_PER_STEP
+
+    def _has_all_claims(self, takeover: Takeover, version: Version, members: list[str]) -> bool:
         # With message groups or a single active consumer, only one worker may hold a message. Wait
         # longer for an unreachable node then, until it has closed its client connections.
         is_exclusive = (
             takeover.queue.groups is not None or takeover.queue.consumers.is_single_active
         )
         timeout_s = RESERVATION_TIMEOUT_S if is_exclusive else FAILURE_TIMEOUT_S
-        for node in self._nodes.members():
+        for node in members:
             if node == self._nodes.own_id:
                 continue
             if self._nodes.connection_to(node) is None:
@@ -460,7 +495,7 @@ class NewLeader:
         assert queue.role == REMOTE_LEADER, "the queue is already being served"
         del self.takeovers[queue.id]
         self._queue_leaders.queues[queue.id].is_awaiting_claims = False
-        claims = self._remote_claims.pop((int(queue.id), int(takeover.term)), [])
+        claims = self._take_remote_claims(queue.id, takeover.term)
         own = self._local_claims.pop(int(queue.id), [])
         # If one client requeued a message and another acked or rejected it, the requeue happened
         # first. Sort requeues last, so that the ack or reject takes effect.
@@ -499,8 +534,6 @@ class NewLeader:
         queue.wake()
         for claim in own:
             _revoke_ungranted(claim)
-        self._forwarding.resend(self._nodes.own_id)
-        remote_sessions.retry_waiting_commands(self._broker)
 
     def _apply_remote_claim(
         self, queue: Queue, claim: RemoteClaim, entries: dict[tuple[int, int], QueueEntry]

@@ -23,6 +23,7 @@ from amqbroker.wire.commands import Method
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.unacked import Holder
     from amqbroker.sessions.channel import Channel
 
 # A consumer that sets this argument is cancelled on failover instead of being preserved.
@@ -64,13 +65,18 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
     consumers and their deliveries.
     """
     entries: list[QueueEntry] = []
-    for client in broker.clients.values():
-        for channel in client.channels.values():
-            _detach_channel(channel, queue, bool(client.proxy_for), entries)
-    for channel in [*broker.internal_channels, *broker.closing_channels.values()]:
-        _detach_channel(channel, queue, True, entries)
     for holder in broker.external_holders:
         entries.extend(holder.surrender(queue))
+    delivery_count = 0
+    consuming = _consuming_channels(queue)
+    _detach_consumers(queue)
+    for channel in consuming.values():
+        delivery_count += _release_deliveries(channel, queue, entries)
+    if delivery_count < queue.unacked_count:
+        # Only a search finds the deliveries of basic.get and of cancelled consumers.
+        for key, channel in _channels_with_deliveries(broker).items():
+            if key not in consuming:
+                _release_deliveries(channel, queue, entries)
     entries.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:
         if get.is_active():
@@ -81,37 +87,86 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
     return entries
 
 
-def _detach_channel(
-    channel: Channel, queue: Queue, is_proxy: bool, entries: list[QueueEntry]
-) -> None:
-    for tag, consumer in list(channel.consumers.items()):
-        if consumer.queue is queue:
-            del channel.consumers[tag]
+def holders_of(broker: Broker, queue: Queue) -> list[Holder]:
+    """Return at least those holders that have entries from `queue`."""
+    channels = _consuming_channels(queue).values()
+    held = [entry for channel in channels for entry in channel.held_entries()]
+    if sum([entry.line.queue is queue for entry in held]) < queue.unacked_count:
+        return broker.holders()
+    turn = broker.turn
+    waiting: list[Holder | None] = [
+        turn.retries.get(queue.id),
+        turn.blocked_groups.get(queue.id),
+        turn.skipped.get(queue.id),
+        broker.dead_letters.unroutable.by_queue.get(queue.id),
+    ]
+    return [*channels, *broker.external_holders, *[each for each in waiting if each is not None]]
+
+
+def _consuming_channels(queue: Queue) -> dict[int, Channel]:
+    """Return the channels of a queue's consumers, by `id`."""
+    return {
+        id(consumer.channel): consumer.channel
+        for consumer in queue.consumers.all
+        if isinstance(consumer, ChannelConsumer)
+    }
+
+
+def _is_proxy(channel: Channel) -> bool:
+    """Return whether a channel has no local client that could reclaim its deliveries."""
+    broker = channel.client.broker
+    if channel.client.proxy_for or id(channel) in broker.closing_channels:
+        return True
+    return channel in broker.internal_channels
+
+
+def _channels_with_deliveries(broker: Broker) -> dict[int, Channel]:
+    channels = {id(channel): channel for channel in broker.internal_channels}
+    channels.update(broker.closing_channels)
+    for client in broker.clients.values():
+        broker.turn.work += len(client.channels)
+        for channel in client.channels.values():
+            if channel.unacked.count > 0 or channel.transaction is not None:
+                channels[id(channel)] = channel
+    return channels
+
+
+def _detach_consumers(queue: Queue) -> None:
+    for consumer in queue.consumers.all:
+        if isinstance(consumer, ChannelConsumer):
+            channel = consumer.channel
             consumer.blocked = False
             consumer.unacked = 0
-            if not is_proxy:
-                channel.detached_consumers[tag] = consumer
+            if channel.consumers.get(consumer.tag) is consumer:
+                del channel.consumers[consumer.tag]
+                if not _is_proxy(channel):
+                    channel.detached_consumers[consumer.tag] = consumer
+
+
+def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry]) -> int:
+    """Move a channel's deliveries from `queue` to `entries`, and return their number."""
     channel.stalled_queues.pop(queue.id, None)
     for watch in list(channel.ack_watches):
         if watch.queue is queue:
             watch.stop()
             channel.ack_watches.remove(watch)
-    deliveries = [
-        entry
-        for entry in channel.held_entries()
-        if entry.line.queue is queue and entry.file != ON_REMOTE_NODE
-    ]
+    if queue.unacked_count == 0:
+        return 0
+    held = channel.held_entries()
+    queue.turn.work += len(held)
+    deliveries = [each for each in held if each.line.queue is queue and each.file != ON_REMOTE_NODE]
     entries.extend(deliveries)
-    if not is_proxy:
+    if not _is_proxy(channel):
         channel.replace(
             {int(entry.delivery_tag): create_placeholder(entry) for entry in deliveries}
         )
-        return
+        return len(deliveries)
     for entry in deliveries:
         channel.unacked.take(entry.delivery_tag)
         entry.outstanding = False
     # Ignore late acks and nacks here, because the client's node now sends them to the new leader.
     channel.mark_revoked(deliveries)
+    return len(deliveries)
 
 
 def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
@@ -124,10 +179,15 @@ def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: boo
         if client.proxy_for:
             continue
         for channel in list(client.channels.values()):
-            if channel.closing:
-                continue
-            claims.extend(_collect_channel_claims(channel, queues, is_failover))
+            if not channel.closing and _may_have_claims(channel):
+                claims.extend(_collect_channel_claims(channel, queues, is_failover))
     return claims
+
+
+def _may_have_claims(channel: Channel) -> bool:
+    if channel.detached_consumers or channel.unacked.count > 0 or channel.transaction is not None:
+        return True
+    return len(channel.client.remote_sessions) > 0
 
 
 def _collect_channel_claims(
@@ -221,6 +281,8 @@ def cancel_detached(broker: Broker) -> None:
     """Cancel detached consumers whose queue was deleted, since no leader will cancel them."""
     for client in broker.clients.values():
         for channel in client.channels.values():
+            if not channel.detached_consumers:
+                continue
             for tag, consumer in list(channel.detached_consumers.items()):
                 if consumer.queue.deleted:
                     del channel.detached_consumers[tag]

@@ -234,7 +234,7 @@ def _any_answer(patch):
             and controller
             and self._requests[0].sent_position <= controller.peer_done_position
         ):
-            self._requests.popleft()
+            self._count_ended(self._requests.popleft())
 
     patch(deletions.Deletions, "drop_completed", look)
 
@@ -295,7 +295,7 @@ def _lose_a_turn(patch):
 
 def _forget_settings(patch):
     """A new placement reverts the queue settings that are decided but not yet committed."""
-    decide = placement.Placements._record_decision
+    decide = placement.Placements.record_decision
 
     def forget(self, queue, decided):
         known, self._settings = self._settings, {}
@@ -303,7 +303,7 @@ def _forget_settings(patch):
         self._settings = known
         return change
 
-    patch(placement.Placements, "_record_decision", forget)
+    patch(placement.Placements, "record_decision", forget)
 
 
 def _expire_anywhere(patch):

@@ -25,7 +25,7 @@ from amqbroker.sessions.read_ahead import flush_all
 # The close reason sent to clients, as worded by RabbitMQ.
 CLOSE_REASON: Final = "Node was put into maintenance mode"
 
-# The time allowed for handing queue leadership over to other nodes.
+# Handing queue leadership over to other nodes is given up after this long without progress.
 HANDOVER_TIMEOUT_S: Final = 30.0
 HANDOVER_POLL_S: Final = 0.1
 # The time allowed for replicas on other nodes to catch up before leadership is handed over.
@@ -122,10 +122,17 @@ class MaintenanceCommands:
         gateway = self._runner.node.broker.cluster
         if not isinstance(gateway, ClusterGateway) or not gateway.queue_leaders.queues:
             return
-        with anyio.move_on_after(HANDOVER_TIMEOUT_S):
-            while gateway.queue_leaders.has_in_sync_mirrors():
-                await self._commands.run("rebalance", {})
+        leaders = gateway.queue_leaders
+        fewest, has_progressed = len(leaders.queues), False
+        with anyio.move_on_after(HANDOVER_TIMEOUT_S) as scope:
+            while leaders.has_in_sync_mirrors():
+                if not has_progressed:
+                    await self._commands.run("rebalance", {})
                 await anyio.sleep(HANDOVER_POLL_S)
+                has_progressed = len(leaders.queues) < fewest
+                if has_progressed:
+                    fewest = len(leaders.queues)
+                    scope.deadline = anyio.current_time() + HANDOVER_TIMEOUT_S
 
     async def revive(self) -> Result:
         """End maintenance mode and accept connections again."""

@@ -61,6 +61,9 @@ class Reservation(ExternalHolder):
         self.entries: dict[tuple[int, int, int, int], QueueEntry] = {}
         # Keyed by (client id, channel number, consumer tag).
         self.placeholders: dict[tuple[int, int, str], PlaceholderConsumer] = {}
+        # The keys that each queue has had in these two tables, by queue id.
+        self._entry_keys: dict[int, list[tuple[int, int, int, int]]] = {}
+        self._placeholder_keys: dict[int, list[tuple[int, int, str]]] = {}
 
     def take_from_channel(self, channel: Channel) -> None:
         """Take over the messages and consumers of a proxy channel that is about to close."""
@@ -72,7 +75,9 @@ class Reservation(ExternalHolder):
                     # A link's consumer stays, so that the requeue is not a delivery attempt.
                     entry.consumer = None
                 entry.counts_in_global_prefetch = False
-                self.entries[(client_id, number, int(entry.queue_id), int(entry.index))] = entry
+                key = (client_id, number, int(entry.queue_id), int(entry.index))
+                self.entries[key] = entry
+                self._entry_keys.setdefault(int(entry.line.queue.id), []).append(key)
         for tag, consumer in channel.consumers.items():
             queue = consumer.queue
             if queue.placement is not None and (client_id, number, tag) not in self.placeholders:
@@ -90,6 +95,8 @@ class Reservation(ExternalHolder):
                 queue.consumers.add(placeholder)
                 _transfer_active_role(consumer, placeholder)
                 self.placeholders[(client_id, number, tag)] = placeholder
+                keys = self._placeholder_keys.setdefault(int(queue.id), [])
+                keys.append((client_id, number, tag))
 
     def held_entries(self) -> list[QueueEntry]:
         return list(self.entries.values())
@@ -102,11 +109,17 @@ class Reservation(ExternalHolder):
         self.placeholders = {}
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
-        self.placeholders = {
-            key: each for key, each in self.placeholders.items() if each.queue is not queue
-        }
-        keys = [key for key, entry in self.entries.items() if entry.line.queue is queue]
-        return [self.entries.pop(key) for key in keys]
+        for consumer_key in self._placeholder_keys.pop(queue.id, []):
+            placeholder = self.placeholders.get(consumer_key)
+            if placeholder is not None and placeholder.queue is queue:
+                del self.placeholders[consumer_key]
+        entries: list[QueueEntry] = []
+        for key in self._entry_keys.pop(queue.id, []):
+            entry = self.entries.pop(key, None)
+            if entry is not None:
+                queue.remove_unacked(entry)
+                entries.append(entry)
+        return entries
 
 
 @final

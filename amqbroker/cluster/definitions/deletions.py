@@ -13,6 +13,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.definitions.window import ChangeWindow
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
@@ -50,12 +51,46 @@ class Deletions:
     """
 
     def __init__(
-        self, broker: Broker, nodes: Nodes, latest_placement: Callable[[Queue], Placement | None]
+        self,
+        broker: Broker,
+        nodes: Nodes,
+        window: ChangeWindow,
+        latest_placement: Callable[[Queue], Placement | None],
     ) -> None:
         self._broker = broker
         self._nodes = nodes
         self._latest_placement = latest_placement
         self._requests: deque[DeletionRequest] = deque()
+        # The number of pending requests, by queue id.
+        self._request_counts: dict[int, int] = {}
+        self._window = window
+        # The backlog of the ids of transient queues whose node has left or restarted.
+        self._abandoned_queues: dict[int, None] = {}
+
+    def delete_transient_queues_of(self, node: str) -> None:
+        """Start deleting the transient queues that `node` leads. Called only on the controller."""
+        for vhost in self._broker.vhosts.values():
+            for queue in vhost.queues.values():
+                if not queue.durable and queue.leader == node:
+                    self._abandoned_queues[queue.id] = None
+        self.resume()
+
+    def resume(self) -> None:
+        """Continue deleting transient queues. A new controller starts again by itself."""
+        if not self._abandoned_queues:
+            return
+        if not self._nodes.is_controller:
+            self._abandoned_queues = {}
+            return
+        batch = self._window.next_batch(self._abandoned_queues)
+        for queue_id in batch:
+            del self._abandoned_queues[queue_id]
+        for queue_id in batch:
+            queue = self._broker.queues_by_id.get(queue_id)
+            if queue is not None and queue.vhost is not None:
+                self._broker.delete_queue(self._broker.vhosts[queue.vhost.name], queue)
+        if batch:
+            self._window.replicate_applied(len(batch))
 
     def request(self, queue: Queue) -> i64:
         """Request the deletion of a queue, and return the journal position to wait for."""
@@ -72,12 +107,18 @@ class Deletions:
         position = self._broker.journal.position
         request = DeletionRequest(queue.id, term, position)
         self._requests.append(request)
+        self._request_counts[queue.id] = self._request_counts.get(queue.id, 0) + 1
         self._send(request)
         return position
 
     def is_pending(self, queue: Queue) -> bool:
         """Return whether a deletion request for this queue is pending."""
-        return any(request.queue_id == queue.id for request in self._requests)
+        return queue.id in self._request_counts
+
+    def _count_ended(self, request: DeletionRequest) -> None:
+        count = self._request_counts.pop(request.queue_id)
+        if count > 1:
+            self._request_counts[request.queue_id] = count - 1
 
     def completed_up_to(self) -> i64:
         """Return the position up to which all requests are complete, or -1 if none is pending."""
@@ -98,7 +139,7 @@ class Deletions:
                 done = controller.peer_done_position
             if request.sent_position > done or request.queue_id in self._broker.queues_by_id:
                 return
-            self._requests.popleft()
+            self._count_ended(self._requests.popleft())
 
     def cancel_outdated(self) -> list[int]:
         """Cancel the requests whose term has ended, and return their journal positions."""
@@ -108,6 +149,7 @@ class Deletions:
             if queue is not None and not _is_valid(queue.placement, self._nodes.own_id, each.term):
                 queue.set_closed(False)
                 self._requests.remove(each)
+                self._count_ended(each)
                 positions.append(int(each.position))
         return positions
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.cluster.membership.election import Election, Neighbour
+from amqbroker.cluster.pace import Pace
 from amqbroker.cluster.transport.packing import Packer
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import WITNESS_RELEASE, release_of
@@ -18,6 +19,9 @@ class Nodes:
         self.election = election
         self.own_id = election.own_member.id
         self.connections: dict[str, PeerLink] = {}
+        # The broken connections that some queues still use for a mirror (replication/upkeep.py).
+        self.lost_connections: list[PeerLink] = []
+        self.pace = Pace()
         # The id of the controller that this node follows.
         self.followed_controller = ""
         self.epoch = 0

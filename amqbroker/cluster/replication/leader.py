@@ -126,6 +126,7 @@ class QueueLeader(Replicator):
         "_settled_ranges",
         "_source_id",
         "_spared_nodes",
+        "awaits_connection",
         "first_missing_position",
         "handover_position",
         "has_lagging_replica",
@@ -147,6 +148,8 @@ class QueueLeader(Replicator):
         # Whether this node is a new leader that is still waiting for peers to report their clients'
         # state. Until then the queue accepts publishes but delivers nothing (new_leader.py).
         self.is_awaiting_claims = False
+        # Whether `tick` has nothing to do until a node connects or the queue is refreshed.
+        self.awaits_connection = False
         # Whether confirms are sent without waiting for the mirrors.
         self.is_async = False
         # Whether publishes are refused because too few replicas are in sync.
@@ -381,6 +384,7 @@ class QueueLeader(Replicator):
         """Recompute the set of mirrors that must store a message before it is confirmed. Called
         when mirrors or policies change.
         """
+        self.awaits_connection = False
         had_too_few = self.has_too_few_replicas()
         self.is_async = is_async(self.queue) and self.handover_position == 0
         self.is_below_min_in_sync = len(self.in_sync.recorded_nodes) < required_in_sync(self.queue)
@@ -736,13 +740,6 @@ class QueueLeaders:
         # The nodes whose disks are slow, which may include this one.
         self.slow_nodes: frozenset[str] = frozenset()
 
-    def set_slow_nodes(self, nodes: frozenset[str]) -> None:
-        """Record the nodes whose disks are slow, and reconsider each queue's mirrors."""
-        if nodes != self.slow_nodes:
-            self.slow_nodes = nodes
-            for led in self.queues.values():
-                led.refresh()
-
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.
 
@@ -758,13 +755,12 @@ class QueueLeaders:
             # position onward.
             if limit < 0 or queue.first_missing_position - 1 < limit:
                 limit = queue.first_missing_position - 1
+        # A mirror that is not lagging receives messages immediately, so confirms are limited by the
+        # position that it has stored.
         for connection in self.nodes.connections.values():
-            # A mirror that is not lagging receives messages immediately, so confirms are limited by
-            # the position that it has stored.
-            if connection.peer_stored_position < connection.required_position and (
-                limit < 0 or connection.peer_stored_position < limit
-            ):
-                limit = connection.peer_stored_position
+            limit = connection.limit_to_stored(limit)
+        for connection in self.nodes.lost_connections:
+            limit = connection.limit_to_stored(limit)
         return limit
 
     def position(self) -> i64:
@@ -795,11 +791,6 @@ class QueueLeaders:
         """Return whether any locally led queue has an in-sync replica on another node."""
         return any(len(led.in_sync.recorded_nodes) > 1 for led in self.queues.values())
 
-    def tick(self, now: float) -> None:
-        """Continue synchronizing the mirrors of under-replicated queues."""
-        for led in list(self.under_replicated_queues.values()):
-            led.tick(now)
-
     def end_turn(self) -> None:
         """Send this turn's settlements and catch-up data."""
         # A queue is added to `queues_with_settlements` again if some of its settlements must wait
@@ -820,6 +811,9 @@ class QueueLeaders:
         if origins.is_needed:
             origins.is_needed = False
             origins.copy_to({key: led.publish_origins for key, led in self.lagging_queues.items()})
+        if self.nodes.lost_connections:
+            # More queues are about to lose a mirror.
+            return
         for connection in self.nodes.connections.values():
             awaited = min(connection.required_position, origins.older_position)
             if connection.peer_stored_position < awaited:
@@ -876,10 +870,4 @@ class QueueLeaders:
         """Remove a mirror that has stopped following."""
         led = self.queues.get(unpacker.number())
         if led is not None:
-            led.remove_mirror(node)
-
-    def connection_lost(self, node: str) -> None:
-        """Remove a disconnected node from the mirrors of all queues."""
-        self.catch_ups.connection_lost(node)
-        for led in self.queues.values():
             led.remove_mirror(node)

@@ -56,6 +56,7 @@ class MirroredQueues:
         self._pending_terms: dict[int, int] = {}
         # FOLLOW requests that cannot be answered yet, as (leader, term, arrival time) by queue id.
         self._deferred_follows: dict[int, tuple[str, int, float]] = {}
+        self._follows_to_retry: dict[int, None] = {}
         # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
 
@@ -63,11 +64,19 @@ class MirroredQueues:
         """Restart the catch-up of damaged mirrors, and retry the deferred FOLLOW requests."""
         for queue in self._repairs.tick():
             self._stop_following(queue.id)
-        deferred, self._deferred_follows = self._deferred_follows, {}
-        for queue_id, (node, term, since) in deferred.items():
+        self._follows_to_retry.update(dict.fromkeys(self._deferred_follows))
+        self.resume()
+
+    def resume(self) -> None:
+        """Retry as many of the deferred FOLLOW requests as the turn's budget allows."""
+        if not self._follows_to_retry:
+            return
+        for queue_id in self._nodes.pace.next_batch(self._follows_to_retry):
+            del self._follows_to_retry[queue_id]
+            deferred = self._deferred_follows.pop(queue_id, None)
             # Drop old requests, since the queue may have been deleted.
-            if self._broker.now - since < DEFERRED_FOLLOW_TIMEOUT_S:
-                self._follow(node, queue_id, term, since)
+            if deferred is not None and self._broker.now - deferred[2] < DEFERRED_FOLLOW_TIMEOUT_S:
+                self._follow(deferred[0], queue_id, deferred[1], deferred[2])
 
     # Following a leader.
 

@@ -20,6 +20,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change
+from amqbroker.cluster.definitions.window import ChangeWindow
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
@@ -67,6 +68,7 @@ class Placements:
         self._broker = broker
         self._nodes = nodes
         self._commits = commits
+        self.window = ChangeWindow(commits, nodes.pace)
         self._statuses = statuses
         self._leader_counts = loads
         self._states = states
@@ -77,6 +79,10 @@ class Placements:
         self._settings: dict[int, Settings] = {}
         # The queues to re-evaluate because their rules changed.
         self._queues_to_check: dict[int, Queue] = {}
+        # The backlog of queues whose re-evaluation is due, by id.
+        self._due_queues: dict[int, Queue] = {}
+        # The backlog of proposals, as (leader, placement version, in-sync set) by queue id.
+        self._in_sync_proposals: dict[int, tuple[str, int, list[str]]] = {}
         self._uncommitted_placements: dict[int, Placement] = {}
         self._must_check_all_queues = True
         self._absent_since: dict[str, float] = {}
@@ -98,6 +104,7 @@ class Placements:
         """
         self._decided_placements = {}
         self._settings = {}
+        self._in_sync_proposals = {}
         self._must_check_all_queues = True
         self.succession.forget_all()
         uncommitted, self._uncommitted_placements = self._uncommitted_placements, {}
@@ -112,7 +119,7 @@ class Placements:
                 if known and placement and self._keeps_offsets(queue, known):
                     placement.offsets = known.offsets
             if placement is not None:
-                changes.append(self._record_decision(queue, placement))
+                changes.append(self.record_decision(queue, placement))
         if changes:
             self._commits.propose(changes)
 
@@ -138,6 +145,8 @@ class Placements:
         self._decided_placements.pop(queue.id, None)
         self._settings.pop(queue.id, None)
         self._queues_to_check.pop(queue.id, None)
+        self._due_queues.pop(queue.id, None)
+        self._in_sync_proposals.pop(queue.id, None)
         self.succession.forget(queue.id)
 
     def latest_placement(self, queue: Queue) -> Placement | None:
@@ -166,35 +175,45 @@ class Placements:
             self._must_check_all_queues = True
         if not self._must_check_all_queues and not self._queues_to_check:
             return
-        self.succession.refresh()
-        members = self._nodes.members()
-        for node in members:
+        for node in self._nodes.members():
             self._absent_since.pop(node, None)
         if self._must_check_all_queues:
             self._create_delay_queues()
-        queues = list(self._queues_to_check.values())
-        if self._must_check_all_queues:
-            queues = list(self._broker.queues_by_id.values())
-        replacements = Replacements(self._nodes)
-        if self._must_check_all_queues:
-            # The lost nodes can be removed now, because the loop below replaces them in every
-            # queue's placement.
-            replacements.retire_lost_nodes(self._broker)
+            # The lost nodes can be removed now, because they still count as lost afterwards.
+            Replacements(self._nodes).retire_lost_nodes(self._broker)
+            self._due_queues.update(self._broker.queues_by_id)
+        else:
+            self._due_queues.update(self._queues_to_check)
         self._queues_to_check = {}
         self._must_check_all_queues = False
+        self._check_due_queues()
+
+    def resume(self) -> None:
+        """Continue with the backlogs."""
+        if self._due_queues:
+            self._check_due_queues()
+        if self._in_sync_proposals:
+            self._decide_in_sync_proposals()
+
+    def _check_due_queues(self) -> None:
+        batch = self.window.next_batch(self._due_queues)
+        if not batch:
+            return
+        self.succession.refresh()
+        members = self._nodes.members()
+        replacements = Replacements(self._nodes)
         loads = self._leader_counts.counts_for(members)
         changes: list[Change] = []
-        for queue in queues:
+        for queue in [self._due_queues.pop(queue_id) for queue_id in batch]:
             if queue.deleted or not queue.durable:
                 continue
             replaced = replacements.updated_placement(queue, self.latest_placement(queue))
             if replaced is not None:
-                changes.append(self._record_decision(queue, replaced))
-            placement = self._next_placement(queue, members, loads, now)
+                changes.append(self.record_decision(queue, replaced))
+            placement = self._next_placement(queue, members, loads, self._broker.now)
             if placement is not None:
-                changes.append(self._record_decision(queue, placement))
-        if changes:
-            self._commits.propose(changes)
+                changes.append(self.record_decision(queue, placement))
+        self.window.propose(changes)
 
     def first_leader(self, queue: Queue, client_node: str) -> str:
         """Choose the leader of a queue declared on `client_node`, avoiding draining nodes."""
@@ -242,7 +261,7 @@ class Placements:
     def propose_in_sync(self, queue: Queue, version: i64, in_sync: list[str]) -> None:
         """Ask the controller to record these nodes as in sync. Called on the queue's leader."""
         if self._nodes.is_controller:
-            self._decide_in_sync(self._nodes.own_id, queue.id, version, in_sync)
+            self._add_in_sync_proposal(self._nodes.own_id, queue.id, version, in_sync)
             return
         packer = Packer()
         packer.number(queue.id)
@@ -258,9 +277,27 @@ class Placements:
         while unpacker.has_more():
             in_sync.append(unpacker.text())
         if self._nodes.is_controller:
-            self._decide_in_sync(node, queue_id, version, in_sync)
+            self._add_in_sync_proposal(node, queue_id, version, in_sync)
 
-    def _decide_in_sync(self, node: str, queue_id: i64, version: i64, in_sync: list[str]) -> None:
+    def _add_in_sync_proposal(
+        self, node: str, queue_id: int, version: int, in_sync: list[str]
+    ) -> None:
+        self._in_sync_proposals[queue_id] = (node, version, in_sync)
+        if len(self._in_sync_proposals) == 1:
+            self._decide_in_sync_proposals()
+
+    def _decide_in_sync_proposals(self) -> None:
+        changes: list[Change] = []
+        for queue_id in self.window.next_batch(self._in_sync_proposals):
+            node, version, in_sync = self._in_sync_proposals.pop(queue_id)
+            change = self._decide_in_sync(node, queue_id, version, in_sync)
+            if change is not None:
+                changes.append(change)
+        self.window.propose(changes)
+
+    def _decide_in_sync(
+        self, node: str, queue_id: i64, version: i64, in_sync: list[str]
+    ) -> Change | None:
         """Update a queue's in-sync set as its leader proposed.
 
         A new placement version is written even if the set is unchanged, so that the leader learns
@@ -269,7 +306,9 @@ class Placements:
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else self.latest_placement(queue)
         if queue is None or placement is None or placement.version != version:
-            return
+            return None
+        if node != placement.leader:
+            return None
         members = self._nodes.members()
         agreed = [
             each
@@ -277,11 +316,10 @@ class Placements:
             if each == placement.leader
             or (each in in_sync and each in members and not self._is_damaged(each, queue))
         ]
-        if node == placement.leader:
-            self.propose(queue, placement.next_version(agreed, placement.replicas))
-            # Re-evaluate the queue, because an extra replica may have been kept only until the new
-            # replicas were in sync.
-            self.rules_changed(queue)
+        # Re-evaluate the queue, because an extra replica may have been kept only until the new
+        # replicas were in sync.
+        self.rules_changed(queue)
+        return self.record_decision(queue, placement.next_version(agreed, placement.replicas))
 
     def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
         """Remove an older node that has lost its replica from the queue's in-sync set."""
@@ -398,7 +436,7 @@ class Placements:
 
     def propose(self, queue: Queue, placement: Placement) -> None:
         """Replicate a new placement to all nodes."""
-        self._commits.propose([self._record_decision(queue, placement)])
+        self._commits.propose([self.record_decision(queue, placement)])
 
     def decided_settings(self, queue: Queue) -> Settings:
         """Return a queue's newest settings, even if they are not applied yet."""
@@ -409,7 +447,8 @@ class Placements:
         self._settings[queue.id] = settings
         self._commits.propose([self._definition_change(queue, self.latest_placement(queue))])
 
-    def _record_decision(self, queue: Queue, placement: Placement) -> Change:
+    def record_decision(self, queue: Queue, placement: Placement) -> Change:
+        """Make `placement` a queue's latest placement. The caller must propose the result."""
         # Only in-sync replicas may lead, so there must always be at least one.
         assert placement.in_sync, "no node is in sync"
         assert placement.leader in placement.replicas, placement.leader

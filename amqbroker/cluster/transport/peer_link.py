@@ -43,6 +43,8 @@ class PeerLink:
         self.id = member_id
         self.last_received_at = now
         self.reader = PacketReader()
+        # The received packets that wait for the budget of a later turn (pace.py).
+        self.unprocessed_packets: deque[Packet] = deque()
         self.writer = PacketWriter()
         # The queue changes that follow the messages in `writer`.
         self.changes = Changes()
@@ -118,6 +120,13 @@ class PeerLink:
         self.peer_done_position = max(self.peer_done_position, packet.done_position)
         while self._in_flight and self._in_flight[0][0] <= self.peer_seen_position:
             self._in_flight_bytes -= self._in_flight.popleft()[1]
+
+    def limit_to_stored(self, limit: i64) -> i64:
+        """Lower a position to the one that the peer has stored, if confirms wait for the peer. A
+        `limit` of -1 means no limit.
+        """
+        stored = self.peer_stored_position
+        return stored if stored < self.required_position and not 0 <= limit < stored else limit
 
     def bytes_in_flight(self) -> i64:
         """Return the number of bytes that are encoded but unacknowledged."""

@@ -182,3 +182,12 @@ CONNECTION_LOST: Final = 66
 NEEDS_PROMPT_ACK: Final = frozenset(
     (PUBLISH, APPEND, APPEND_RUN, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE)
 )
+
+# The message types that a peer may send for thousands of queues or clients at once. Each counts as
+# a step of the turn's budget (pace.py).
+PACED_KINDS: Final = frozenset(
+    (
+        *(FOLLOW, MIRROR_RANGES, NOT_FOLLOWING, PUBLISH_NUMBERS, REPLICA_STATES, IN_SYNC),
+        *(CLAIM, SESSION, SESSION_END, DELETE_REQUEST),
+    )
+)

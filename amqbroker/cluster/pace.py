@@ -1,0 +1,64 @@
+"""Spreads cluster work that concerns many queues over several turns.
+
+A component keeps the ids of the queues that it has yet to process in a *backlog*. It processes the
+first few at once, and continues in each later turn (`ClusterGateway.progress`). All backlogs share
+one budget per turn with the packets from other nodes. Work on a few queues is thus never delayed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from itertools import islice
+from typing import Final, final
+
+# The budget of a turn, in steps. A step is a change of one queue's placement, or work of similar
+# cost, and takes some tens of microseconds.
+STEPS_PER_TURN: Final = 128
+# Each backlog gets this fraction of the budget even if others have used it up, so none can starve.
+MINIMUM_SHARE_DIVISOR: Final = 8
+# Searching this many of a channel's deliveries counts as one step.
+DELIVERIES_PER_STEP: Final = 512
+
+
+@final
+class Pace:
+    """The budget of the current turn."""
+
+    def __init__(self) -> None:
+        self.steps_per_turn = STEPS_PER_TURN
+        # Whether the last turn left work that can continue without new input.
+        self.is_behind = False
+        self._spent = 0
+        self._has_postponed = False
+
+    def is_used_up(self) -> bool:
+        return self._spent >= self.steps_per_turn
+
+    def allowance(self) -> int:
+        """Return the number of steps that a backlog may take now."""
+        minimum = max(self.steps_per_turn // MINIMUM_SHARE_DIVISOR, 1)
+        return max(self.steps_per_turn - self._spent, minimum)
+
+    def spend(self, steps: int) -> None:
+        self._spent += steps
+
+    def postpone(self) -> None:
+        """Request another turn, because the budget did not cover all work."""
+        self._has_postponed = True
+
+    def next_batch(self, backlog: Collection[int], count_max: int = 1 << 30) -> list[int]:
+        """Return the first ids of a backlog, up to `count_max`, and spend a step on each. The
+        caller removes them from the backlog.
+        """
+        due = max(min(len(backlog), count_max), 0)
+        count = min(due, self.allowance())
+        self.spend(count)
+        if count < due:
+            self.postpone()
+        return list(islice(backlog, count))
+
+    def end_turn(self) -> None:
+        """Renew the budget."""
+        self.is_behind = self._has_postponed
+        self._has_postponed = False
+        self._spent = 0
