@@ -21,6 +21,7 @@ The main kinds of run:
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
                   faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,
                   last-node-erased and replaced-witness are scripted
+    paced         one of several other kinds, on nodes that process one queue per turn (paced.py)
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
 code is 1. A run that exceeds a million turns is reported in the same way, as a livelock. --break
@@ -44,6 +45,7 @@ from tests.sim import (
     members,
     messages,
     mixed,
+    paced,
     returning_clients,
 )
 from tests.sim.bad_disks import runs as disk_runs
@@ -66,6 +68,7 @@ RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
 RUNS |= slow_disk_runs.KINDS
 RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
+RUNS["paced"] = paced.play
 
 
 def attempt(task):

@@ -5,6 +5,7 @@ from random import Random
 from amqbroker.cluster.join import Identity
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.register import Member
+from amqbroker.cluster.pace import STEPS_PER_TURN
 from amqbroker.node import Node
 from amqbroker.queues.placement import REMOTE_LEADER
 from tests.support.store.keys import DiskKeys
@@ -100,6 +101,7 @@ class ClusterNode(NodeBroker):
         assert self.cluster.turn_count <= TURNS_MAX, (
             f"livelock: no end after {TURNS_MAX} turns, at simulated time {self.cluster.now:.3f}"
         )
+        self.node.cluster.nodes.pace.steps_per_turn = self.cluster.steps_per_turn(self)
         damage = self.node.broker.turn.damage
         if damage.set_aside_reason and self.can_set_aside:
             self.set_aside_reasons.append(damage.set_aside_reason)
@@ -161,6 +163,10 @@ class MemoryCluster(Broker):
 
     def create_node(self, name):
         return ClusterNode(self, name)
+
+    def steps_per_turn(self, node):
+        """Return a node's budget for work on many queues (amqbroker/cluster/pace.py)."""
+        return STEPS_PER_TURN
 
     # The interface that single-broker tests use.
 

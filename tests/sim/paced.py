@@ -1,0 +1,37 @@
+"""Other kinds of run, on nodes whose budget for work on many queues is a single step per turn.
+
+The few queues of a run then fill the backlogs as thousands do in a real cluster, and faults strike
+while a failover, a handover or the loss of a connection has reached only some of the queues.
+"""
+
+from functools import partial
+from unittest.mock import patch
+
+from tests.sim import broken_links, messages, mixed
+from tests.sim.bad_disks import runs as disk_runs
+from tests.sim.features import runs
+from tests.sim.slow_disks import runs as slow_disk_runs
+from tests.sim.streams import runs as stream_runs
+from tests.support.cluster.memory import MemoryCluster
+
+KINDS = (
+    broken_links.play,
+    messages.play,
+    messages.hand_over,
+    partial(mixed.play, "mixed"),
+    *(partial(runs.play, name) for name in ("features", "second-failures", "stalls", "isolations")),
+    partial(stream_runs.play, "stream-failures"),
+    partial(disk_runs.play, "bad-disks"),
+    slow_disk_runs.KINDS["slow-disks"],
+)
+
+
+def _smallest_budget(_cluster, node):
+    # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
+    return 1 + len(node.node.broker.queues_by_id) // 8
+
+
+def play(seed):
+    """Play the kind of run that the seed selects, and return the number of confirmed messages."""
+    with patch.object(MemoryCluster, "steps_per_turn", _smallest_budget):
+        return KINDS[seed % len(KINDS)](seed)
