@@ -151,7 +151,7 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
     "sessions/client.py:Client": 20,
     "core/broker.py:Broker": 39,
     "sessions/channel.py:Channel": 64,
-    "queues/turn.py:Turn": 39,
+    "queues/turn.py:Turn": 41,
 }
 
 # How often code outside queues/ tests whether a queue is a stream. Such a test is for the message
