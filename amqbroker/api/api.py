@@ -89,6 +89,12 @@ class Api:
         assert isinstance(result, Rows), command
         return _rows_as_dicts(result)
 
+    def visible_vhosts(self, request: Request) -> list[str]:
+        """Return the virtual host that the request path names, or all that the user may view."""
+        if named := request.path_param("vhost"):
+            return [named]
+        return [name for name in self.broker.vhosts if may_view_contents(request.user, name)]
+
     async def iter_visible_rows(
         self, command: str, request: Request, **arguments: object
     ) -> Iterator[Item]:
@@ -96,19 +102,18 @@ class Api:
 
         If the request path names a virtual host, only that virtual host's rows are returned.
         """
-        vhosts = [request.path_param("vhost")]
-        if vhosts == [""]:
-            vhosts = [name for name in self.broker.vhosts if may_view_contents(request.user, name)]
-            if len(vhosts) == len(self.broker.vhosts):
-                vhosts = [""]
+        vhosts = self.visible_vhosts(request)
+        if not request.path_param("vhost") and len(vhosts) == len(self.broker.vhosts):
+            vhosts = [""]
         found = [await self.iter_rows(command, vhost=vhost, **arguments) for vhost in vhosts]
         return chain.from_iterable(found)
 
 
 def _rows_as_dicts(result: Rows) -> Iterator[Item]:
+    columns = result.columns
     try:
         for row in result.rows:
-            yield dict(zip(result.columns, row, strict=True))
+            yield dict(zip(columns, row, strict=True))
     except ManagementError as error:
         raise to_api_error(error) from None
 

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from heapq import merge
-from typing import Final, Generic, TypeVar, final
+from operator import attrgetter
+from typing import Final, Generic, NamedTuple, TypeVar, final
 
 from amqbroker.api.columns import select_columns
 from amqbroker.api.http import Item, Raw, Request, bad_request, encode_json
@@ -25,6 +26,8 @@ SORT_CHUNK_SIZE: Final = 500
 
 # If the requested page lies within the first 1/N of a list, only that part is sorted.
 PARTIAL_SORT_DIVISOR: Final = 4
+# That part is sorted again for each chunk, so it must not be longer than this.
+PARTIAL_SORT_COUNT_MAX: Final = 5_000
 
 # The fields that define the default sort order, most significant first. Fields that an object lacks
 # sort as empty strings.
@@ -37,6 +40,7 @@ Rank = tuple[int, float, str]
 NUMBER_TYPES: Final = (int, float)
 NO_RANK: Final[Rank] = (0, 0.0, "")
 SortKey = tuple[Rank, tuple[str, ...]]
+_sort_key: Final = attrgetter("sort_key")
 # The sort key that marks an item as excluded by the name filter.
 FILTERED_OUT_KEY: Final[SortKey] = (NO_RANK, ())
 
@@ -68,24 +72,71 @@ def rank(value: object) -> Rank:
     return 1, 0.0, str(value)
 
 
-async def render_list(pace: Pacer, items: Iterable[Item | None], request: Request) -> object:
+class Page(NamedTuple):
+    """A page of a list. The first page has the number 1."""
+
+    number: int
+    size: int
+
+    @property
+    def start(self) -> int:
+        return (self.number - 1) * self.size
+
+    @property
+    def stop(self) -> int:
+        return self.number * self.size
+
+
+def requested_page(request: Request) -> Page:
+    """Return the page that the query selects. Raises 400."""
+    number = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
+    return Page(number, request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX))
+
+
+def page_document(page: Page, items: list[T], filtered_count: int, total_count: int) -> Item:
+    """Return a page's items with the pagination counts."""
+    return {
+        "filtered_count": filtered_count,
+        "item_count": len(items),
+        "items": items,
+        "page": page.number,
+        "page_count": -(-filtered_count // page.size),
+        "page_size": page.size,
+        "total_count": total_count,
+    }
+
+
+def _default_order(item: Item) -> tuple[str, ...]:
+    return tuple([str(item.get(name, "")) for name in DEFAULT_SORT_FIELDS])
+
+
+async def render_list(
+    pace: Pacer,
+    items: Iterable[Item | None],
+    request: Request,
+    order: Callable[[Item], tuple[str, ...]] = _default_order,
+) -> object:
     """Filter, sort and paginate items as the request specifies. None items are skipped.
+
+    `order` gives the order of items that are equal in the requested sort field.
 
     Each item is encoded as soon as it is produced, so that few dicts exist at a time. Freeing
     10,000 dicts at once would stall AMQP clients.
     """
     matches = name_predicate(request)
-    sort = request.query.get("sort", "").split(".")
+    sort = request.query["sort"].split(".") if request.query.get("sort") else None
+    has_columns = bool(request.query.get("columns"))
 
     def entry(item: Item | None) -> Entry[Raw] | None:
         if item is None:
             return None
-        names = [value_at(item, path) for path in SEARCHED_FIELDS] if matches else []
-        if matches and not any(matches(str(name)) for name in names if name is not None):
-            return Entry(FILTERED_OUT_KEY, Raw())
-        order = tuple([str(item.get(name, "")) for name in DEFAULT_SORT_FIELDS])
-        sort_key = (rank(value_at(item, sort)), order)
-        return Entry(sort_key, Raw(encode_json(select_columns(item, request))))
+        if matches is not None:
+            names = [value_at(item, path) for path in SEARCHED_FIELDS]
+            if not any(matches(str(name)) for name in names if name is not None):
+                return Entry(FILTERED_OUT_KEY, Raw())
+        sort_key = (NO_RANK if sort is None else rank(value_at(item, sort)), order(item))
+        selected = select_columns(item, request) if has_columns else item
+        return Entry(sort_key, Raw(encode_json(selected)))
 
     return await sort_and_paginate(pace, map(entry, items), request)
 
@@ -94,27 +145,15 @@ async def sort_and_paginate(
     pace: Pacer, entries: Iterable[Entry[T] | None], request: Request
 ) -> list[T] | Item:
     """Return the sorted items, or the requested page of them with the pagination counts."""
-    page = request.number("page", 1, PAGE_MAX) if is_paged(request) else 1
-    size = request.number("page_size", PAGE_SIZE, PAGE_SIZE_MAX)
+    page = requested_page(request)
     all_entries = await pace.collect(entries)
     found = [each for each in all_entries if each.sort_key is not FILTERED_OUT_KEY]
     reverse = request.flag("sort_reverse")
-    if is_paged(request) and page * size < len(found) // PARTIAL_SORT_DIVISOR:
-        ordered = await _first_entries(pace, found, page * size, reverse)
-    else:
-        ordered = await _sort_in_chunks(pace, found, reverse)
     if not is_paged(request):
-        return [each.value for each in ordered]
-    page_items = [each.value for each in ordered[(page - 1) * size : page * size]]
-    return {
-        "filtered_count": len(found),
-        "item_count": len(page_items),
-        "items": page_items,
-        "page": page,
-        "page_count": -(-len(found) // size),
-        "page_size": size,
-        "total_count": len(all_entries),
-    }
+        return [each.value for each in await _sort_in_chunks(pace, found, reverse)]
+    ordered = await first_entries(pace, found, page.stop, reverse)
+    items = [each.value for each in ordered[page.start :]]
+    return page_document(page, items, len(found), len(all_entries))
 
 
 def is_paged(request: Request) -> bool:
@@ -139,14 +178,12 @@ def name_predicate(request: Request) -> Callable[[str], bool] | None:
         raise bad_request(f"name is not a valid regular expression: {error}") from None
 
 
-def _sort_key(entry: Entry[T]) -> SortKey:
-    return entry.sort_key
-
-
-async def _first_entries(
+async def first_entries(
     pace: Pacer, entries: list[Entry[T]], count: int, reverse: bool
 ) -> list[Entry[T]]:
-    """Return the first `count` entries in sort order, without sorting the whole list."""
+    """Return the first `count` entries in sort order."""
+    if count >= min(len(entries) // PARTIAL_SORT_DIVISOR, PARTIAL_SORT_COUNT_MAX):
+        return (await _sort_in_chunks(pace, entries, reverse))[:count]
     best: list[Entry[T]] = []
 
     def add_chunk(start: int) -> None:

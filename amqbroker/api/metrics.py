@@ -10,14 +10,15 @@ Source: RabbitMQ's `prometheus_rabbitmq_core_metrics_collector`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache, partial
 from itertools import islice
 from typing import Final, final
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
 
 from amqbroker import __version__
 from amqbroker.admin.recount import current_census
@@ -50,8 +51,9 @@ from amqbroker.server.pauses import PAUSE_BOUNDS_S
 from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
-ROWS_PER_STEP: Final = 20
-HEADER_LINES: Final = 2
+ROWS_PER_STEP: Final = 100
+# The number of formatted values that are cached. Most samples have one of a few values.
+VALUE_TEXTS_MAX: Final = 1024
 PREFIX: Final = "rabbitmq_"
 DETAILED_PREFIX: Final = "rabbitmq_detailed_"
 CLUSTER_METRIC_PREFIX: Final = "rabbitmq_cluster_"
@@ -323,26 +325,44 @@ def _render_in_batches(
     vhosts: list[str],
     prefix: str,
 ) -> Iterator[bytes]:
-    """Render the rows in small batches, yielding one chunk of text per metric and batch.
+    """Render the rows in small batches, yielding each metric's header, and then one chunk of
+    text per metric and batch.
 
     Only one batch is in memory at a time, because freeing 10,000 rows at once would stall AMQP
     clients.
     """
-    is_first = True
-    while (batch := list(islice(rows, ROWS_PER_STEP))) or is_first:
-        if vhosts:
-            batch = [row for row in batch if row["vhost"] in vhosts]
-        named = [{label: _label_value(row[key]) for label, key in labels.items()} for row in batch]
-        for each in specs:
-            samples = [(names, each.value(row)) for names, row in zip(named, batch, strict=True)]
-            text = render_metric(_metric(each.name, each.kind, each.help_text, samples, prefix))
-            yield text if is_first else text.split(b"\n", HEADER_LINES)[HEADER_LINES]
-        is_first = False
+    names = [_sample_name(prefix + each.name, each.kind) for each in specs]
+    for each in specs:
+        yield render_metric(_metric(each.name, each.kind, each.help_text, [], prefix))
+    # prometheus_client would encode an object's labels again for each of its many samples.
+    in_order = sorted(labels.items())
+    while batch := list(islice(rows, ROWS_PER_STEP)):
+        labelled = [
+            (",".join([f'{label}="{_label_text(row[key])}"' for label, key in in_order]), row)
+            for row in batch
+            if not vhosts or row["vhost"] in vhosts
+        ]
+        for name, each in zip(names, specs, strict=True):
+            read = each.value
+            lines = [
+                f"{name}{{{text}}} {_value_text(value)}\n"
+                for text, row in labelled
+                if (value := read(row)) is not None
+            ]
+            yield "".join(lines).encode()
 
 
-def _label_value(name: str) -> str:
-    """Convert an AMQP name to a label value, replacing any invalid UTF-8."""
-    return name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+_value_text: Final[Callable[[float], str]] = lru_cache(VALUE_TEXTS_MAX)(floatToGoString)
+
+
+def _sample_name(name: str, kind: str) -> str:
+    return f"{name}_total" if kind == COUNTER else name
+
+
+def _label_text(name: str) -> str:
+    """Convert an AMQP name to an escaped label value, replacing any invalid UTF-8."""
+    text = name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+    return text.replace("\\", "\\\\").replace("\n", "\\n").replace('"', '\\"')
 
 
 def _metric(
@@ -353,7 +373,7 @@ def _metric(
     prefix: str = PREFIX,
 ) -> Metric:
     metric = Metric(prefix + name, help_text, kind)
-    full = f"{metric.name}_total" if kind == COUNTER else metric.name
+    full = _sample_name(metric.name, kind)
     for labels, value in samples:
         if value is not None:
             metric.add_sample(full, labels, float(value))

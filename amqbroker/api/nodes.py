@@ -130,6 +130,8 @@ def _with_rates(counts: Item, series: Item) -> Item:
 
 async def _count_visible_rows(api: Api, command: str, request: Request) -> int:
     """Count the rows that a listing command returns for the virtual hosts the user may view."""
+    if command == "list_queues":
+        return sum(len(api.broker.vhosts[name].queues) for name in api.visible_vhosts(request))
     rows = await api.iter_visible_rows(command, request, columns=["vhost"])
     return len(await api.pacer.collect(True for _ in rows))
 

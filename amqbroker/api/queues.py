@@ -5,7 +5,7 @@ Sources: RabbitMQ's `rabbit_mgmt_wm_queues` and `_queue`, and the management plu
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from operator import itemgetter
 from typing import Final
 
 from amqbroker.api import access
@@ -13,14 +13,10 @@ from amqbroker.api.api import Api
 from amqbroker.api.columns import select_columns
 from amqbroker.api.http import Item, Request, Response, bad_request, created, no_content, not_found
 from amqbroker.api.lists import (
-    FILTERED_OUT_KEY,
-    Entry,
     is_paged,
-    name_predicate,
-    rank,
     render_list,
-    sort_and_paginate,
 )
+from amqbroker.api.queue_pages import apply_filters, select_page
 from amqbroker.api.samples import add_samples, rate_details, requested_range
 from amqbroker.api.topology import consumer_details, normalize_row
 from amqbroker.management.columns import ApiVisibility
@@ -40,8 +36,6 @@ QUEUE_FIELDS: Final = tuple(
 # The default `count` when listing unacknowledged messages or blocked message groups.
 DEFAULT_COUNT: Final = 100
 COUNT_MAX: Final = 1000
-# The columns by which the query can filter the list of queues.
-FILTERS: Final = ("type", "state")
 # Maps values of `?sort=` to the column to sort by. With these values, a page can be selected
 # without fetching every queue's statistics.
 SORT_COLUMNS: Final = {
@@ -77,57 +71,22 @@ def _format_queue(row: Item) -> Item:
     return normalize_row(row)
 
 
-def _query_filters(request: Request) -> dict[str, str]:
-    """Return the `type` and `state` filters given in the query."""
-    return {name: request.query[name] for name in FILTERS if request.query.get(name)}
-
-
-def _apply_filters(rows: Iterator[Item], request: Request) -> Iterator[Item | None]:
-    """Iterate over the queues, yielding None for each one that fails the query's filters."""
-    wanted = _query_filters(request).items()
-    if not wanted:
-        return rows
-    return (row if all(row[name] == value for name, value in wanted) else None for row in rows)
-
-
 async def queues(api: Api, request: Request) -> Response:
     """List all queues, or those of one virtual host."""
     columns = BASIC_FIELDS if request.flag("disable_stats") else QUEUE_FIELDS
     sort_column = SORT_COLUMNS.get(request.query.get("sort", ""))
     if sort_column is not None and is_paged(request):
         return Response(await _page_of_queues(api, request, columns, sort_column))
-    rows = _apply_filters(
-        await api.iter_visible_rows("list_queues", request, columns=list(columns)), request
-    )
-    return Response(
-        await render_list(api.pacer, (row and _format_queue(row) for row in rows), request)
-    )
+    rows = await api.iter_visible_rows("list_queues", request, columns=list(columns))
+    items = (row and _format_queue(row) for row in apply_filters(rows, request))
+    return Response(await render_list(api.pacer, items, request, itemgetter("vhost", "name")))
 
 
 async def _page_of_queues(
     api: Api, request: Request, columns: tuple[str, ...], sort_column: str
 ) -> Item:
-    """Return one page of queues.
-
-    Sorting and filtering use only a few cheap columns. The full statistics are fetched just for the
-    queues on the page.
-    """
-    matches = name_predicate(request)
-
-    def entry(row: Item | None) -> Entry[tuple[str, str]] | None:
-        if row is None:
-            return None
-        key = (str(row["vhost"]), str(row["name"]))
-        if matches is not None and not matches(key[1]):
-            return Entry(FILTERED_OUT_KEY, key)
-        return Entry((rank(row[sort_column]), key), key)
-
-    key_columns = list(dict.fromkeys(["vhost", "name", sort_column, *_query_filters(request)]))
-    rows = _apply_filters(
-        await api.iter_visible_rows("list_queues", request, columns=key_columns), request
-    )
-    page = await sort_and_paginate(api.pacer, map(entry, rows), request)
-    assert isinstance(page, dict), page
+    """Return one page of queues. The full statistics are fetched just for the queues on it."""
+    page = await select_page(api, request, sort_column)
     keys, known = page["items"], {}
     intervals, step = requested_range(request, "lengths")
     at_ms = int(api.broker.turn.sample_number) * SAMPLE_INTERVAL_S * 1000

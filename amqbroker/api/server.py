@@ -42,6 +42,8 @@ LONG_POLLS_MAX: Final = 256
 # The timeout for a client that stops reading a response or is idle between requests.
 IDLE_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 64 * 1024
+# The number of items of a list that are encoded together.
+ITEMS_PER_PART: Final = 50
 # The size limit for a request header, unless it may contain a token.
 HEADER_BYTES_MAX: Final = 8190
 HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosniff"}
@@ -325,10 +327,11 @@ def _coalesce(chunks: list[bytes]) -> Iterator[bytes]:
 
 
 async def encode_in_slices(pace: Pacer, document: object) -> list[bytes]:
-    """Encode a document as JSON chunks. A list is encoded item by item, in time slices."""
+    """Encode a document as JSON chunks. A list is encoded in parts, in time slices."""
     if not isinstance(document, list) or not document:
         return [encode_json(document)]
     items = await pace.collect(
-        (b"," if index else b"[") + encode_json(item) for index, item in enumerate(document)
+        (b"," if start else b"[") + encode_json(document[start : start + ITEMS_PER_PART])[1:-1]
+        for start in range(0, len(document), ITEMS_PER_PART)
     )
     return [*items, b"]"]

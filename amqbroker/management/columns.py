@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
+from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar, final
 
 T = TypeVar("T")
@@ -37,6 +38,8 @@ class Gauge(NamedTuple):
 class Column(Generic[T]):
     """A column in a listing of objects of type T.
 
+    `getter` is a function, or the path of an attribute of the object, which is faster to read.
+
     `since` is the first minor release that has the column. Older nodes are not asked for the
     column, and their rows contain null instead. The other options apply to queues only:
 
@@ -49,7 +52,7 @@ class Column(Generic[T]):
     def __init__(
         self,
         name: str,
-        getter: Callable[[T], object],
+        getter: Callable[[T], object] | str,
         *,
         since: int = 0,
         leader_only: bool = False,
@@ -58,7 +61,10 @@ class Column(Generic[T]):
         gauges: tuple[Gauge, ...] = (),
     ) -> None:
         self.name = name
-        self.getter = getter
+        self.attribute = getter if isinstance(getter, str) else ""
+        self.getter: Callable[[T], object] = (
+            attrgetter(getter) if isinstance(getter, str) else getter
+        )
         self.since = since
         self.leader_only = leader_only
         self.in_api = in_api

@@ -13,41 +13,35 @@ Source: the info keys of RabbitMQ's `rabbit_amqqueue`, `rabbit_exchange`, `rabbi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from difflib import get_close_matches
 from itertools import chain
+from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
-from amqbroker.management import queue_nodes
 from amqbroker.management.columns import Column
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.idle import idle_reason
-from amqbroker.management.ledgers import queue_ledger
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.policies import policy_of_exchange, policy_of_queue
+from amqbroker.management.pids import channel_pid, connection_pid_of, consumer_pid
+from amqbroker.management.policies import policy_of_exchange
 from amqbroker.management.queue_columns import QUEUE_COLUMNS
+from amqbroker.management.queue_item import QueueItem
 from amqbroker.management.statistics import (
     CHANNEL_COUNTERS,
-    COUNTER_INDEXES,
-    DELIVERY_COUNTERS,
-    READY_COUNT_INDEX,
     exchange_stats,
-    length_rate,
     message_stats,
     rate,
-    samples,
 )
 from amqbroker.management.values import table_to_json
-from amqbroker.queues import state_names, states
-from amqbroker.queues.arguments import queue_type
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.figures import memory_of
 from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.queue import Queue
+from amqbroker.queues.queue import Queue, QueueHost
+from amqbroker.queues.states import oldest_ready_s as oldest_ready_s
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import DONE, Client
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -58,8 +52,6 @@ T = TypeVar("T")
 Row = list[object]
 
 PROTOCOL: Final = "AMQP 0-9-1"
-# The number of samples per queue in a listing: five minutes of history.
-LISTED_SAMPLE_COUNT: Final = 60
 
 HANDSHAKE_STATES: Final = {
     handshake.HEADER_DUE: "starting",
@@ -111,7 +103,7 @@ class ListingSpec(Generic[T]):
 
         Invalid arguments raise `ManagementError` immediately, not during iteration.
         """
-        getters = [self.columns[column].getter for column in self.resolve_columns(columns)]
+        chosen = [self.columns[column] for column in self.resolve_columns(columns)]
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         if names is None:
             items = self.items(broker, vhosts)
@@ -120,26 +112,16 @@ class ListingSpec(Generic[T]):
         else:
             name_of = self.columns[self.resolve_columns(["name"])[0]].getter
             items = (item for item in self.items(broker, vhosts) if name_of(item) in names)
+        attributes = [column.attribute for column in chosen]
+        if len(attributes) > 1 and all(attributes):
+            return map(list, map(attrgetter(*attributes), items))
+        getters = [column.getter for column in chosen]
         return ([getter(item) for getter in getters] for item in items)
 
 
 def connection_pid(client: Client) -> str:
     """Return a connection's pid, such as `<12>`."""
-    return _pid(client.id)
-
-
-def _pid(connection_id: int) -> str:
-    return f"<{connection_id}>" if connection_id else ""
-
-
-def channel_pid(channel: Channel) -> str:
-    """Return a channel's pid, such as `<12.1>`."""
-    return f"<{channel.client.id}.{channel.number}>"
-
-
-def _consumer_pid(consumer: Consumer | None) -> str:
-    """Return the pid of the consumer's channel, or "" if it has none."""
-    return channel_pid(consumer.channel) if isinstance(consumer, ChannelConsumer) else ""
+    return connection_pid_of(client.id)
 
 
 def _consumer_user(consumer: Consumer) -> str:
@@ -177,142 +159,6 @@ def channel_name(channel: Channel) -> str:
 # Queues.
 
 
-class ConsumerName(NamedTuple):
-    """A consumer's channel pid and tag. Both are empty if there is no consumer."""
-
-    pid: str
-    tag: str
-
-
-def _consumer_name(consumer: Consumer | None) -> ConsumerName:
-    return ConsumerName(_consumer_pid(consumer), "" if consumer is None else consumer.tag)
-
-
-class QueueItem(NamedTuple):
-    """A queue in a listing, with helper methods for the column getters in queue_columns.py."""
-
-    vhost: VirtualHost
-    queue: Queue
-    broker: Broker
-
-    def type_name(self) -> str:
-        """Return the queue's type."""
-        return queue_type(self.queue.arguments)
-
-    def owner_pid(self) -> str:
-        """Return the pid of the connection that owns an exclusive queue."""
-        return _pid(self.queue.owner)
-
-    def arguments(self) -> dict[str, object]:
-        """Return the queue's arguments as JSON."""
-        return table_to_json(self.queue.arguments)
-
-    def policy(self) -> Mapping[str, object]:
-        """Return the names and the merged definition of the queue's policies."""
-        return policy_of_queue(self.queue)
-
-    def state(self) -> str:
-        """Return `running`, `paused` or `down`."""
-        if self.queue.role == REMOTE_LEADER:
-            return "down"
-        return "paused" if self.queue.consumers.is_paused else "running"
-
-    def ledger(self) -> dict[str, object]:
-        """Return the counts that say where the queue's messages went."""
-        return queue_ledger(self.queue)
-
-    def count_in(self, state: str) -> int:
-        """Return the number of the queue's messages that are in `state`."""
-        return states.count_in(self.queue, state)
-
-    def bytes_in(self, state: str) -> int:
-        """Return the total body size of the queue's messages that are in `state`."""
-        return states.bytes_in(self.queue, state)
-
-    def oldest_age_s(self, state: str) -> float:
-        """Return the age, in seconds, of the queue's oldest message in `state`."""
-        return states.oldest_age_s(self.queue, state)
-
-    def oldest_ready_s(self) -> float:
-        """Return the age of the oldest ready or blocked message."""
-        return oldest_ready_s(self.queue)
-
-    def paged_out_count(self) -> int:
-        """Return the number of ready messages that are only on disk."""
-        return self.queue.type.paged_out_count(self.queue)
-
-    def bytes_in_memory(self) -> int:
-        """Return the total body size of the ready messages that are in memory."""
-        stream = self.queue.stream
-        if stream is not None:
-            return sum(len(entry.message.body) for entry in stream.storage.entries().values())
-        return sum(int(line.ready.body_bytes) for line in self.queue.lines())
-
-    def memory(self) -> int:
-        """Return the memory used by the queue and its ready messages, in bytes."""
-        return memory_of(self.queue)
-
-    def exclusive_consumer(self) -> ConsumerName:
-        """Return the channel pid and tag of the exclusive consumer, if any."""
-        consumers = self.queue.consumers
-        return _consumer_name(consumers.all[0] if consumers.has_exclusive() else None)
-
-    def active_consumer(self) -> ConsumerName:
-        """Return the channel pid and tag of the single active consumer, if any."""
-        consumers = self.queue.consumers
-        return _consumer_name(consumers.active_consumer if consumers.is_single_active else None)
-
-    def leader(self) -> str:
-        """Return the name of the leader's node."""
-        return queue_nodes.leader_of(self.broker, self.queue)
-
-    def in_sync_nodes(self) -> list[str]:
-        """Return the nodes whose replicas are in sync."""
-        return queue_nodes.in_sync_nodes(self.broker, self.queue)
-
-    def members(self) -> list[str]:
-        """Return the nodes that have a replica of a quorum queue or stream."""
-        return queue_nodes.members(self.broker, self.queue)
-
-    def online_members(self) -> list[str]:
-        """Return the running nodes that have a replica of a quorum queue or stream."""
-        return queue_nodes.online_members(self.broker, self.queue)
-
-    def mirrors(self) -> list[str]:
-        """Return the nodes that mirror a classic queue."""
-        return queue_nodes.mirrors(self.broker, self.queue)
-
-    def mirrors_in_sync(self) -> list[str]:
-        """Return the mirrors that are in sync."""
-        return queue_nodes.mirrors_in_sync(self.broker, self.queue)
-
-    def ready_samples(self) -> list[int]:
-        """Return the number of ready messages in each recent sample, newest first."""
-        return samples(
-            self.queue.traffic.history,
-            _sample_number(self.broker),
-            (READY_COUNT_INDEX,),
-            LISTED_SAMPLE_COUNT,
-        )
-
-    def rate(self, *counters: str) -> float:
-        """Return the combined rate of these traffic counters, per second."""
-        indexes = tuple(COUNTER_INDEXES[name] for name in counters)
-        return rate(self.queue.traffic.history, _sample_number(self.broker), indexes)
-
-    def delivery_rate(self) -> float:
-        """Return the rate of deliveries and gets, per second."""
-        return self.rate(*DELIVERY_COUNTERS)
-
-    def length_rate(self, name: str) -> dict[str, object]:
-        """Return the change per second of the message count `name`, such as `messages_ready`."""
-        return length_rate(self.queue.traffic.history, _sample_number(self.broker), name)
-
-    def message_stats(self) -> dict[str, object]:
-        """Return the traffic counters and their rates."""
-        return message_stats(self.queue.traffic, _sample_number(self.broker))
-
-
 def _sample_number(broker: Broker) -> int:
     """Return the number of the latest statistics sample."""
     return int(broker.turn.sample_number)
@@ -320,7 +166,7 @@ def _sample_number(broker: Broker) -> int:
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
     for vhost, queue in _all_queues(vhosts):
-        if _is_reported_here(broker, queue):
+        if broker.cluster is None or _is_reported_here(broker, queue):
             yield QueueItem(vhost, queue, broker)
 
 
@@ -362,13 +208,6 @@ def rows_of_down_queues(broker: Broker, columns: list[str]) -> Iterator[dict[str
                 yield {name: QUEUES.columns[name].getter(item) for name in columns}
             else:
                 yield None
-
-
-def oldest_ready_s(queue: Queue) -> float:
-    """Return the age of the oldest message counted in `messages_ready`."""
-    return max(
-        states.oldest_age_s(queue, state) for state in (state_names.READY, state_names.BLOCKED)
-    )
 
 
 QUEUES: Final = ListingSpec("queues", ("name", "messages"), QUEUE_COLUMNS, _queues, _queues_named)
@@ -442,9 +281,13 @@ def _bindings_to(broker: Broker, vhosts: list[VirtualHost], name: str) -> Iterat
         if queue is not None and not queue.deleted:
             yield BindingItem(vhost, DEFAULT_EXCHANGE, default_exchange_binding(queue))
     for vhost, exchange, _ in _exchanges(broker, vhosts):
-        for binding in exchange.bindings():
-            if binding.destination.name == name:
-                yield BindingItem(vhost, exchange.name, binding)
+        found = [
+            binding
+            for kind in (QUEUE, EXCHANGE)
+            for binding in exchange.bindings_to(Destination(kind, name))
+        ]
+        for binding in sorted(found, key=attrgetter("serial")):
+            yield BindingItem(vhost, exchange.name, binding)
 
 
 def default_exchange_binding(queue: Queue) -> Binding:
@@ -636,9 +479,14 @@ class ConsumerItem(NamedTuple):
 
 
 def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerItem]:
-    for vhost, queue, _ in _queues(broker, vhosts):
-        for consumer in list(queue.consumers.all):
-            yield ConsumerItem(vhost, consumer)
+    by_vhost: dict[QueueHost | None, list[Queue]] = {vhost: [] for vhost in vhosts}
+    for queue in broker.turn.census.queues_with_consumers():
+        if queue.vhost in by_vhost:
+            by_vhost[queue.vhost].append(queue)
+    for vhost in vhosts:
+        for queue in sorted(by_vhost[vhost], key=attrgetter("id")):
+            if not queue.deleted:
+                yield from [ConsumerItem(vhost, consumer) for consumer in queue.consumers.all]
 
 
 CONSUMERS: Final[ListingSpec[ConsumerItem]] = ListingSpec(
@@ -654,7 +502,7 @@ CONSUMERS: Final[ListingSpec[ConsumerItem]] = ListingSpec(
     ),
     (
         Column("queue_name", lambda item: item.consumer.queue.name),
-        Column("channel_pid", lambda item: _consumer_pid(item.consumer)),
+        Column("channel_pid", lambda item: consumer_pid(item.consumer)),
         Column("consumer_tag", lambda item: item.consumer.tag),
         Column("ack_required", lambda item: not item.consumer.no_ack),
         Column("prefetch_count", lambda item: int(item.consumer.prefetch)),

@@ -21,7 +21,6 @@ from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, Manage
 from amqbroker.management.lookup import check_name, find_vhost, is_text
 from amqbroker.management.policy_settings import INTEGER_MAX, definition_error
 from amqbroker.queues.policies import ALL, APPLY_TO, Policies, Policy, effective_definition
-from amqbroker.queues.queue import Queue
 
 VALIDATION_FAILED: Final = "Validation failed\n\n"
 
@@ -76,11 +75,6 @@ def list_operator_policies(broker: Broker, vhost: str) -> list[dict[str, object]
     """Return the operator policies of a virtual host, lowest priority first."""
     found = find_vhost(broker, vhost)
     return [_policy_row(found, policy) for policy in reversed(found.operator_policies.ranked())]
-
-
-def policy_of_queue(queue: Queue) -> dict[str, object]:
-    """Return the names of a queue's policies ("" if none) and their merged definition."""
-    return _effective_policy_fields(queue.rules.policy, queue.rules.operator_policy)
 
 
 def policy_of_exchange(vhost: VirtualHost, exchange: Exchange) -> dict[str, object]:

@@ -16,19 +16,26 @@ from amqbroker.queues.figures import FULL_CAPACITY
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.traffic import SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS, History, Traffic
 
-QUEUE_COUNTERS: Final = (
+QUEUE_COUNTERS: Final[tuple[str, ...]] = (
     *("publish", "deliver", "deliver_no_ack", "get", "get_no_ack", "get_empty", "redeliver", "ack"),
 )
-CHANNEL_COUNTERS: Final = (*QUEUE_COUNTERS, "confirm", "return_unroutable", "drop_unroutable")
+CHANNEL_COUNTERS: Final[tuple[str, ...]] = (
+    *QUEUE_COUNTERS,
+    "confirm",
+    "return_unroutable",
+    "drop_unroutable",
+)
 # Maps traffic counter names to the names that the HTTP API uses for exchanges.
 EXCHANGE_COUNTERS: Final = {"publish": "publish_in", "publish_out": "publish_out"}
 DELIVERY_COUNTERS: Final = ("deliver", "deliver_no_ack", "get", "get_no_ack")
 COUNTER_INDEXES: Final = {name: index for index, name in enumerate(TRAFFIC_COUNTERS)}
+DELIVERY_INDEXES: Final = tuple([COUNTER_INDEXES[name] for name in DELIVERY_COUNTERS])
+DETAILS_NAMES: Final = {name: f"{name}_details" for name in TRAFFIC_COUNTERS}
 # The indexes of the ready and unacknowledged message counts in a sample. They come after the
 # traffic counters in the history of a queue, virtual host or node.
 READY_COUNT_INDEX: Final = len(TRAFFIC_COUNTERS)
 UNACKED_COUNT_INDEX: Final = READY_COUNT_INDEX + 1
-MESSAGE_COUNT_INDEXES: Final = {
+MESSAGE_COUNT_INDEXES: Final[dict[str, tuple[int, ...]]] = {
     "messages": (READY_COUNT_INDEX, UNACKED_COUNT_INDEX),
     "messages_ready": (READY_COUNT_INDEX,),
     "messages_unacknowledged": (UNACKED_COUNT_INDEX,),
@@ -56,10 +63,9 @@ def message_stats(
     for name in names:
         index = COUNTER_INDEXES[name]
         stats[name] = counters[index]
-        stats[f"{name}_details"] = {"rate": rate(traffic.history, sample_number, (index,))}
-    indexes = tuple(COUNTER_INDEXES[name] for name in DELIVERY_COUNTERS)
-    stats["deliver_get"] = sum(counters[index] for index in indexes)
-    stats["deliver_get_details"] = {"rate": rate(traffic.history, sample_number, indexes)}
+        stats[DETAILS_NAMES[name]] = {"rate": rate(traffic.history, sample_number, (index,))}
+    stats["deliver_get"] = sum([counters[index] for index in DELIVERY_INDEXES])
+    stats["deliver_get_details"] = {"rate": rate(traffic.history, sample_number, DELIVERY_INDEXES)}
     return stats
 
 

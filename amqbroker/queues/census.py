@@ -27,6 +27,7 @@ from amqbroker.queues.figures import (
     remote_figures_of,
 )
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.sorted_names import SortedNames
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import has_only_ready_messages, oldest_arrival
 
@@ -83,6 +84,7 @@ class Census:
         # The queues whose latest statistics sample differs from the one before.
         self.active: dict[Queue, None] = {}
         # The remaining attributes are always up to date.
+        self._names: dict[QueueHost, SortedNames] = {}
         self.streams: dict[Queue, None] = {}
         self.deduplicating: dict[Queue, None] = {}
         # The memory of all queues, excluding their messages.
@@ -100,6 +102,8 @@ class Census:
         self.queue_bytes += line_bytes(queue) * len(queue.lines())
         if queue.stream is not None:
             self.streams[queue] = None
+        if queue.vhost is not None and not queue.is_delay_queue:
+            self.names_in(queue.vhost).add(queue.name)
         self.rules_changed(queue)
 
     def remove(self, queue: Queue) -> None:
@@ -109,12 +113,15 @@ class Census:
         self.touch(queue)
         self._changed.pop(queue).add_to_totals(-1)
         self.queue_bytes -= line_bytes(queue) * len(queue.lines())
+        if queue.vhost is not None and not queue.is_delay_queue:
+            self.names_in(queue.vhost).remove(queue.name)
         self._forget_messages(queue)
         for each in (self._unsampled, self.consumed, self.active, self.streams, self.deduplicating):
             each.pop(queue, None)
 
     def forget_vhosts_except(self, vhosts: list[QueueHost]) -> None:
-        """Drop the totals of deleted virtual hosts."""
+        """Drop the totals and names of deleted virtual hosts."""
+        self._names = {each: self._names[each] for each in vhosts if each in self._names}
         self._totals = {each: self._totals[each] for each in vhosts if each in self._totals}
 
     def line_added(self, queue: Queue) -> None:
@@ -217,7 +224,19 @@ class Census:
         # The next sample takes an active queue out of `active`.
         _set_membership(self._unsampled, queue, is_active or needs_another)
 
-    # Totals.
+    # Queries.
+
+    def names_in(self, vhost: QueueHost) -> SortedNames:
+        """Return the names of a virtual host's queues, whichever node leads them."""
+        if vhost not in self._names:
+            self._names[vhost] = SortedNames()
+        return self._names[vhost]
+
+    def queues_with_consumers(self) -> list[Queue]:
+        """Return the served queues that have consumers now. This needs no recount."""
+        candidates = [queue for queue in self.consumed if queue.share is not None]
+        candidates.extend(self._changed)
+        return [each for each in candidates if each.consumers.all and each.role != REMOTE_LEADER]
 
     def totals(self, vhosts: list[QueueHost], leader: str | None = THIS_NODE) -> dict[str, int]:
         """Return the totals of the queues with this leader, or with any if `leader` is None."""

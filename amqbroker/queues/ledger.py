@@ -79,6 +79,8 @@ class Ledger:
 
     def counts(self, wanted: Sequence[Reason]) -> dict[str, int]:
         """Return the counts of these reasons by name, omitting those that are 0."""
+        if self._tally is None and self._acknowledged == 0:
+            return {}
         return {reason.name: self.count(reason) for reason in wanted if self.count(reason) > 0}
 
     def expected_count(self) -> int:

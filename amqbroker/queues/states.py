@@ -115,6 +115,13 @@ def oldest_age_s(queue: Queue, state: str) -> float:
     return max(0.0, queue.turn.now - oldest_arrival(queue, state))
 
 
+def oldest_ready_s(queue: Queue) -> float:
+    """Return the age of the oldest message counted in `messages_ready`."""
+    if queue.ready_count() == 0:
+        return 0.0
+    return max(oldest_age_s(queue, READY), oldest_age_s(queue, BLOCKED))
+
+
 def oldest_arrival(queue: Queue, state: str) -> float:
     """Return a time by which the oldest message in this state had arrived; infinity if there is no
     such message, or no sample has seen it yet.

@@ -161,6 +161,13 @@ class QueueType:
             size += int(line.ready.head_memory_bytes() + line.ready.tail_cost())
         return size
 
+    def body_bytes_in_memory(self, queue: Queue) -> int:
+        """Return the total body size of the ready messages that are in memory."""
+        size = 0
+        for line in queue.lines():
+            size += int(line.ready.body_bytes)
+        return size
+
     def is_active(self, consumer: Consumer) -> bool:
         """Return whether a consumer is active, rather than a standby for another consumer."""
         consumers = consumer.queue.consumers

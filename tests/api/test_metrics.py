@@ -1,11 +1,17 @@
 """The Prometheus metrics endpoints."""
 
 import urllib.request
+from itertools import cycle
+from operator import itemgetter
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from amqbroker.api import metrics
+from amqbroker.api.metric_table import COUNTER, GAUGE, MetricSpec, Source
 from tests.support.polling import wait_until
+
+KINDS = (COUNTER, GAUGE)
 
 
 @pytest.fixture
@@ -83,6 +89,21 @@ def test_each_detailed_family_serves_its_metrics(read, api, family, sample):
         connection.channel()
         found = {name for name, *_ in read(f"/metrics/detailed?family={family}")}
     assert {sample, "rabbitmq_identity_info"} <= found
+
+
+def test_per_object_samples_are_written_as_the_client_library_writes_them():
+    specs = [MetricSpec(None, kind, kind, "Help", Source(itemgetter("n"))) for kind in KINDS]
+    names = ["plain", 'a"b\\c\nd', "é\udcff", *map(str, range(metrics.ROWS_PER_STEP))]
+    values = cycle([0, 1, True, 0.25, None, 12_345_678_901, 1e22])
+    rows = [{"vhost": "/", "name": name, "n": next(values)} for name in names]
+    labels = {"vhost": "vhost", "queue": "name"}
+    texts = list(metrics._render_in_batches(iter(rows), specs, labels, [], "p_"))
+    samples = [
+        ({"vhost": "/", "queue": r["name"].replace("\udcff", "\ufffd")}, r["n"]) for r in rows
+    ]
+    for index, kind in enumerate(KINDS):
+        expected = metrics.render_metric(metrics._metric(kind, kind, "Help", samples, "p_"))
+        assert b"".join(texts[index :: len(KINDS)]) == expected
 
 
 def test_an_unknown_metrics_path_gets_404(read):

@@ -6,6 +6,7 @@ import pytest
 
 from amqbroker.management import policies
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
+from amqbroker.management.listing import QUEUES
 from tests.support.factories import Restartable
 
 
@@ -65,7 +66,9 @@ def test_the_effective_definition_merges_the_policy_and_the_operator_policy(
     queue, _ = broker.create_queue(vhost, "q", True, False, 0, {})
     policies.set_policy(broker, "/", "p", "^q$", {"max-length": 5, "overflow": "drop-head"})
     policies.set_operator_policy(broker, "/", "o", "", {"max-length": 3})
-    assert policies.policy_of_queue(queue) == {
+    columns = ["policy", "operator_policy", "effective_policy_definition"]
+    (row,) = QUEUES.rows(broker, columns, names=[queue.name])
+    assert dict(zip(columns, row, strict=True)) == {
         "policy": "p",
         "operator_policy": "o",
         "effective_policy_definition": {"max-length": 3, "overflow": "drop-head"},

@@ -38,6 +38,11 @@ def check_census(broker):
     assert set(census.remote_leaders()) == {q.leader for q in queues if q.role == REMOTE_LEADER}
     assert set(census.non_empty) == {queue for queue in served if held_count(queue)}
     assert set(census.consumed) == {queue for queue in served if queue.consumers.all}
+    assert set(census.queues_with_consumers()) == set(census.consumed)
+    for vhost in broker.vhosts.values():
+        names = census.names_in(vhost)
+        assert not names.sort_some(len(queues))
+        assert names.names == sorted(vhost.queues)
     assert set(census.active) <= set(served)
     assert set(census.streams) == {queue for queue in queues if queue.stream is not None}
     assert set(census.deduplicating) == {q for q in queues if q.deduplication is not None}

@@ -14,6 +14,7 @@ from typing import Annotated, Final, final
 import anyio
 
 from amqbroker.admin.commands.lists import add_list_command
+from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
@@ -51,6 +52,7 @@ class QueueCommands:
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
         add_list_command(commands, runner, On.ALL_NODES, listing.QUEUES)
+        add_queue_values_command(commands, runner)
         add_list_command(commands, runner, On.NAMED_NODE, listing.EXCHANGES)
         add_list_command(commands, runner, On.NAMED_NODE, listing.BINDINGS)
         add_list_command(commands, runner, On.ALL_NODES, listing.CONNECTIONS)

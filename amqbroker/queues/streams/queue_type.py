@@ -73,6 +73,10 @@ class _StreamType(QueueType):
         entries = _stream_of(queue).storage.entries().values()
         return sum(int(entry.message.cost) + ENTRY_OVERHEAD_BYTES for entry in entries)
 
+    def body_bytes_in_memory(self, queue: Queue) -> int:
+        entries = _stream_of(queue).storage.entries().values()
+        return sum([len(entry.message.body) for entry in entries])
+
     def is_active(self, consumer: Consumer) -> bool:
         return _stream_of(consumer.queue).cursors.is_active(consumer)
 
