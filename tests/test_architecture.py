@@ -157,7 +157,7 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
 # How often code outside queues/ tests whether a queue is a stream. Such a test is for the message
 # path, and for code that goes on to use the `Stream`. Elsewhere, ask `queue.type` for the property
 # that matters, such as `retains_messages`.
-STREAM_TEST_COUNT = 17
+STREAM_TEST_COUNT = 16
 
 # Entry points and dynamically imported modules, which no import statement mentions.
 ENTRY_POINTS = {
