@@ -173,6 +173,12 @@ class JsonFields:
             if name not in self.data:
                 raise bad_request(f"key_missing: {name}")
 
+    def allow_only(self, *names: str) -> None:
+        """Raise 400 if there is any other field."""
+        for name in self.data:
+            if name not in names:
+                raise bad_request(f"unknown field '{name[:64]}': use {', '.join(names)}")
+
     def text(self, name: str, default: str = "") -> str:
         """Return a string field."""
         value = self.data.get(name)

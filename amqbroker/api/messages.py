@@ -39,6 +39,7 @@ from amqbroker.queues.streams.stamps import OFFSET_HEADER
 from amqbroker.queues.streams.subscription import FIRST
 from amqbroker.sessions.access import TOPIC
 from amqbroker.sessions.publish_limits import may_publish
+from amqbroker.transfer.filter_syntax import parse_filter
 
 # The settlement outcome for each of RabbitMQ's `ackmode` values.
 ACK_MODES: Final = {
@@ -172,13 +173,24 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
     return await _messages_response(api, arguments, rows, outcome, encoding)
 
 
+def filter_of(fields: JsonFields) -> Item:
+    """Return the field `where`, which is a filter as an object or in its text form."""
+    where = fields.data.get("where")
+    try:
+        return parse_filter(where) if isinstance(where, str) else fields.table("where")
+    except ValueError as error:
+        raise bad_request(str(error)) from None
+
+
 def _peek_selection(api: Api, request: Request, fields: JsonFields) -> Item:
-    """Return the `state` and `offset` of a request, if given.
+    """Return the `state`, `where` and `offset` of a request, if given.
 
     Raise 400 for a stream without `offset`. RabbitMQ refuses that request too.
     """
     vhost, name = request.path_param("vhost"), request.path_param("name")
     selection: Item = {"state": fields.text("state")} if fields.text("state") else {}
+    if where := filter_of(fields):
+        selection["where"] = where
     queue = api.broker.vhosts[vhost].queues.get(name)
     if fields.has("offset"):
         selection["offset"] = 0 if fields.data["offset"] == FIRST else fields.number("offset", 0)
@@ -230,7 +242,7 @@ async def _lease_messages(
     lease = token_urlsafe(16)
     target = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
     try:
-        rows = await api.rows("lease_messages", lease=lease, **arguments, **_login_of(user))
+        rows = await api.rows("lease_messages", lease=lease, **arguments, **login_of(user))
         # The queue's leader has checked too, but it may not know of a change yet, or be too old.
         _check_access(api, user, arguments)
         if rows and outcome is not None:
@@ -245,7 +257,7 @@ async def _lease_messages(
         raise
 
 
-def _login_of(user: User) -> Item:
+def login_of(user: User) -> Item:
     """Return the arguments with which a lease or a move ends when its user loses access."""
     return {"user": user.qualified_name(), "expires_at_ms": user.expires_at_ms}
 
@@ -320,6 +332,8 @@ async def move(api: Api, request: Request) -> Response:
         request.path_param("name"),
     )
     fields.require("destination")
+    # A misspelt filter must not move every message.
+    fields.allow_only("destination", "rate", "count", "where", "wait")
     destination = fields.text("destination")
     access.check_permission(request.user, "read", "queue", name, vhost)
     if destination:
@@ -332,9 +346,9 @@ async def move(api: Api, request: Request) -> Response:
             destination=destination,
             rate=fields.number("rate", 0),
             count=fields.number("count", 0),
-            where=fields.table("where"),
+            where=filter_of(fields),
             wait=fields.flag("wait", True),
-            **_login_of(request.user),
+            **login_of(request.user),
         )
     )
 

@@ -19,6 +19,7 @@ from amqbroker.api import (
     messages,
     nodes,
     queues,
+    search,
     streams,
     topology,
 )
@@ -179,6 +180,12 @@ ROUTES: Final[list[Route]] = [
     Route(
         "queues/{vhost}/{name}/move", MANAGEMENT, POST=messages.move, DELETE=messages.cancel_move
     ),
+    Route("search/{vhost}", MANAGEMENT, POST=search.search),
+    Route("search/{vhost}/count", MANAGEMENT, POST=search.count),
+    Route("queues/{vhost}/{name}/delete-messages", MANAGEMENT, POST=search.delete_from_queue),
+    Route("queues/{vhost}/{name}/deliver-now", MANAGEMENT, POST=search.deliver_from_queue),
+    Route("exchanges/{vhost}/{name}/delete-messages", MANAGEMENT, POST=search.delete_from_exchange),
+    Route("exchanges/{vhost}/{name}/deliver-now", MANAGEMENT, POST=search.deliver_from_exchange),
     *_list_routes("moves", MANAGEMENT, messages.moves),
     *_list_routes("bindings", MANAGEMENT, topology.bindings),
     Route(_BINDINGS_PATH, MANAGEMENT, GET=topology.bindings_between_endpoints, POST=topology.bind),

@@ -177,6 +177,7 @@ class ClusterGateway(ClusterApi):
             protocol.SYNCED_BLOCK: self.lost_writes.on_synced_block,
             protocol.EARLIER_BLOCK: self.lost_writes.on_earlier_block,
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
+            protocol.STORAGE_ACK_REQUEST: self.mirrored_queues.on_storage_ack_request,
             protocol.CHECKPOINT: self.mirrored_queues.on_checkpoint,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
             protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
@@ -320,13 +321,13 @@ class ClusterGateway(ClusterApi):
     def flush_changes(self) -> None:
         self.cluster.flush_changes()
 
-    def await_mirrors(self, queue: Queue) -> None:
+    def await_mirrors(self, queue: Queue, with_settlements: bool = False) -> None:
         """Delay this turn's replies until the queue's mirrors have stored everything sent to
         them.
         """
         led = self.queue_leaders.queues.get(queue.id)
         if led is not None:
-            led.await_mirrors()
+            led.await_mirrors(with_settlements)
 
     def delete_queue(self, queue: Queue) -> i64:
         """Ask the controller to delete a queue, and return the journal position to wait for."""

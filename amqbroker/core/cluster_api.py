@@ -143,9 +143,9 @@ class ClusterApi(Forwarder):
         """Send all queue changes to the mirrors in this turn, because a reply reports them."""
         raise NotImplementedError
 
-    def await_mirrors(self, queue: Queue) -> None:
+    def await_mirrors(self, queue: Queue, with_settlements: bool = False) -> None:
         """Keep this turn from becoming durable until the queue's mirrors have stored all sent
-        data.
+        data. That includes the settlements of earlier turns only if `with_settlements` is set.
         """
         raise NotImplementedError
 

@@ -448,6 +448,21 @@ class ReadyList:
         entries.sort(key=index_of)
         return entries
 
+    def between(self, start: i64, end: i64, count_max: i64) -> list[list[QueueEntry]]:
+        """Return the in-memory entries from index `start` to before `end`, without removing them.
+
+        The result has a sorted list of up to `count_max` entries for each part of the ready list.
+        """
+        if self._unsorted_requeued:
+            self._sort_requeued()
+        stop = self._insertion_point(start - 1)
+        requeued = self._requeued[max(self._insertion_point(end - 1), stop - count_max) : stop]
+        requeued.reverse()
+        parts = [requeued, _entries_between(self._entries, self._head, start, end, count_max)]
+        if self.is_paged:
+            parts.append(_entries_between(self._tail, 0, start, end, count_max))
+        return parts
+
     def entries(self) -> list[QueueEntry]:
         """Return all entries that are in memory, in index order, without removing them."""
         if self._unsorted_requeued:
@@ -470,6 +485,13 @@ def _find_position(entries: list[QueueEntry | None], start: i64, index: i64) -> 
     """Return the position of the entry with this index, searching from `start`, or -1 if there is
     none.
     """
+    position = _bisect(entries, start, index)
+    candidate = entries[position] if position < len(entries) else None
+    return position if candidate is not None and candidate.index == index else -1
+
+
+def _bisect(entries: list[QueueEntry | None], start: i64, index: i64) -> i64:
+    """Return the first position from `start` whose entry has at least this index."""
     low = start
     high: i64 = len(entries)
     while low < high:
@@ -480,8 +502,14 @@ def _find_position(entries: list[QueueEntry | None], start: i64, index: i64) -> 
             low = middle + 1
         else:
             high = middle
-    candidate = entries[low] if low < len(entries) else None
-    return low if candidate is not None and candidate.index == index else -1
+    return low
+
+
+def _entries_between(
+    entries: list[QueueEntry | None], head: i64, start: i64, end: i64, count_max: i64
+) -> list[QueueEntry]:
+    first = _bisect(entries, head, start)
+    return _first_entries(entries, first, min(_bisect(entries, first, end) - first, count_max))
 
 
 def _first_entries(entries: list[QueueEntry | None], start: i64, count: i64) -> list[QueueEntry]:

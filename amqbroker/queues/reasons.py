@@ -41,6 +41,7 @@ DELIVERY_LIMIT: Final = _declare(
     "delivery_limit", "over the delivery limit, without a dead-letter exchange"
 )
 PURGED: Final = _declare("purged", "purged")
+DELETED: Final = _declare("deleted", "deleted individually")
 QUEUE_DELETED: Final = _declare("queue_deleted", "deleted with their queue")
 RETENTION: Final = _declare("retention", "over a stream's size or age limit")
 DEAD_LETTER_REFUSED: Final = _declare(

@@ -63,13 +63,15 @@ class ScannedMessage:
 @final
 class QueueScan(ReadHandler):
     """One scan of a queue. `unreadable_count` counts the messages skipped because their bodies
-    could not be read.
+    could not be read. `end_indexes`, by line id, ends the scan before the end of the queue.
     """
 
-    def __init__(self, queue: Queue) -> None:
+    def __init__(self, queue: Queue, end_indexes: dict[int, int] | None = None) -> None:
         self._queue = queue
         # The index at which the scan ends, by line id.
         self._end_indexes: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
+        if end_indexes is not None:
+            self._end_indexes = end_indexes
         # The line id and index of the next message to examine.
         self._line_id: i64 = queue.lines()[0].id
         self._index: i64 = 0

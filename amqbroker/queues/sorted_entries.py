@@ -95,6 +95,21 @@ class SortedEntries:
         chunk = self._chunks[chunk_index]
         return chunk[self._find_position(chunk, 0, line_id, index)]
 
+    def between(self, line_id: i64, start: i64, end: i64, count_max: i64) -> list[QueueEntry]:
+        """Return up to `count_max` entries of a line, from index `start` to before `end`. The list
+        must be in delivery order.
+        """
+        entries: list[QueueEntry] = []
+        chunk_index = self._find_chunk(0, line_id, start)
+        while chunk_index < len(self._chunks) and len(entries) < count_max:
+            chunk = self._chunks[chunk_index]
+            stop = self._find_position(chunk, 0, line_id, end)
+            entries.extend(chunk[self._find_position(chunk, 0, line_id, start) : stop])
+            if stop < len(chunk):
+                break
+            chunk_index += 1
+        return entries if len(entries) <= count_max else entries[:count_max]
+
     def first_n(self, count_max: i64) -> list[QueueEntry]:
         """Return the first `count_max` entries."""
         entries: list[QueueEntry] = []

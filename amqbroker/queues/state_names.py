@@ -13,3 +13,5 @@ DELAYED: Final = "delayed"
 UNACKNOWLEDGED: Final = "unacknowledged"
 DEAD_LETTERING: Final = "dead_lettering"
 STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
+# A search shows the messages in the queues of a delayed exchange (delays.py) under this name.
+SCHEDULED: Final = "scheduled"

@@ -15,7 +15,6 @@ a few seconds too low.
 
 from __future__ import annotations
 
-import heapq
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -29,6 +28,7 @@ from amqbroker.queues.state_names import (
     DEAD_LETTERING,
     DELAYED,
     READY,
+    SCHEDULED,
     STATES,
     UNACKNOWLEDGED,
 )
@@ -134,22 +134,9 @@ def oldest_arrival(queue: Queue, state: str) -> float:
     return time
 
 
-def entries_in(queue: Queue, state: str, count_max: int = ALL) -> list[QueueEntry]:
-    """Return up to `count_max` entries in this state, in delivery order. Their bodies may be paged
-    out.
-
-    For the ready state, only entries that a move has skipped are returned. Other ready entries must
-    be read from the lines' ready lists.
-    """
-    if state == UNACKNOWLEDGED:
-        holders = queue.turn.holders() if queue.unacked_messages() > 0 else []
-        unacked = [entry for holder in holders for entry in unacknowledged_of(holder)]
-        of_queue = [entry for entry in unacked if entry.line.queue is queue]
-        return heapq.nsmallest(count_max, of_queue, key=_delivery_order)
-    result: list[QueueEntry] = []
-    for entries in _entry_lists(queue, state):
-        result.extend(entries.first_n(count_max - len(result)))
-    return result
+def reported_state(queue: Queue, state: str) -> str:
+    """Return the state under which a search shows the queue's messages in this state."""
+    return SCHEDULED if queue.is_delay_queue else state
 
 
 def unacknowledged_of(holder: Holder) -> list[QueueEntry]:
@@ -186,7 +173,7 @@ def _oldest_index(line: Line, state: str) -> i64:
     if state == UNACKNOWLEDGED:
         return line.oldest_unacked_index if line.queue.unacked_messages() > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
-    for entries in _entry_lists(line.queue, state):
+    for entries in entry_lists(line.queue, state):
         entry = entries.first_from(line.id, 0)
         if entry is not None and entry.line is line:
             oldest = min(oldest, entry.index)
@@ -202,7 +189,7 @@ def _waiting_messages(queue: Queue, state: str) -> WaitingMessages | None:
     return queue.retries
 
 
-def _entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
+def entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
     """Return the sorted lists that hold a queue's entries in this state, excluding the ready
     lists.
     """
@@ -210,10 +197,6 @@ def _entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
         return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
     waiting = _waiting_messages(queue, state)
     return [] if waiting is None else [waiting.entries]
-
-
-def _delivery_order(entry: QueueEntry) -> tuple[int, int]:
-    return -int(entry.queue_id), int(entry.index)
 
 
 def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:

@@ -143,6 +143,23 @@ class UnackedDeliveries:
         """Return the outstanding entries, oldest first."""
         return [entry for entry in self._entries[self._head :] if entry.outstanding]
 
+    def from_tag(self, delivery_tag: i64, count_max: i64) -> list[QueueEntry]:
+        """Return up to `count_max` outstanding entries with at least this tag, oldest first."""
+        position = self._head
+        high: i64 = len(self._entries)
+        while position < high:
+            middle: i64 = (position + high) // 2
+            if self._entries[middle].delivery_tag < delivery_tag:
+                position = middle + 1
+            else:
+                high = middle
+        entries: list[QueueEntry] = []
+        while position < len(self._entries) and len(entries) < count_max:
+            if self._entries[position].outstanding:
+                entries.append(self._entries[position])
+            position += 1
+        return entries
+
     def loaded_entries(self) -> list[QueueEntry]:
         """Return the outstanding entries whose messages are in memory, oldest first.
 

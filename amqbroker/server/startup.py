@@ -44,6 +44,7 @@ from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.reload import ConfigCommands
+from amqbroker.admin.commands.search import SearchCommands
 from amqbroker.admin.commands.statistics import Statistics
 from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.commands.topology import TopologyCommands
@@ -337,6 +338,7 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     TopologyCommands(runner, admin.commands)
     DefinitionsCommands(runner, admin.commands)
     MoveCommands(runner, admin.commands)
+    SearchCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LedgerCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)

@@ -27,3 +27,11 @@ def write_local_record(
     With `can_wait`, the record does not cause a disk write of its own.
     """
     return journal.define_local(local_key(name), value, can_wait=can_wait)
+
+
+def sync_settlements(journal: Journal) -> None:
+    """Make the next batch write and sync the pending settlements, and count as a position.
+
+    Settlements alone do neither, so this adds the deletion of a record that never exists.
+    """
+    write_local_record(journal, "sync", None)

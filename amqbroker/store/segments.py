@@ -329,6 +329,10 @@ class SegmentReader:
         """Return the current block's records that `next_record` has not decoded yet."""
         return self._plaintext[self._next_record_offset : self._block_end]
 
+    def block_contains(self, text: bytes) -> bool:
+        """Return whether `text` occurs in the current block's records, without decoding them."""
+        return self._plaintext.find(text, self._next_record_offset, self._block_end) >= 0
+
     def last_header(self) -> bytes:
         """Return the content header of the current block's last record, which is much faster than
         decoding the block. Call it before the block's first `next_record`.

@@ -4,6 +4,9 @@ A move scans the ready, blocked and delayed messages of a queue (queues/scan.py)
 selected message directly to its target. A message is removed from the source only once it is
 durable in the target on all required nodes, so a crash can duplicate messages but cannot lose them.
 A message that the target rejects returns to its original position.
+
+Two other actions are moves too: a deletion is a move without a target, and the early delivery of a
+scheduled message is a move to its exchange's shortest delay queue, with its delay ended.
 """
 
 from __future__ import annotations
@@ -15,11 +18,13 @@ from mypy_extensions import i64
 from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.permissions import QUEUE, WRITE
 from amqbroker.core.cluster_api import Publisher
+from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.dead_letters import DeadLetterOrigin, origin_of, with_new_history
+from amqbroker.queues.delays import DEADLINE_HEADER, remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
@@ -31,9 +36,10 @@ from amqbroker.queues.scan import AGAIN, AWAITING_HEAD, END, FOUND, QueueScan, S
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.unacked import ExternalHolder
+from amqbroker.store.local_records import sync_settlements
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import encode_address
-from amqbroker.wire.properties import EXPIRATION, flags_of
+from amqbroker.wire.properties import EXPIRATION, flags_of, with_edited_headers, with_last_entries
 
 if TYPE_CHECKING:
     from amqbroker.auth.users import User
@@ -42,6 +48,11 @@ if TYPE_CHECKING:
 # The maximum number of ready messages that a move may skip. Each one keeps an entry in memory until
 # the move ends.
 SKIPPED_MAX: Final = 1_000_000
+
+# What a move does with the selected messages.
+PUBLISH: Final = "move"
+DELETE: Final = "delete"
+DELIVER_NOW: Final = "deliver now"
 
 
 @final
@@ -185,11 +196,19 @@ def _pending_drops(queue: Queue) -> int:
     return count - kept
 
 
+def _moved(original: Message, exchange: str, routing_key: str) -> Message:
+    """Return the copy of a message that a move publishes."""
+    header = with_new_history(without_link_id(original.header))
+    address = encode_address(exchange, routing_key)
+    return Message(0, address, MOVED, header, original.body, original.persistent)
+
+
 @final
 class Move(ExternalHolder):
     """An operation that moves selected messages from `queue` to `target`.
 
-    If `target` is None, each message goes to the queue from which it was last dead-lettered.
+    If `target` is None, each message goes to the queue from which it was last dead-lettered, unless
+    `action` is DELETE or DELIVER_NOW. `end_indexes` limits the scan (queues/scan.py).
     """
 
     def __init__(
@@ -200,6 +219,8 @@ class Move(ExternalHolder):
         target: Queue | None,
         selection: Selection,
         user: User | None = None,
+        action: str = PUBLISH,
+        end_indexes: dict[int, int] | None = None,
     ) -> None:
         """Start a move. If `user` is given, dead letters return only to queues that the user may
         write to.
@@ -207,12 +228,13 @@ class Move(ExternalHolder):
         self.vhost = vhost
         self.queue = queue
         self.target = target
+        self.action = action
         self.moved_count = 0
         # The number of selected dead letters that have no queue to return to.
         self.skipped_count = 0
         # The number of messages still to process. Consumers may take some of them first.
         self.remaining_count = int(queue.waiting_count())
-        self.scan = QueueScan(queue)
+        self.scan = QueueScan(queue, end_indexes)
         self.targets = MoveTargets()
         # Whether the move is waiting for the first ready message to be paged in or committed.
         self.awaits_head = False
@@ -304,7 +326,7 @@ class Move(ExternalHolder):
                 f"{self.scan.unreadable_count} messages are unreadable and were not moved"
             )
         waiting = self._broker.dead_letters.unroutable.count_of(self.queue)
-        if waiting > 0 or self.queue.blocked_dead_letters() > 0:
+        if self.action == PUBLISH and (waiting > 0 or self.queue.blocked_dead_letters() > 0):
             warnings.append(
                 f"{count_in(self.queue, DEAD_LETTERING)} dead letters were not moved: they wait "
                 "until the dead-letter exchange routes them to a queue with room"
@@ -312,19 +334,39 @@ class Move(ExternalHolder):
         return "; ".join(warnings)
 
     def _send(self, scanned: ScannedMessage) -> bool:
-        """Publish a message if it is selected and has a target. Return whether it was published."""
-        origin = origin_of(scanned.message.header, self._trusts_publishers)
-        if not self._selection.matches(scanned.message, origin):
+        """Take a message if it is selected and has a target. Return whether it was taken."""
+        message, entry, trusts = scanned.message, scanned.entry, self._trusts_publishers
+        if not self._selection.selects(message, entry.line, entry.index, scanned.state, trusts):
             return False
-        if self.target is not None:
-            self._publish(scanned, self.target, encode_address("", self.target.name))
+        if self.action == DELETE:
+            self.scan.take(scanned)
+            self._publisher.sent_messages.append(InFlightMessage(scanned, self.queue))
             return True
+        if self.action == DELIVER_NOW:
+            return self._end_delay(scanned)
+        if self.target is not None:
+            self._publish(scanned, self.target, _moved(message, "", self.target.name))
+            return True
+        origin = origin_of(message.header, trusts)
         original = None if origin is None else self._original_queue(origin)
         if origin is None or original is None:
             if scanned.is_first_visit:
                 self.skipped_count += 1
             return False
-        self._publish(scanned, original, encode_address(origin.exchange, origin.routing_key))
+        self._publish(scanned, original, _moved(message, origin.exchange, origin.routing_key))
+        return True
+
+    def _end_delay(self, scanned: ScannedMessage) -> bool:
+        """Make a message of a delay queue due. Return False if it is due already."""
+        message = scanned.message
+        exchange = self.vhost.exchanges.get(self.queue.rules.dead_letter_exchange or "")
+        if exchange is None or remaining_delay_ms(message, self._broker.turn) <= 0:
+            return False
+        header = with_edited_headers(message.header, {DEADLINE_HEADER: 0}, [])
+        # A dead-letter marker must remain the first header.
+        header = with_last_entries(header, [DEADLINE_HEADER])
+        due = Message(0, message.address, 0, header, message.body, message.persistent)
+        self._publish(scanned, delay_queue_for(self._broker, self.vhost, exchange, 1), due)
         return True
 
     def _original_queue(self, origin: DeadLetterOrigin) -> Queue | None:
@@ -338,12 +380,9 @@ class Move(ExternalHolder):
             return None
         return queue
 
-    def _publish(self, scanned: ScannedMessage, target: Queue, address: bytes) -> None:
+    def _publish(self, scanned: ScannedMessage, target: Queue, message: Message) -> None:
         self.scan.take(scanned)
         self.targets.add(target)
-        original = scanned.message
-        header = with_new_history(without_link_id(original.header))
-        message = Message(0, address, MOVED, header, original.body, original.persistent)
         sent = InFlightMessage(scanned, target)
         self._publisher.sent_messages.append(sent)
         if target.deleted or target.id in self._publisher.full_targets:
@@ -389,15 +428,27 @@ class Move(ExternalHolder):
         self._publisher = MovePublisher()
         self._release(done)
         for entry in done:
-            entry.line.settle(entry, reasons.MOVED)
-        for traffic in (self.queue.traffic, self.vhost.traffic):
-            traffic.gets += len(done)
-            traffic.acknowledged += len(done)
+            entry.line.settle(entry, reasons.DELETED if self.action == DELETE else reasons.MOVED)
+        if self.action == PUBLISH:
+            for traffic in (self.queue.traffic, self.vhost.traffic):
+                traffic.gets += len(done)
+                traffic.acknowledged += len(done)
         self.moved_count += len(done)
         self.remaining_count -= len(done)
         self._put_back([sent.scanned for sent in refused])
         self.targets.update_drop_counts()
         return refused
+
+    def store_removals(self) -> int:
+        """Have this node and the mirrors sync the removals of earlier turns, which they would
+        otherwise write lazily. Return the journal position to wait for.
+        """
+        broker = self._broker
+        if self.queue.durable:
+            sync_settlements(broker.journal)
+        if broker.cluster is not None:
+            broker.cluster.await_mirrors(self.queue, True)
+        return int(broker.journal.barrier_position())
 
     def end(self) -> None:
         """Finish the move, and put back all messages that were not moved."""

@@ -1,30 +1,58 @@
-"""Message filters for administrative commands."""
+"""Message filters for searches, moves and deletions. filter_syntax.py has their text form."""
 
 from __future__ import annotations
 
+import re
 from typing import Final, final
+from zlib import crc32
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
-from amqbroker.exchanges.headers import MATCH
+from amqbroker.exchanges.headers import BOUND_FROM, MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import DeadLetterOrigin
+from amqbroker.queues.dead_letters import DeadLetterOrigin, origin_of
+from amqbroker.queues.hidden_headers import may_have_hidden_headers, without_hidden_headers
+from amqbroker.queues.line import Line
+from amqbroker.queues.state_names import SCHEDULED, STATES
+from amqbroker.queues.states import ALL, reported_state
+from amqbroker.queues.streams.stamps import time_of
+from amqbroker.transfer.filter_syntax import FIELDS
+from amqbroker.wire import properties
 from amqbroker.wire.addresses import split_address
-from amqbroker.wire.properties import headers_of
 
-FIELDS: Final = ("headers", "routing_key", "died_in", "reason")
+SEARCH_STATES: Final = (*STATES, SCHEDULED)
+# The maximum number of values in a list.
+VALUES_MAX: Final = 1000
+# The maximum number of words that `text` may require, each of which costs a pass over the message.
+WORDS_MAX: Final = 16
+SECONDS_PER_UNIT: Final = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
+DURATION: Final = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,6})?)([smhd]?)")
+REF: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,18})-[0-9a-f]{8}")
+# The number of body bytes that the checksum in a ref covers.
+REF_BODY_BYTES: Final = 4096
+# The header that has the id of a Celery task.
+ID_HEADER: Final = "id"
 
 
 @final
 class Selection:
     """A filter that matches the messages that satisfy all of the given fields.
 
+    - `message_id`, `correlation_id`: the value of that property.
+    - `id`: the value of either property, or of the header `id`.
     - `headers`: required header values, as in a binding with `x-match: all-with-x`.
     - `routing_key`: a topic pattern. A dead letter is matched by the routing key it had before it
       was last dead-lettered.
+    - `body`: text that the body contains.
+    - `text`: one or more texts, each of which the body, the properties or the address contain.
     - `died_in`: the queue from which the message was last dead-lettered.
     - `reason`: the reason it was last dead-lettered.
+    - `state`: one or more of SEARCH_STATES.
+    - `older_than`, `newer_than`: bounds on `age_s`, in seconds or with a unit, such as "5m".
+    - `ref`: one or more results of `ref_of`.
+
+    `needle` is a byte string that the encoding of every matching message contains. It may be empty.
     """
 
     def __init__(self, fields: Table) -> None:
@@ -34,10 +62,11 @@ class Selection:
                 raise precondition_failed(
                     f"messages cannot be selected by '{name}': use {', '.join(FIELDS)}"
                 )
+        self.selects_all = all(
+            value in ("", {}) and name != "routing_key" for name, value in fields.items()
+        )
+        headers = _header_conditions(fields)
         self._header_matcher: Exchange | None = None
-        headers = fields.get("headers", {})
-        if not isinstance(headers, dict):
-            raise precondition_failed("'headers' must be an object of header names and values")
         if headers:
             self._header_matcher = _create_matcher(HEADERS, "", {**headers, MATCH: "all-with-x"})
         self._routing_key_matcher: Exchange | None = None
@@ -47,9 +76,52 @@ class Selection:
             )
         self._died_in = _string_field(fields, "died_in")
         self._reason = _string_field(fields, "reason")
+        self._id = _required_text(fields, "id")
+        self._message_id = _required_text(fields, "message_id")
+        self._correlation_id = _required_text(fields, "correlation_id")
+        self._body = _encode(_required_text(fields, "body"))
+        self._words = [_encode(word) for word in _list_field(fields, "text", WORDS_MAX)]
+        self._age_min_s = _duration_field(fields, "older_than")
+        self._age_max_s = _duration_field(fields, "newer_than")
+        self.states = _state_field(fields)
+        self._refs = dict.fromkeys(_list_field(fields, "ref", VALUES_MAX), True)
+        self._index_ranges = _index_ranges(list(self._refs))
+        texts = [self._id, self._message_id, self._correlation_id, self._died_in, self._reason]
+        texts += [value for value in headers.values() if isinstance(value, str)]
+        self.needle = b""
+        for literal in [self._body, *self._words, *[_encode(text) for text in texts]]:
+            if len(literal) > len(self.needle):
+                self.needle = literal
+
+    def index_range(self, line_id: int) -> tuple[int, int]:
+        """Return the first index of a line that may be selected, and the index after the last."""
+        return self._index_ranges.get(line_id, (0, 0)) if self._refs else (0, ALL)
+
+    def selects(
+        self, message: Message, line: Line, index: int, state: str, trusts_publishers: bool
+    ) -> bool:
+        """Return whether a message matches, given its place in a queue and its state."""
+        if self.selects_all:
+            return True
+        if not _contains(message, message.header, self.needle):
+            return False
+        if reported_state(line.queue, state) not in self.states:
+            return False
+        if self._refs and ref_of(line, index, message) not in self._refs:
+            return False
+        if self._age_min_s >= 0 and age_s(line, index, message) < self._age_min_s:
+            return False
+        if self._age_max_s >= 0 and age_s(line, index, message) >= self._age_max_s:
+            return False
+        needs_origin = self._died_in != "" or self._reason != ""
+        if needs_origin or self._routing_key_matcher is not None:
+            return self.matches(message, origin_of(message.header, trusts_publishers))
+        return self.matches(message, None)
 
     def matches(self, message: Message, origin: DeadLetterOrigin | None) -> bool:
-        """Return whether the message matches. `origin` is None unless it is a dead letter."""
+        """Return whether the message's content matches. `origin` is None unless it is a dead
+        letter.
+        """
         if origin is None:
             if self._died_in or self._reason:
                 return False
@@ -61,9 +133,77 @@ class Selection:
             key = split_address(message.address)[1] if origin is None else origin.routing_key
             if not self._routing_key_matcher.route(key, None):
                 return False
+        if self._body and message.body.find(self._body) < 0:
+            return False
+        header = visible_header(message)
+        for word in self._words:
+            if not _contains(message, header, word):
+                return False
+        if not self._matches_ids(header):
+            return False
         if self._header_matcher is None:
             return True
-        return bool(self._header_matcher.route("", dict(headers_of(message.header) or {})))
+        return bool(self._header_matcher.route("", dict(properties.headers_of(header) or {})))
+
+    def _matches_ids(self, header: bytes) -> bool:
+        if not (self._id or self._message_id or self._correlation_id):
+            return True
+        message_id = properties.property_text(header, properties.MESSAGE_ID)
+        correlation_id = properties.property_text(header, properties.CORRELATION_ID)
+        if self._message_id and message_id != self._message_id:
+            return False
+        if self._correlation_id and correlation_id != self._correlation_id:
+            return False
+        if not self._id or self._id in [message_id, correlation_id]:
+            return True
+        return (properties.headers_of(header) or {}).get(ID_HEADER) == self._id
+
+
+def visible_header(message: Message) -> bytes:
+    """Return a message's content header as clients see it, so that no filter reveals a BCC."""
+    header = message.header
+    return without_hidden_headers(header) if may_have_hidden_headers(header) else header
+
+
+def ref_of(line: Line, index: int, message: Message) -> str:
+    """Return the string that identifies a message for as long as it stays in its queue.
+
+    The checksum is needed because a restart may reuse the indexes of transient messages.
+    """
+    checksum = crc32(message.body[:REF_BODY_BYTES], crc32(message.header))
+    return f"{line.id}-{index}-{checksum:08x}"
+
+
+def age_s(line: Line, index: int, message: Message) -> float:
+    """Return the age of a message in seconds.
+
+    A stream stores arrival times. Other queues have only a lower bound, which starts again after a
+    restart (queues/arrivals.py), so the `timestamp` property is used if it gives a greater age.
+    """
+    turn = line.queue.turn
+    wall_s = int(turn.wall_ms()) / 1000
+    if line.queue.type.has_offsets:
+        return max(wall_s - int(time_of(message)) / 1000, 0.0)
+    age = line.arrivals.age(turn.now, index)
+    timestamp = int(properties.property_as_text(message.header, "timestamp") or "0")
+    return max(age, wall_s - timestamp) if timestamp > 0 else age
+
+
+def _contains(message: Message, header: bytes, text: bytes) -> bool:
+    return header.find(text) >= 0 or message.body.find(text) >= 0 or message.address.find(text) >= 0
+
+
+# Reading the fields.
+
+
+def _header_conditions(fields: Table) -> Table:
+    headers = fields.get("headers", {})
+    if not isinstance(headers, dict):
+        raise precondition_failed("'headers' must be an object of header names and values")
+    for name in (MATCH, BOUND_FROM):
+        if name in headers:
+            raise precondition_failed(f"messages cannot be selected by the header '{name}'")
+    return headers
 
 
 def _string_field(fields: Table, name: str) -> str:
@@ -71,6 +211,66 @@ def _string_field(fields: Table, name: str) -> str:
     if not isinstance(value, str):
         raise precondition_failed(f"'{name}' must be a string")
     return value
+
+
+def _required_text(fields: Table, name: str) -> str:
+    """Return a string field. An empty one is refused, or an unset variable would select all."""
+    text = _string_field(fields, name)
+    if name in fields and not text:
+        raise precondition_failed(f"'{name}' must not be empty")
+    return text
+
+
+def _list_field(fields: Table, name: str, count_max: int) -> list[str]:
+    """Return a field that is a string or a list of strings, as a list."""
+    if name not in fields:
+        return []
+    given = fields[name]
+    items: list[object] = given if isinstance(given, list) else [given]
+    texts = [item for item in items if isinstance(item, str) and item]
+    if len(texts) != len(items) or not 1 <= len(texts) <= count_max:
+        raise precondition_failed(f"'{name}' must be 1 to {count_max} strings that are not empty")
+    return texts
+
+
+def _state_field(fields: Table) -> list[str]:
+    states = _list_field(fields, "state", VALUES_MAX)
+    for state in states:
+        if state not in SEARCH_STATES:
+            raise precondition_failed(
+                f"state must be one of {', '.join(SEARCH_STATES)}, not '{state}'"
+            )
+    return [state for state in SEARCH_STATES if state in states or not states]
+
+
+def _duration_field(fields: Table, name: str) -> float:
+    """Return a duration in seconds, or -1 if the field is absent."""
+    if name not in fields:
+        return -1.0
+    found = DURATION.fullmatch(str(fields[name]))
+    if found is None:
+        raise precondition_failed(f"'{name}' must be a duration such as 90s, 5m, 2h or 7d")
+    return float(found.group(1)) * SECONDS_PER_UNIT[found.group(2)]
+
+
+def _index_ranges(refs: list[str]) -> dict[int, tuple[int, int]]:
+    """Return the half-open range of the indexes in `refs`, by line id."""
+    ranges: dict[int, tuple[int, int]] = {}
+    for ref in refs:
+        found = REF.fullmatch(ref)
+        if found is None:
+            raise precondition_failed(f"'{ref[:64]}' is not the ref of a search result")
+        line_id, index = int(found.group(1)), int(found.group(2))
+        first, end = ranges.get(line_id, (index, index))
+        ranges[line_id] = (min(first, index), max(end, index + 1))
+    return ranges
+
+
+def _encode(text: str) -> bytes:
+    try:
+        return text.encode("utf-8", "surrogateescape")
+    except UnicodeEncodeError:
+        raise precondition_failed("the filter contains text that is not valid Unicode") from None
 
 
 def _create_matcher(kind: str, key: str, arguments: Table) -> Exchange:

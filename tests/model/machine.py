@@ -16,6 +16,8 @@ from tests.model.run import Run
 STEPS_A_RUN = 100
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
 DEAD_LETTER_REMAINDERS = (8, 9)
+# In these runs, the operator also counts, deletes and releases selected messages.
+SEARCH_REMAINDERS = (3, 12, 13, 14)
 OPENING = [clients.select, clients.publish, clients.consume, clients.publish, clients.open_channel]
 # Relative frequencies of the steps after the opening.
 WEIGHTS = {
@@ -44,6 +46,7 @@ WEIGHTS = {
     operators.get: 2,
     operators.move: 5,
 }
+SEARCH_WEIGHTS = {operators.count_matches: 3, operators.delete: 5, operators.deliver_now: 3}
 
 
 @dataclass
@@ -69,6 +72,8 @@ def play(seed, steps=range(STEPS_A_RUN)):
     else:
         run, declare = Run(Random(seed), has_link_ids=seed % 10 in LINK_ID_DIGITS), _declare_queues
         opening, weights = OPENING, WEIGHTS
+        if seed % 20 in SEARCH_REMAINDERS:
+            weights = weights | SEARCH_WEIGHTS
     outcome = Outcome([], run.story)
     try:
         declare(run)

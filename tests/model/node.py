@@ -10,6 +10,7 @@ from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.ledgers import LedgerCommands
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
+from amqbroker.admin.commands.search import SearchCommands
 from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.registry import Commands, Rows
 from amqbroker.api import queues as api_queues
@@ -48,6 +49,7 @@ class Node:
             AccessCommands,
             DefinitionsCommands,
             MoveCommands,
+            SearchCommands,
             DiagnosticCommands,
             LedgerCommands,
             StreamCommands,

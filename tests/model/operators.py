@@ -174,6 +174,53 @@ def get(run):
     run.follow()
 
 
+def count_matches(run):
+    """Count the messages that match a filter, in any state."""
+    if queue := _queue(run, [WAITING, DELAYED, UNACKNOWLEDGED]):
+        where, is_meant = run.random.choice(_selections(run))
+        groups = run.ctl("search_queue", name=queue.name, where=where, by="queue")["groups"]
+        found = sum(group["messages"] for group in groups)
+        meant = [message for message in queue.messages if is_meant(message.content)]
+        assert found == len(meant), f"counted {found}, not {len(meant)}"
+        run.follow()
+
+
+def _pick_results(run, queue, state):
+    """Return a filter for one or two search results in a state, and the model's messages."""
+    shown = {WAITING: ["ready", "blocked"], DELAYED: "delayed"}[state]
+    rows = run.ctl("search_queue", name=queue.name, where={"state": shown})["messages"]
+    pairs = list(zip(rows, queue.having(state), strict=True))
+    picked = run.random.sample(pairs, min(len(pairs), run.random.choice([1, 2])))
+    return {"ref": [row["ref"] for row, _ in picked]}, [message for _, message in picked]
+
+
+def delete(run):
+    """Delete search results that are waiting or delayed."""
+    state = run.random.choice([WAITING, WAITING, DELAYED])
+    queue = _queue(run, [state])
+    if not queue or not queue.having(state) or not _is_calm(queue):
+        return
+    where, messages = _pick_results(run, queue, state)
+    if any(letter.target is queue for letter in run.model.letters):
+        # Refused dead letters would take the space between the two deletions.
+        where, messages = {"ref": where["ref"][:1]}, messages[:1]
+    deleted = run.ctl("delete_messages", name=queue.name, where=where)["messages"]
+    assert deleted == len(messages), f"deleted {deleted}, not {len(messages)}"
+    for message in messages:
+        queue.remove(message)
+    run.follow()
+
+
+def deliver_now(run):
+    """End the retry delay of one search result."""
+    queue = _queue(run, [DELAYED])
+    if queue and queue.having(DELAYED):
+        where, messages = _pick_results(run, queue, DELAYED)
+        assert run.ctl("deliver_now", name=queue.name, where={"ref": where["ref"][0]})["messages"]
+        queue.put_back(messages[:1])
+        run.follow()
+
+
 def move(run):
     """Move waiting and delayed messages to another queue, or back to their source queues."""
     queue, target = _queue(run, [WAITING, DELAYED]), _queue(run)

@@ -3,8 +3,6 @@
 import pytest
 
 from amqbroker.queues.evicted import EvictedMessageReader
-from amqbroker.queues.state_names import BLOCKED
-from amqbroker.queues.states import entries_in
 from tests.queues.groups import declare
 from tests.support.node import MemoryNode
 
@@ -23,7 +21,7 @@ def blocked_on_disk(size, count):
     memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")
     node.advance(1)
-    entries = entries_in(node.queue("q"), BLOCKED)
+    entries = node.queue("q").groups.entries.entries()
     assert [entry.message.is_evicted() for entry in entries] == [True] * count
     return node, entries
 

@@ -4,7 +4,6 @@ docs/internals/QUEUES.md."""
 import pytest
 from pamqp.commands import Basic, Queue
 
-from amqbroker.management.peeking import Peek
 from amqbroker.management.session import Session
 from amqbroker.queues import states
 from amqbroker.queues.state_names import (
@@ -21,6 +20,7 @@ from tests.queues.retries import policy
 from tests.support.node import MemoryNode, core
 from tests.support.queues.moves import begin, finish
 from tests.support.queues.paging import PagingNode
+from tests.support.queues.peeking import look
 
 BODY = b"the message"
 TTL_S, DELAY_S = 100, 1000
@@ -167,9 +167,7 @@ def test_a_length_limit_counts_ready_and_blocked_messages(state):
 def test_peek_shows_a_message_only_under_its_current_state(state, make_node):
     scene = Scene(make_node(), state)
     for asked in (*STATES, None):
-        peek = Peek(scene.queue, 10, asked)
-        while (piece := peek.next_piece()) is not None:
-            peek.piece_read(scene.node._disk.read_at(piece.name, piece.offset, piece.length))
+        peek = look(scene.node, 10, scene.queue.name, asked and {"state": asked})
         is_shown = asked == state or (asked is None and state in (READY, BLOCKED))
         assert [seen.message.body for seen in peek.messages()].count(BODY) == is_shown, asked
     assert scene.state_now() == state

@@ -58,6 +58,10 @@ class Hand:
     async def wait_durable(self, position):
         await wait_until_durable(self.node, self.wait_turn, position)
 
+    async def read_at(self, name, offset, length):
+        await turn()
+        return self.home._disk.read_at(name, offset, length)
+
 
 def commands_of(node):
     """Return a node's server stand-in and its command registry."""

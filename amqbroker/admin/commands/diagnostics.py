@@ -9,18 +9,22 @@ import anyio.lowlevel
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.registry import Commands, On, Rows, Since
+from amqbroker.admin.searching import run_search
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
 from amqbroker.management import findings
 from amqbroker.management.actions import find_queue
 from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.findings import Findings
-from amqbroker.management.listing import channel_name
 from amqbroker.management.lookup import find_vhost
+from amqbroker.management.search.collectors import FirstMatches, Match
+from amqbroker.management.search.results import holder_of
+from amqbroker.management.search.walk import Search
 from amqbroker.queues import states
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.state_names import UNACKNOWLEDGED
 from amqbroker.server.runner import Runner
-from amqbroker.sessions.consumer import ChannelConsumer
+from amqbroker.transfer.selection import Selection
+from amqbroker.wire.addresses import split_address
 
 # The number of queues or channels to inspect before yielding to the event loop.
 ITEMS_PER_SLICE: Final = 100
@@ -90,37 +94,16 @@ class DiagnosticCommands:
         """List the oldest unacknowledged messages of a queue."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
-        entries: list[QueueEntry] = []
-        for index, holder in enumerate(broker.holders() if queue.unacked_messages() else []):
-            entries += [
-                entry for entry in states.unacknowledged_of(holder) if entry.line.queue is queue
-            ]
-            if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
-                await anyio.lowlevel.checkpoint()
-        entries.sort(key=_index_of)
-        rows = [_unacknowledged_row(broker, entry) for entry in entries[:count]]
-        return Rows(list(UNACKNOWLEDGED_COLUMNS), iter(rows))
+        selection, first = Selection({"state": UNACKNOWLEDGED}), FirstMatches(checked_count(count))
+        await run_search(self._runner, Search(broker, queue, selection, first))
+        rows = (_unacknowledged_row(broker, match) for match in first.matches)
+        return Rows(list(UNACKNOWLEDGED_COLUMNS), rows)
 
 
-def _index_of(entry: QueueEntry) -> int:
-    return int(entry.index)
-
-
-def _unacknowledged_row(broker: Broker, entry: QueueEntry) -> list[object]:
+def _unacknowledged_row(broker: Broker, match: Match) -> list[object]:
     """Return the row that describes an unacknowledged message."""
-    consumer, message = entry.consumer, entry.message
-    row: list[object] = [consumer.tag if consumer else "", "", None, entry.redelivered]
-    if isinstance(consumer, ChannelConsumer):
-        channel = consumer.channel
-        age = (
-            channel.delivery_times.age(broker.now, entry.delivery_tag)
-            if channel.delivery_times
-            else 0.0
-        )
-        row[1:3] = channel_name(channel), age
-    if message.is_evicted():
-        # The message is paged out, so its routing information and size are unknown.
-        return [*row, None, None, None]
-    end = 1 + message.address[0]
-    names = (message.address[1:end], message.address[end + 1 :])
-    return [*row, *[name.decode("utf-8", "surrogateescape") for name in names], len(message.body)]
+    holder, message = holder_of(broker, match) or {}, match.message
+    return [
+        *(holder.get("consumer_tag") or "", holder.get("channel", ""), holder.get("held_s")),
+        *(match.redelivered, *split_address(message.address), len(message.body)),
+    ]

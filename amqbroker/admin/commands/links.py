@@ -63,12 +63,15 @@ class LinkCommands:
                 exchange,
                 queue.ready_count(),
                 sum(count_in(queue, s) for s in STATES),
+                ttl_ms,
+                self._broker.name,
             ]
             for vhost in self._broker.vhosts.values()
-            for (exchange, _), queue in vhost.delay_queues.items()
+            for (exchange, ttl_ms), queue in vhost.delay_queues.items()
             if queue.role != REMOTE_LEADER
         ]
-        return Rows(["vhost", "name", "exchange", "messages_ready", "messages"], iter(rows))
+        columns = ["vhost", "name", "exchange", "messages_ready", "messages", "ttl_ms", "node"]
+        return Rows(columns, iter(rows))
 
     async def restart_shovel(self, vhost: str, name: str) -> Result:
         """Reconnect both ends of a shovel."""

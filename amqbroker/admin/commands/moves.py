@@ -1,4 +1,4 @@
-"""Commands that start, list and cancel message moves between queues (see transfer/moves.py)."""
+"""Commands that move, delete or deliver selected messages (see transfer/moves.py)."""
 
 from __future__ import annotations
 
@@ -7,15 +7,17 @@ import logging
 import sys
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Final, NamedTuple, final
+from typing import Annotated, Any, Final, NamedTuple, final
 
 import anyio
 
+from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed, list_delay_queues
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
+from amqbroker.admin.searching import find_delay_queue, parse_selection, pause, run_search
 from amqbroker.core.broker import Broker
 from amqbroker.core.requesters import Requester
-from amqbroker.errors import AmqpError, DiskError
+from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.actions import find_queue
 from amqbroker.management.errors import (
     ACCESS_REFUSED,
@@ -28,16 +30,26 @@ from amqbroker.management.errors import (
     retryable_refusal,
 )
 from amqbroker.management.lookup import find_vhost
+from amqbroker.management.search.collectors import Extent, RetryNow
+from amqbroker.management.search.walk import Search
 from amqbroker.management.session import queue_down_reason, queue_full_text
 from amqbroker.management.users import find_user
-from amqbroker.management.values import field_value_error
 from amqbroker.queues.limits import REFUSED as NOT_TAKEN
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.state_names import DELAYED
+from amqbroker.queues.states import ALL
 from amqbroker.server.authentication import SERVICE_FAILED
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.access import locked_error
-from amqbroker.transfer.moves import SKIPPED_MAX, InFlightMessage, Move
-from amqbroker.transfer.selection import Selection
+from amqbroker.transfer.moves import (
+    DELETE,
+    DELIVER_NOW,
+    PUBLISH,
+    SKIPPED_MAX,
+    InFlightMessage,
+    Move,
+)
 
 # The maximum number of messages that a move has in flight.
 BATCH_SIZE: Final = 100
@@ -49,6 +61,8 @@ BATCHES_PER_SECOND: Final = 10
 RETRY_S: Final = 1.0
 # The number of finished moves that `list_moves` remembers.
 FINISHED_MOVES_MAX: Final = 100
+# The maximum number of passes over the delay queues of an exchange.
+SCHEDULED_PASSES_MAX: Final = 5
 
 RUNNING: Final = "running"
 WAITING: Final = "waiting"
@@ -64,16 +78,17 @@ logger = logging.getLogger("amqbroker")
 
 
 class MoveRequest(NamedTuple):
-    """The arguments of `move_messages` that define the move."""
+    """The arguments that define a move."""
 
     vhost: str
     name: str
-    destination: str
-    rate: int
-    limit: int
-    where: Mapping[str, object]
-    user: str
-    expires_at_ms: int
+    destination: str = ""
+    rate: int = 0
+    limit: int = 0
+    where: Mapping[str, object] = {}
+    user: str = ""
+    expires_at_ms: int = 0
+    action: str = PUBLISH
 
 
 @final
@@ -84,7 +99,8 @@ class MoveProgress:
         self.requester = requester
         self.vhost = request.vhost
         self.name = request.name
-        self.destination = request.destination
+        is_move = request.action == PUBLISH
+        self.destination = request.destination if is_move else f"({request.action})"
         self.rate = request.rate
         self.move = move
         # The maximum number of messages to move.
@@ -122,15 +138,21 @@ class MoveProgress:
 
 @final
 class MoveCommands:
-    """The commands `move_messages`, `list_moves` and `cancel_move`."""
+    """The commands that act on selected messages, and that list and cancel such actions."""
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
+        self._commands = commands
         # The running and recently finished moves, oldest first, by (virtual host, source queue).
         self._moves: dict[tuple[str, str], MoveProgress] = {}
         commands.add(On.LEADER, self.move_messages)
         commands.add(On.ALL_NODES, self.list_moves)
         commands.add(On.LEADER, self.cancel_move)
+        commands.add(On.LEADER, self.delete_messages, since=5)
+        commands.add(On.LEADER, self.deliver_now, since=5)
+        commands.add(On.NAMED_NODE, self.delete_scheduled, since=5)
+        commands.add(On.NAMED_NODE, self.deliver_scheduled, since=5)
+        commands.add(On.NAMED_NODE, self.take_from_delay_queue, since=5)
 
     async def move_messages(
         self,
@@ -146,12 +168,124 @@ class MoveCommands:
     ) -> Result:
         """Move messages to another queue, or return dead letters to their original queues."""
         request = MoveRequest(vhost, name, destination, rate, count, where, user, expires_at_ms)
-        progress = self._runner.administer(lambda broker: self._register_move(broker, request))
+        queue = find_queue(self._runner.node.broker, vhost, name)
+        # Without a limit, a ref that has left the queue would cost a scan of the whole queue.
+        extent = await self._find_extent(request, queue) if "ref" in where else None
+        progress = self._runner.administer(partial(self._register_move, request, queue, extent))
         if wait:
             await self._run(progress, may_wait=False)
         else:
             self._runner.start(self._run_in_background, progress)
         return progress.result()
+
+    async def delete_messages(
+        self,
+        vhost: str,
+        name: str,
+        where: Mapping[str, object],
+        count: int = 0,
+        user: str = "",
+        expires_at_ms: int = 0,
+    ) -> Result:
+        """Delete the ready, blocked and delayed messages that match a filter.
+
+        Respond once the deletion is on the disks of all in-sync replicas.
+        """
+        _check_filter(where, "use purge_queue to delete all messages")
+        request = MoveRequest(vhost, name, "", 0, count, where, user, expires_at_ms, DELETE)
+        return await self._take(request, find_queue(self._runner.node.broker, vhost, name))
+
+    async def deliver_now(self, vhost: str, name: str, where: Mapping[str, object]) -> Result:
+        """End the retry delay of the messages that match a filter."""
+        broker, retry = self._runner.node.broker, RetryNow()
+        selection = parse_selection(where)
+        selection.states = [state for state in selection.states if state == DELAYED]
+        search = Search(broker, find_queue(broker, vhost, name), selection, retry)
+        await run_search(self._runner, search)
+        return {"messages": retry.count, "in_flight": 0, "warning": "; ".join(search.problems)}
+
+    async def delete_scheduled(
+        self, vhost: str, exchange: str, where: Mapping[str, object]
+    ) -> Result:
+        """Delete the messages of a delayed exchange that match a filter."""
+        _check_filter(where, "delete the exchange to delete all its messages")
+        return await self._take_scheduled(vhost, exchange, where, deliver=False)
+
+    async def deliver_scheduled(
+        self, vhost: str, exchange: str, where: Mapping[str, object]
+    ) -> Result:
+        """Route the messages of a delayed exchange that match a filter now."""
+        parse_selection(where)
+        return await self._take_scheduled(vhost, exchange, where, deliver=True)
+
+    async def take_from_delay_queue(
+        self, vhost: str, name: str, where: Mapping[str, object], deliver: bool
+    ) -> Result:
+        """Delete or deliver the matching messages of one of this node's delay queues."""
+        request = MoveRequest(vhost, name, where=where, action=DELIVER_NOW if deliver else DELETE)
+        return await self._take(request, find_delay_queue(self._runner.node.broker, vhost, name))
+
+    async def _take_scheduled(
+        self, vhost: str, exchange: str, where: Mapping[str, object], *, deliver: bool
+    ) -> Result:
+        """Act on each delay queue of an exchange, in the order in which messages pass through them.
+
+        A message that is on its way to the next delay queue cannot be taken, so the pass is
+        repeated while there are such messages.
+        """
+        check_is_delayed(self._runner.node.broker, vhost, exchange)
+        arguments = {"vhost": vhost, "where": where, "deliver": deliver}
+        total, warnings = 0, []
+        for _ in range(SCHEDULED_PASSES_MAX):
+            place, in_flight, is_complete = Place(False, exchange, -ALL), 0, True
+            while True:
+                listed = await list_delay_queues(self._runner, self._commands, vhost)
+                later = [each for each in listed if each > place and listed[each] != 0]
+                place = min(later, default=FIRST_PLACE)
+                if place.owner != exchange:
+                    break
+                given = {"name": place.name, **arguments}
+                result: Any = await self._commands.run("take_from_delay_queue", given, place.node)
+                total += result["messages"]
+                in_flight += result["in_flight"]
+                is_complete = is_complete and not result["in_flight"] and not result["missed"]
+                warnings += [result["warning"]] if result["warning"] else []
+            if is_complete:
+                break
+            await self._runner.wait_durable(self._runner.administer(_barrier_position))
+            await pause(self._runner)
+        warning = "; ".join(dict.fromkeys(warnings))
+        return {"messages": total, "in_flight": in_flight, "warning": warning}
+
+    async def _take(self, request: MoveRequest, queue: Queue) -> Result:
+        """Delete or deliver the selected messages of a queue, and wait until that is durable."""
+        _check_source(request, queue)
+        extent = await self._find_extent(request, queue)
+        count, warning = 0, extent.warning
+        if extent.end_indexes:
+            # Applications cancel messages concurrently, so these actions wait for each other.
+            while (other := self._running(request)) is not None and other.move.action != PUBLISH:
+                await other.finished.wait()
+            progress = self._runner.administer(partial(self._register_move, request, queue, extent))
+            await self._run(progress, may_wait=False)
+            count, warning = progress.move.moved_count, warning or progress.move.warning()
+        result: Result = {"messages": count, "in_flight": extent.in_flight_count}
+        if queue.is_delay_queue:
+            # The number of matches that have left between the search and the move.
+            result["missed"] = max(extent.waiting_count - count, 0)
+        return {**result, "warning": warning}
+
+    async def _find_extent(self, request: MoveRequest, queue: Queue) -> Extent:
+        """Search a queue, which is much faster than the scan of a move."""
+        extent = Extent(ignores_due=request.action == DELIVER_NOW)
+        search = Search(self._runner.node.broker, queue, parse_selection(request.where), extent)
+        await run_search(self._runner, search)
+        extent.warning = "; ".join(search.problems)
+        return extent
+
+    def _running(self, request: MoveRequest) -> MoveProgress | None:
+        progress = self._moves.get((request.vhost, request.name))
+        return None if progress is None or progress.finished.is_set() else progress
 
     async def list_moves(self, vhost: str = "") -> Rows:
         """List the running and the recently finished moves."""
@@ -168,35 +302,26 @@ class MoveCommands:
         await progress.finished.wait()
         return progress.result()
 
-    def _register_move(self, broker: Broker, request: MoveRequest) -> MoveProgress:
+    def _register_move(
+        self, request: MoveRequest, queue: Queue, extent: Extent | None, broker: Broker
+    ) -> MoveProgress:
         """Validate a request and register its move. Raises ManagementError."""
         vhost = find_vhost(broker, request.vhost)
         name, destination = request.name, request.destination
-        queue = find_queue(broker, vhost.name, name)
         target = find_queue(broker, vhost.name, destination) if destination else None
         if name == destination:
             raise ManagementError(BAD_ARGUMENT, "the source and the destination are the same queue")
-        for option, number in (("rate", request.rate), ("count", request.limit)):
-            if number < 0:
-                text = f"{option} must be 0 or greater, not {number}"
-                raise ManagementError(BAD_ARGUMENT, text)
-        previous = self._moves.get((vhost.name, name))
-        if previous is not None and not previous.finished.is_set():
+        if self._running(request) is not None:
             text = (
                 f"messages are already being moved out of queue '{name}': wait or use cancel_move"
             )
             raise ManagementError(REFUSED, text)
         user = find_user(broker, request.user) if request.user else None
-        selection = _parse_selection(dict(request.where))
-        if queue.owner != 0:
-            raise refused_error(locked_error(name, vhost.name))
-        if queue.type.retains_messages:
-            text = f"messages cannot be moved out of stream '{name}': copy them with a shovel"
-            raise ManagementError(REFUSED, text)
-        if queue.role == REMOTE_LEADER:
-            raise leader_changed_error(name)
+        selection = parse_selection(request.where)
+        _check_source(request, queue)
         queue.catch_up()
-        move = Move(broker, vhost, queue, target, selection, user)
+        end_indexes = None if extent is None else extent.end_indexes
+        move = Move(broker, vhost, queue, target, selection, user, request.action, end_indexes)
         requester = user and Requester(
             broker, user, request.expires_at_ms, vhost.name, name, bool(destination)
         )
@@ -228,15 +353,19 @@ class MoveCommands:
         state = CANCELLED
         try:
             await self._move_batches(progress, may_wait=may_wait)
+            if progress.move.action != PUBLISH:
+                await self._wait_for_removals(progress.move)
             if not progress.cancel_requested.is_set():
                 state = DONE
-        except (ManagementError, DiskError) as error:
+        except (ManagementError, DiskError, ChangeAbandonedError) as error:
             state, progress.reason = FAILED, str(error.args[-1])
             raise
         finally:
             self._runner.administer(lambda _: progress.move.end())
             progress.state = state
             progress.finished.set()
+            if progress.move.queue.is_delay_queue:
+                del self._moves[progress.key()]
             ended = [key for key, each in self._moves.items() if each.finished.is_set()]
             for key in ended[:-FINISHED_MOVES_MAX]:
                 del self._moves[key]
@@ -247,7 +376,7 @@ class MoveCommands:
             if progress.rate:
                 await anyio.sleep(max(0.0, progress.next_batch_at - runner.now))
             _check_access(progress)
-            if runner.node.broker.alarm_reason:
+            if runner.node.broker.alarm_reason and move.action != DELETE:
                 reason = f"publishers are blocked: the broker is {runner.node.broker.alarm_reason}"
                 await self._back_off(progress, reason, may_wait=may_wait)
                 continue
@@ -279,6 +408,16 @@ class MoveCommands:
                 raise DiskError(failure)
             await self._runner.wait_turn()
 
+    async def _wait_for_removals(self, move: Move) -> None:
+        """Wait until no failure can bring back the messages that a move has removed."""
+        if self._runner.is_stopping:
+            raise retryable_refusal("the node is stopping")
+        # The settlements are sent to the mirrors at the end of the turn.
+        await pause(self._runner)
+        await self._runner.wait_durable(self._runner.administer(lambda _: move.store_removals()))
+        if move.lost_leadership:
+            raise _abort_error(move)
+
     async def _back_off(self, progress: MoveProgress, reason: str, *, may_wait: bool) -> None:
         """Pause before the next attempt if `may_wait` is set; otherwise raise ManagementError."""
         if not may_wait:
@@ -302,15 +441,31 @@ def _send_batch(move: Move, count: int, _broker: Broker) -> int:
     return move.send_batch(count, MESSAGES_SCANNED_PER_TURN)
 
 
-def _parse_selection(where: dict[str, object]) -> Selection:
-    """Parse the `where` filter. Raises ManagementError."""
-    problem = field_value_error(where, "where")
-    if problem is not None:
-        raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
-    try:
-        return Selection(where)
-    except AmqpError as error:
-        raise ManagementError(BAD_ARGUMENT, error.explanation) from None
+def _barrier_position(broker: Broker) -> int:
+    return int(broker.journal.barrier_position())
+
+
+def _check_filter(where: Mapping[str, object], advice: str) -> None:
+    """Raise ManagementError unless a deletion has a valid filter."""
+    if parse_selection(where).selects_all:
+        raise ManagementError(BAD_ARGUMENT, f"a deletion needs a filter: {advice}")
+
+
+def _check_source(request: MoveRequest, queue: Queue) -> None:
+    """Raise ManagementError unless this node can take the requested messages out of the queue."""
+    name = request.name
+    for option, number in (("rate", request.rate), ("count", request.limit)):
+        if number < 0:
+            raise ManagementError(BAD_ARGUMENT, f"{option} must be 0 or greater, not {number}")
+    if queue.owner != 0:
+        raise refused_error(locked_error(name, request.vhost))
+    if queue.type.retains_messages:
+        text = f"messages cannot be moved out of stream '{name}': copy them with a shovel"
+        if request.action == DELETE:
+            text = f"messages cannot be deleted from stream '{name}': only retention removes them"
+        raise ManagementError(REFUSED, text)
+    if queue.role == REMOTE_LEADER:
+        raise leader_changed_error(name)
 
 
 def _abort_error(move: Move) -> ManagementError:

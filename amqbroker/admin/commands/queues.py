@@ -17,18 +17,19 @@ from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
+from amqbroker.admin.searching import parse_selection, run_search
 from amqbroker.core.broker import Broker
-from amqbroker.errors import DiskError
 from amqbroker.management import actions, listing
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.peeking import Peek, PeekedMessage
 from amqbroker.management.queue_settings import change_queue, pause_queue
+from amqbroker.management.search.collectors import FirstMatches
+from amqbroker.management.search.walk import Search
 from amqbroker.management.session import Session
 from amqbroker.management.streams import find_stream
 from amqbroker.message import Message
 from amqbroker.queues import states
-from amqbroker.queues.state_names import READY, STATES
+from amqbroker.queues.state_names import BLOCKED, READY, STATES
 from amqbroker.server.runner import Runner
 
 # The default length at which returned message bodies are truncated.
@@ -39,10 +40,11 @@ MESSAGES_MAX: Final = 10_000
 CLOSES_PER_TURN: Final = 200
 # The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
-# The number of attempts for a peek, which fails if a segment is consumed and deleted during a read.
-PEEK_ATTEMPTS: Final = 5
 # A peek into a stream ends early once it has read bodies of this total size.
 STREAM_PEEK_BYTES_MAX: Final = 64 * 1024 * 1024
+
+# A message, whether it is marked as redelivered, and its delivery count.
+ShownMessage = tuple[Message, bool, int]
 
 
 @final
@@ -234,7 +236,7 @@ class QueueCommands:
                     if len(session.fetched_entries()) == before:
                         break
             taken = [
-                PeekedMessage(entry.index, entry.message, entry.redelivered, entry.deliveries)
+                (entry.message, entry.redelivered, entry.deliveries)
                 for entry in session.fetched_entries()
             ]
             is_complete = True
@@ -252,39 +254,38 @@ class QueueCommands:
         body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         state: Annotated[str, Since(4, essential=True)] = "",
         offset: Annotated[int | None, Since(4, essential=True)] = None,
+        where: Annotated[Mapping[str, object], Since(5, essential=True)] = {},
     ) -> Rows:
         """Return a queue's first messages without removing them.
 
         `state` selects the messages in one state. By default, ready and blocked messages are
         returned. In a stream, all messages are ready, and `offset` selects the first one to return.
+        `where` is a filter, as for a move.
         """
         if state and state not in STATES:
             text = f"state must be one of {', '.join(STATES)}, not '{state}'"
             raise ManagementError(BAD_ARGUMENT, text)
         broker = self._runner.node.broker
-        if offset is not None or actions.find_queue(broker, vhost, name).type.has_offsets:
+        if offset is not None and where:
+            raise ManagementError(BAD_ARGUMENT, "give either an offset or a filter, not both")
+        is_stream = actions.find_queue(broker, vhost, name).type.has_offsets
+        if offset is not None or (is_stream and not where):
             found = await self._peek_stream(vhost, name, offset or 0, checked_count(count))
             return _message_rows(found if state in ("", READY) else [], body_bytes_max)
-        for _attempt in range(PEEK_ATTEMPTS):
-            peek = Peek(
-                actions.find_queue(broker, vhost, name), checked_count(count), state or None
-            )
-            try:
-                with _disk_timeout():
-                    await self._read_peeked_messages(peek)
-            except DiskError:
-                # The segment may have been consumed and deleted in the meantime.
-                continue
-            if peek.problems():
-                raise ManagementError(FAILED, "; ".join(peek.problems()))
-            return _message_rows(peek.messages(), body_bytes_max)
-        raise ManagementError(
-            FAILED, "the messages on disk cannot be read; see the log for details"
-        )
+        if "state" in where and state:
+            raise ManagementError(BAD_ARGUMENT, "give the state either in the filter or beside it")
+        selection = parse_selection({"state": state or [READY, BLOCKED], **where})
+        first = FirstMatches(checked_count(count))
+        search = Search(broker, actions.find_queue(broker, vhost, name), selection, first)
+        await run_search(self._runner, search)
+        if search.problems:
+            raise ManagementError(FAILED, "; ".join(search.problems))
+        found = [(each.message, each.redelivered, each.deliveries) for each in first.matches]
+        return _message_rows(found, body_bytes_max)
 
     async def _peek_stream(
         self, vhost: str, name: str, offset: int, count: int
-    ) -> list[PeekedMessage]:
+    ) -> list[ShownMessage]:
         if offset < 0:
             raise ManagementError(BAD_ARGUMENT, f"the offset must be 0 or more, not {offset}")
         broker = self._runner.node.broker
@@ -298,17 +299,7 @@ class QueueCommands:
                 await self._runner.wait_turn()
         # Raise an error if a deletion or a leader change has truncated the result.
         find_stream(broker, vhost, name)
-        return [PeekedMessage(0, message, False, 0) for message in results[0]]
-
-    async def _read_peeked_messages(self, peek: Peek) -> None:
-        while True:
-            piece = peek.next_piece()
-            if piece is not None:
-                peek.piece_read(await self._runner.read_at(piece.name, piece.offset, piece.length))
-            elif peek.is_waiting_for_write():
-                await self._runner.wait_turn()
-            else:
-                return
+        return [(message, False, 0) for message in results[0]]
 
 
 @contextmanager
@@ -328,11 +319,11 @@ def checked_count(count: int) -> int:
     return count
 
 
-def _message_rows(messages: list[PeekedMessage], body_bytes_max: int) -> Rows:
+def _message_rows(messages: list[ShownMessage], body_bytes_max: int) -> Rows:
     limit = max(0, body_bytes_max)
 
     def rows() -> Iterator[list[object]]:
-        for peeked in messages:
-            yield actions.message_row(peeked.message, peeked.redelivered, peeked.deliveries, limit)
+        for message, redelivered, deliveries in messages:
+            yield actions.message_row(message, redelivered, deliveries, limit)
 
     return Rows(list(actions.MESSAGE_COLUMNS), rows())

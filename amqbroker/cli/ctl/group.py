@@ -25,6 +25,7 @@ from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their comman
     moves,
     node,
     queues,
+    search,
     streams,
 )
 from amqbroker.cli.ctl.command import COMMANDS, ctl_command

@@ -1,4 +1,4 @@
-"""Prints the messages of `ctl peek` and `ctl get` as one block each.
+"""Prints the messages of `ctl peek`, `get` and `search_messages` as one block each.
 
 A table does not suit messages: the headers of a dead letter alone are hundreds of columns wide.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import textwrap
 from base64 import b64decode
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 import click
@@ -18,6 +18,8 @@ from amqbroker.cli.output import Row, escape_controls, format_cell, print_rows, 
 
 WIDTH: Final = 100
 LABEL_WIDTH: Final = 18
+# The longest duration that is shown, which `timedelta` can represent.
+SECONDS_MAX: Final = 10**12
 X_DEATH_HEADER: Final = "x-death"
 # Prefixes of the headers that only repeat the oldest or the newest entry of x-death.
 DEATH_SUMMARY_PREFIXES: Final = ("x-first-death-", "x-last-death-")
@@ -62,6 +64,8 @@ def _message_fields(message: dict[str, Any]) -> Fields:
     properties = dict(fields.pop("properties"))
     headers = properties.pop("headers", None) or {}
 
+    if "ref" in fields:
+        yield from _location_fields(fields)
     yield "body", payload
     is_binary = encoding == "base64"
     printed = len(b64decode(payload) if is_binary else payload.encode())
@@ -72,6 +76,25 @@ def _message_fields(message: dict[str, Any]) -> Fields:
     yield from ((name, value) for name, value in fields.items() if value is not None)
     yield from properties.items()
     yield from _header_fields(headers)
+
+
+def _location_fields(fields: dict[str, Any]) -> Fields:
+    """Remove the fields that only a search result has, and yield them in a readable form."""
+    queue, exchange = fields.pop("queue"), fields.pop("delayed_exchange")
+    place = f"queue '{queue}'" if exchange is None else f"delayed exchange '{exchange}'"
+    medium = "on disk" if fields.pop("on_disk") else "in memory"
+    yield "found in", f"{place} on node {fields.pop('node')}, {medium}"
+    yield "state", f"{fields.pop('state')}: {fields.pop('why')}"
+    holder = fields.pop("holder")
+    if holder is not None:
+        tag = holder["consumer_tag"]
+        parts = [f"consumer '{tag}'" if tag else "basic.get", f"user '{holder['user']}'"]
+        parts += [holder["client"], holder["channel"], f"for {holder['held_s']:.0f} s"]
+        yield "held by", ", ".join(filter(None, parts))
+    for name, label in (("age_s", "age"), ("due_in_s", "due in"), ("expires_in_s", "expires in")):
+        if (seconds := fields.pop(name)) is not None:
+            yield label, str(timedelta(seconds=min(round(seconds), SECONDS_MAX)))
+    yield "ref", fields.pop("ref")
 
 
 def _header_fields(headers: dict[str, Any]) -> Fields:

@@ -22,6 +22,7 @@ from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.message_view import print_messages
 from amqbroker.cli.output import print_info, wants_json
 from amqbroker.queues.state_names import STATES
+from amqbroker.transfer.filter_syntax import parse_filter
 
 # The number of body bytes shown per message, unless the output is JSON.
 PREVIEW_BODY_BYTES: Final = 100
@@ -32,6 +33,7 @@ INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 NUMBER_DIGITS_MAX: Final = 32
 
 Command = TypeVar("Command", bound=Callable[..., Any])
+Filter = dict[str, Any]
 
 
 def pairs_option(name: str, parameter: str, text: str) -> Callable[[Command], Command]:
@@ -39,6 +41,37 @@ def pairs_option(name: str, parameter: str, text: str) -> Callable[[Command], Co
     return click.option(
         name, parameter, metavar="NAME=VALUE", multiple=True, callback=_check_pairs, help=text
     )
+
+
+def read_filter(_context: click.Context, _parameter: click.Parameter, text: str) -> Filter:
+    """Parse the text form of a filter."""
+    try:
+        return parse_filter(text)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+def filter_options(function: Command) -> Command:
+    """Add the options --where and --header, which `combine_filters` combines."""
+    text = "Match this header; use NAME:=VALUE for a JSON value. Can be repeated."
+    where = click.option(
+        "--where",
+        metavar="FILTER",
+        default="",
+        callback=read_filter,
+        help="Match this filter; see search_messages --help.",
+    )
+    return where(pairs_option("--header", "headers", text)(function))
+
+
+def combine_filters(where: Filter, headers: list[str], **options: str | None) -> Filter:
+    """Add the conditions of other options to those of --where."""
+    given = {"headers": parse_headers(headers) or None, **options}
+    added = {field: value for field, value in given.items() if value is not None}
+    for field in added:
+        if field in where:
+            raise click.UsageError(f"give the condition on {field} in --where only")
+    return where | added
 
 
 def _check_pairs(
@@ -165,7 +198,7 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     """
     print_messages(
         *request_rows(
-            "get", vhost=vhost, name=name, count=count, ack=ack, body_bytes_max=_body_limit()
+            "get", vhost=vhost, name=name, count=count, ack=ack, body_bytes_max=body_limit()
         )
     )
 
@@ -183,18 +216,28 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     type=click.IntRange(min=0),
     help="Start at this offset of a stream (default: the oldest message).",
 )
+@filter_options
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
-def peek(vhost: str, count: int, state: str | None, offset: int | None, name: str) -> None:
+def peek(
+    vhost: str,
+    count: int,
+    state: str | None,
+    offset: int | None,
+    where: Filter,
+    headers: list[str],
+    name: str,
+) -> None:
     """Show a queue's messages without affecting them."""
     # Older brokers reject these arguments even if they are empty.
-    given = {"state": state, "offset": offset}
+    given = {"state": state, "offset": offset, "where": combine_filters(where, headers) or None}
     filters: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
     print_messages(
         *request_rows(
-            "peek", vhost=vhost, name=name, count=count, body_bytes_max=_body_limit(), **filters
+            "peek", vhost=vhost, name=name, count=count, body_bytes_max=body_limit(), **filters
         )
     )
 
 
-def _body_limit() -> int:
+def body_limit() -> int:
+    """Return the number of body bytes to show for each message."""
     return JSON_BODY_BYTES if wants_json() else PREVIEW_BODY_BYTES

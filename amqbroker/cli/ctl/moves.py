@@ -13,7 +13,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import format_count
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
-from amqbroker.cli.ctl.messages import pairs_option, parse_headers
+from amqbroker.cli.ctl.messages import Filter, combine_filters, filter_options
 from amqbroker.cli.output import print_info, print_rows
 
 
@@ -23,11 +23,7 @@ from amqbroker.cli.output import print_info, print_rows
 @click.option("--count", default=0, help="Maximum number of messages (0: all).")
 @click.option("--rate", default=0, help="Maximum messages per second (0: unlimited).")
 @click.option("--routing-key", help="Match this routing key; * and # work as in topic bindings.")
-@pairs_option(
-    "--header",
-    "headers",
-    "Match this header; use NAME:=VALUE for a JSON value. Can be repeated.",
-)
+@filter_options
 @click.option("--died-in", help="Match messages last dead-lettered from this queue.")
 @click.option("--reason", help="Match this dead-letter reason, such as rejected or expired.")
 @click.option("--no-wait", is_flag=True, help="Return immediately; list_moves shows the progress.")
@@ -39,6 +35,7 @@ def move_messages(
     count: int,
     rate: int,
     routing_key: str | None,
+    where: Filter,
     headers: list[str],
     died_in: str | None,
     reason: str | None,
@@ -53,13 +50,7 @@ def move_messages(
     """
     if back == bool(destination):
         raise click.UsageError("give either a DESTINATION or --back")
-    fields = {
-        "headers": parse_headers(headers) or None,
-        "routing_key": routing_key,
-        "died_in": died_in,
-        "reason": reason,
-    }
-    where = {field: value for field, value in fields.items() if value is not None}
+    where = combine_filters(where, headers, routing_key=routing_key, died_in=died_in, reason=reason)
     try:
         result = request_long_running(
             "move_messages",

@@ -253,14 +253,16 @@ class QueueLeader(Replicator):
             self.first_missing_position = self._led_queues.position()
             self._led_queues.lagging_queues[self.queue.id] = self
 
-    def await_mirrors(self) -> None:
+    def await_mirrors(self, with_settlements: bool = False) -> None:
         """Make this turn's replies wait until all in-sync replicas have stored everything sent for
         this queue, even if the turn itself changes nothing.
         """
         self.hold_confirms()
         position = self._led_queues.position()
         for connection in self._in_sync_connections:
-            if connection.required_position < position:
+            if with_settlements:
+                self._request_storage_ack(connection, pack_integers(1))
+            elif connection.required_position < position:
                 self._request_storage_ack(connection)
         if self.has_lagging_replica or self._in_sync_connections:
             self._led_queues.await_turn()
@@ -452,9 +454,9 @@ class QueueLeader(Replicator):
             self._catch_up_end_position = 0
             del self._led_queues.lagging_queues[self.queue.id]
 
-    def _request_storage_ack(self, connection: PeerLink) -> None:
+    def _request_storage_ack(self, connection: PeerLink, body: bytes = b"") -> None:
         """Make confirms wait until the peer has stored everything sent to it so far."""
-        connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        connection.send(protocol.STORAGE_ACK_REQUEST, body)
         connection.required_position = self._led_queues.position()
 
     def _has_all_messages(self, node: str) -> bool:

@@ -28,6 +28,7 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replica import NO_INDEX, Replica, attach
+from amqbroker.store.local_records import sync_settlements
 
 # How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
 DEFERRED_FOLLOW_TIMEOUT_S: Final = 10.0
@@ -310,6 +311,11 @@ class MirroredQueues:
                 replica.drop(first, last)
             else:
                 stream.remove(first, last)
+
+    def on_storage_ack_request(self, node: str, unpacker: Unpacker) -> None:
+        """Sync the settlements before the acknowledgement, if the leader asks for that."""
+        if unpacker.has_more():
+            sync_settlements(self._broker.journal)
 
     def on_checkpoint(self, node: str, unpacker: Unpacker) -> None:
         """Store the checkpoint of a stream or of a queue's dead letters."""

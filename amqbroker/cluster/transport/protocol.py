@@ -60,7 +60,8 @@ SYNCED_BLOCK: Final = 24
 # Reminds a restarted node of its last SYNCED_BLOCK. Field: that number. Ignored by older nodes.
 EARLIER_BLOCK: Final = 25
 
-# No fields. Requests an acknowledgement once everything sent so far is stored.
+# Requests an acknowledgement once everything sent so far is stored. Settlements are included only
+# if there is a field, which nodes before 0.5 ignore.
 STORAGE_ACK_REQUEST: Final = 10
 
 # Sessions of clients whose commands run on another node (clients/remote_sessions.py).

@@ -39,8 +39,17 @@ class Operator:
     def go_on(self):
         try:
             self.running.send(None)
-        except (StopIteration, ManagementError):
+        except StopIteration as end:
             self.running = None
+            self.finished(end.value)
+        except ManagementError:
+            self.running = None
+
+    def finished(self, result):
+        """Handle the result of a command that has succeeded."""
+
+    def check(self):
+        """Check the effects of the commands at the end of the run."""
 
     def close(self):
         """Interrupt the command."""

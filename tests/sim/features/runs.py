@@ -10,6 +10,7 @@ from tests.sim.features.clients import (
     Worker,
     check_groups,
 )
+from tests.sim.features.deletions import DeletingOperator
 from tests.sim.features.faults import TICKS, Faults
 from tests.sim.features.ledger import Ledger
 from tests.sim.features.operator import Operator
@@ -33,6 +34,7 @@ class Kind(NamedTuple):
     # The options that the first queue has or lacks, so that these failures matter to it.
     wanted: dict[str, bool]
     at_once: int = 1
+    operator: type[Operator] = Operator
 
 
 KINDS = {
@@ -57,6 +59,12 @@ KINDS = {
         wanted={"groups": True, "workers": True, "timeout": False},
     ),
     "isolations": Kind((Faults.isolation,), rounds=1, wanted={"delays": True, "workers": False}),
+    "deletions": Kind(
+        (Faults.crash, Faults.second_failure, Faults.handover, Faults.reset_link, Faults.stall),
+        rounds=3,
+        wanted={"delays": True, "retries": True, "workers": False, "ttl": False},
+        operator=DeletingOperator,
+    ),
     "absences": Kind(
         (Faults.absence,),
         rounds=1,
@@ -98,7 +106,7 @@ class Run:
         cluster.advance(2.0)
         self.faults = Faults(self)
         self.ledger = Ledger(cluster, self.faults)
-        self.operator = Operator(self)
+        self.operator = self.kind.operator(self)
         self.publish_rate = self.random.choice((0.1, 0.2))
         self.workers = [Worker(self, f"w{number}") for number in range(3)]
         self.workers.append(TransactionalWorker(self, "w3"))
@@ -206,6 +214,7 @@ class Run:
         at_rest.check_copies(cluster)
         self.empty_queues()
         self.ledger.check()
+        self.operator.check()
         at_rest.check_nothing_is_under_way(cluster)
         at_rest.check_accounts(cluster)
         for node in cluster.up():

@@ -14,6 +14,7 @@ const REASONS = {
   expired: ["Expired", "Dropped, because the queue has no dead-letter exchange."],
   overflow: ["Over the length limit", "Dropped, because the queue has no dead-letter exchange."],
   delivery_limit: ["Over the delivery limit", "Dropped, because the queue has no dead-letter exchange."],
+  deleted: ["Deleted", "Individually, by an application or an operator."],
   purged: ["Purged", "By a client or an operator."],
   queue_deleted: ["Queue deleted", "Deleted with the queue."],
   retention: ["Removed by retention", "Over the stream's size or age limit."],

@@ -1,0 +1,184 @@
+"""`ctl` commands that find, count, delete and deliver the messages that match a filter."""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+import click
+
+from amqbroker.cli.client import EXIT_UNAVAILABLE, request, request_long_running
+from amqbroker.cli.common import fail, format_count
+from amqbroker.cli.ctl.command import ctl_command
+from amqbroker.cli.ctl.lists import complete_queue, vhost_option
+from amqbroker.cli.ctl.message_view import print_messages
+from amqbroker.cli.ctl.messages import Filter, body_limit, read_filter
+from amqbroker.cli.output import print_info, print_rows
+
+# How long one request searches, and so how often the progress is updated.
+REQUEST_MS: Final = 500
+# The number of messages that one request asks for.
+PAGE_SIZE: Final = 1000
+FILTER_HELP: Final = """\b
+FILTER is a list of conditions, all of which must hold:
+  NAME=VALUE, NAME:=JSON  a header, such as task=mail.send
+  id:ID                   the message id, correlation id or header id
+  message_id:ID, correlation_id:ID, routing_key:PATTERN, body:TEXT
+  died_in:QUEUE, reason:REASON, older_than:5m, newer_than:2h
+  state:STATE,...         ready, blocked, delayed, unacknowledged,
+                          dead_lettering or scheduled
+  ref:REF,...             results of search_messages
+  TEXT, "SOME TEXT"       text anywhere in the message
+"""
+
+
+def _scope_options(function: Callable[..., None]) -> Callable[..., None]:
+    queue = click.option("--queue", default="", shell_complete=complete_queue, help="A queue.")
+    exchange = click.option("--exchange", default="", help="A delayed-message exchange.")
+    return vhost_option(queue(exchange(function)))
+
+
+@ctl_command(epilog=FILTER_HELP)
+@_scope_options
+@click.option(
+    "--count",
+    default=10,
+    type=click.IntRange(min=0),
+    show_default=True,
+    help="Maximum number of messages (0: all).",
+)
+@click.argument("where", metavar="[FILTER]", default="", callback=read_filter)
+def search_messages(vhost: str, queue: str, exchange: str, count: int, where: Filter) -> None:
+    """Find messages without affecting them.
+
+    Searches the whole virtual host, unless --queue or --exchange is given. Shows where each message
+    is, and why it waits or which consumer holds it. Exits with 69 if the search is incomplete.
+    """
+    limit = count or sys.maxsize
+    arguments: dict[str, Any] = {
+        "vhost": vhost,
+        "name": queue,
+        "exchange": exchange,
+        "where": where,
+    }
+    arguments |= {"count": min(limit, PAGE_SIZE), "body_bytes_max": body_limit()}
+    messages: list[dict[str, Any]] = []
+    problems: list[str] = []
+    has_more = False
+    for page in _pages("search_messages", arguments, problems):
+        messages += page["messages"]
+        if len(messages) >= limit:
+            has_more = len(messages) > limit or page["cursor"] is not None
+            break
+    columns = list(messages[0]) if messages else []
+    print_messages(columns, [list(message.values()) for message in messages[:limit]])
+    if has_more:
+        click.echo(f"stopped after {format_count(limit, 'message')}: see --count", err=True)
+    _fail_if_incomplete(problems)
+
+
+@ctl_command(epilog=FILTER_HELP)
+@_scope_options
+@click.option(
+    "--by",
+    default="queue",
+    show_default=True,
+    help="header:NAME, reason, died_in, routing_key, state or queue.",
+)
+@click.argument("where", metavar="[FILTER]", default="", callback=read_filter)
+def count_messages(vhost: str, queue: str, exchange: str, by: str, where: Filter) -> None:
+    """Count messages by a header or another value.
+
+    Counts in the whole virtual host, unless --queue or --exchange is given.
+    """
+    arguments = {"vhost": vhost, "name": queue, "exchange": exchange, "where": where, "by": by}
+    counts, sizes = Counter[object](), Counter[object]()
+    problems: list[str] = []
+    other = 0
+    for page in _pages("count_messages", arguments, problems):
+        other += page["other"]
+        for group in page["groups"]:
+            counts[group["value"]] += group["messages"]
+            sizes[group["value"]] += group["bytes"]
+    rows = [[value, count, sizes[value]] for value, count in counts.most_common()]
+    print_rows(["value", "messages", "bytes"], rows)
+    if other:
+        click.echo(f"too many values: {format_count(other, 'message')} not listed", err=True)
+    _fail_if_incomplete(problems)
+
+
+def _pages(command: str, arguments: dict[str, Any], problems: list[str]) -> Iterator[Any]:
+    """Yield the responses of a search until it ends, and show its progress on a terminal."""
+    cursor, examined = "", 0
+    while cursor is not None:
+        page: Any = request_long_running(
+            command, cursor=cursor, time_limit_ms=REQUEST_MS, **arguments
+        )
+        if cursor:
+            _show_progress("")
+        cursor, examined = page["cursor"], examined + page["examined"]
+        problems += page["problems"]
+        yield page
+        if cursor is not None:
+            _show_progress(f"searched {examined:,} of {max(examined, page['total']):,} messages")
+
+
+def _show_progress(text: str) -> None:
+    if sys.stderr.isatty():
+        click.echo(f"\r\x1b[K{text}", err=True, nl=False)
+
+
+def _fail_if_incomplete(problems: list[str]) -> None:
+    if problems:
+        fail(EXIT_UNAVAILABLE, "; ".join(dict.fromkeys(problems)))
+
+
+@ctl_command(epilog=FILTER_HELP)
+@_scope_options
+@click.argument("where", metavar="FILTER", callback=read_filter)
+def delete_messages(vhost: str, queue: str, exchange: str, where: Filter) -> None:
+    """Delete the messages that match a filter.
+
+    Deletes waiting messages from --queue, or cancels scheduled messages in --exchange. Messages
+    that a consumer holds are not deleted. Try the filter with search_messages first.
+    """
+    try:
+        result = _act("delete_messages", "delete_scheduled", vhost, queue, exchange, where)
+    except KeyboardInterrupt:
+        if queue:
+            _print_result(request("cancel_move", vhost=vhost, name=queue), "deleted")
+        raise
+    _print_result(result, "deleted")
+
+
+@ctl_command(epilog=FILTER_HELP)
+@_scope_options
+@click.argument("where", metavar="FILTER", callback=read_filter)
+def deliver_now(vhost: str, queue: str, exchange: str, where: Filter) -> None:
+    """End the delay of the messages that match a filter.
+
+    Acts on the delayed retries of --queue, or on the scheduled messages of --exchange.
+    """
+    result = _act("deliver_now", "deliver_scheduled", vhost, queue, exchange, where)
+    _print_result(result, "released")
+
+
+def _act(
+    on_queue: str, on_exchange: str, vhost: str, queue: str, exchange: str, where: Filter
+) -> dict[str, Any]:
+    if bool(queue) == bool(exchange):
+        raise click.UsageError("give either --queue or --exchange")
+    if queue:
+        return request_long_running(on_queue, vhost=vhost, name=queue, where=where)
+    return request_long_running(on_exchange, vhost=vhost, exchange=exchange, where=where)
+
+
+def _print_result(result: dict[str, Any], verb: str) -> None:
+    print_info(f"{format_count(result['messages'], 'message')} {verb}")
+    if result.get("in_flight"):
+        count = format_count(result["in_flight"], "matching message")
+        click.echo(f"warning: {count} in flight could not be {verb}", err=True)
+    if result["warning"]:
+        click.echo(f"warning: {result['warning']}", err=True)

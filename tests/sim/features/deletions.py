@@ -1,0 +1,73 @@
+"""An operator who deletes single messages and ends their delays, while nodes fail."""
+
+from tests.sim.features.operator import Operator
+from tests.sim.features.queues import ID
+
+# The operator picks one of a queue's newest messages, which are the most likely to be waiting.
+NEWEST_COUNT = 8
+
+
+class DeletingOperator(Operator):
+    """An operator whose acknowledged deletions must survive every failure."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.actions = [self.pause, self.resume, self.deliver_now, self.take_scheduled]
+        self.actions += [self.delete] * 4
+        # The records whose only copies were deleted.
+        self.deleted = []
+        self._deleting = None
+
+    def _pick(self, queue, *, is_scheduled=False):
+        records = [
+            each
+            for each in self.run.ledger.records.values()
+            if each.queue is queue and each.is_confirmed and (each.delay_ms or not is_scheduled)
+        ]
+        return self.random.choice(records[-NEWEST_COUNT:]) if records else None
+
+    def begin(self, node, command, queue, record=None, **arguments):
+        self._deleting = record if command == "delete_messages" else None
+        if record is not None:
+            arguments["where"] = {"headers": {ID: record.body.decode()}}
+        super().begin(node, command, queue, **arguments)
+
+    def delete(self, queue):
+        if record := self._pick(queue):
+            record.may_be_gone = True
+            self.begin(self.leader(queue), "delete_messages", queue, record)
+
+    def deliver_now(self, queue):
+        if record := self._pick(queue):
+            self.begin(self.leader(queue), "deliver_now", queue, record)
+
+    def take_scheduled(self, queue):
+        """Delete or deliver the scheduled messages of a queue that are in one delay queue."""
+        busy = [
+            (node, each)
+            for node in self.cluster.up()
+            for each in node.node.broker.vhosts["/"].delay_queues.values()
+            if each.waiting_count() > 0
+        ]
+        record = self._pick(queue, is_scheduled=True)
+        if record is None or not busy:
+            return
+        node, delay_queue = self.random.choice(busy)
+        if self.random.random() < 0.5:
+            record.may_be_gone = True
+            self.begin(node, "take_from_delay_queue", delay_queue, record, deliver=False)
+        else:
+            self.begin(node, "take_from_delay_queue", delay_queue, where={}, deliver=True)
+
+    def finished(self, result):
+        record = self._deleting
+        if record is None or not result["messages"] or result["in_flight"]:
+            return
+        # Another copy of a scheduled message may still arrive, and an async mirror lags behind.
+        if not record.delay_ms and record.queue.replication != "async":
+            self.deleted.append((record, record.publishes))
+
+    def check(self):
+        for record, publishes in self.deleted:
+            has_returned = record.left[record.queue.name, 0] and record.publishes == publishes == 1
+            assert not has_returned, f"{record} has returned after its deletion"
