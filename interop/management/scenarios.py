@@ -14,7 +14,7 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 
 from amqbroker import __version__
-from interop.management import editing, large, links, states, streams
+from interop.management import editing, large, links, search, states, streams
 from interop.management.api import Api
 from interop.management.browser import DESKTOP, PHONE, WAIT_S, Page
 
@@ -361,6 +361,7 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     *editing.SCENARIOS,
     *large.SCENARIOS,
     *states.SCENARIOS,
+    *search.SCENARIOS,
     *links.SCENARIOS,
     *streams.SCENARIOS,
 )

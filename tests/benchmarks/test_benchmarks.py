@@ -38,6 +38,10 @@ def run(name: str, *arguments: str) -> Any:
     return json.loads(done.stdout)
 
 
+def test_the_search_benchmark_finds_its_message() -> None:
+    assert run("search.py", "--messages", "1500")["messages"] == 1500
+
+
 def test_the_pipeline_benchmark_times_every_step() -> None:
     found = run("pipeline.py", "--reads", "1", "--rounds", "1")
     assert found["build"] in ("compiled", "interpreted")

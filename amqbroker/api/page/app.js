@@ -131,6 +131,7 @@ document.getElementById("skip").addEventListener("click", (event) => {
 });
 addEventListener("loggedout", ({ detail }) => requireLogin(detail));
 addEventListener("refresh", update);
+addEventListener("redraw", update);
 addEventListener("hashchange", onNavigate);
 document.addEventListener("visibilitychange", () => document.hidden || update());
 start();

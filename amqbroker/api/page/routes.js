@@ -16,12 +16,14 @@ import { overview } from "./views/overview.js";
 import { operatorPolicy, policies, policy } from "./views/policies.js";
 import { queue } from "./views/queue.js";
 import { queues } from "./views/queues.js";
+import { search } from "./views/search.js";
 import { user, users } from "./views/users.js";
 import { vhosts } from "./views/vhosts.js";
 
 export const ROUTES = [
   { id: "overview", group: "", label: "Overview", icon: "overview", index: overview },
   { id: "queues", group: "Messaging", label: "Queues", icon: "queue", index: queues, detail: queue },
+  { id: "search", group: "Messaging", label: "Search", icon: "search", index: search },
   { id: "exchanges", group: "Messaging", label: "Exchanges", icon: "exchange", index: exchanges, detail: exchange },
   { id: "policies", group: "Messaging", label: "Policies", icon: "policy", index: policies, detail: policy },
   { id: "operator-policies", parent: "policies", index: policies, detail: operatorPolicy },

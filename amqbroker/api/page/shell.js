@@ -5,10 +5,20 @@ import { icon } from "./components/icons.js";
 import { get, hasRole, session } from "./lib/api.js";
 import { h } from "./lib/dom.js";
 import { render } from "./lib/render.js";
-import { url } from "./lib/router.js";
+import { currentRoute, url } from "./lib/router.js";
 import { ROUTES } from "./routes.js";
+import { startSearch } from "./views/search.js";
 
 const element = (id) => document.getElementById(id);
+
+// The box searches the virtual host of the current view.
+element("find").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const { names, query } = currentRoute();
+  const vhost = ["queues", "exchanges"].includes(names[0]) && names[1];
+  startSearch({ q: new FormData(event.currentTarget).get("q"), vhost: vhost || query.get("vhost") });
+  event.currentTarget.reset();
+});
 
 export function renderNavigation(current) {
   element("shell").hidden = false;

@@ -12,6 +12,7 @@ import { PREVIEW_BYTES } from "../lib/payload.js";
 import { refresh, setQuery, url } from "../lib/router.js";
 import { decodeMessage, messageRow } from "./message.js";
 import { STATES, bytesIn, countIn } from "./message-states.js";
+import { startSearch } from "./search.js";
 import { isStream } from "./stream.js";
 
 const DEFAULT_COUNT = 20;
@@ -163,7 +164,9 @@ export async function messagesTab(queue, resource, query) {
     state.id === "unacknowledged" && total > 0 && orExplanation(deliveries(resource)),
   ]);
   const size = total > 0 && bytes(bytesIn(queue, state.id));
-  const controls = [state.id === "delayed" && total > 0 && retryButton(resource), listControls(query)];
+  const scope = { vhost: queue.vhost, queue: queue.name, q: selection.state && `state:${state.id}` };
+  const searchButton = button("Search or page through", () => startSearch(scope), { icon: "search" });
+  const controls = [state.id === "delayed" && total > 0 && retryButton(resource), searchButton, listControls(query)];
   return [
     h(
       "div",

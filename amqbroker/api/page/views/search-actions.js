@@ -1,0 +1,72 @@
+// Actions on the selected results of a search. The checkboxes hold the selection.
+
+import { confirmAction, openDialog } from "../components/dialogs.js";
+import { button } from "../components/elements.js";
+import { request } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { number, plural } from "../lib/format.js";
+import { path } from "../lib/paths.js";
+
+const WAITING_STATES = ["ready", "blocked", "delayed", "scheduled"];
+
+// Messages in flight, and those of a stream, cannot be taken.
+export function selectBox({ ref, state, offset, queue, delayed_exchange: exchange }, position, vhost) {
+  return h("input", {
+    type: "checkbox",
+    class: "select",
+    disabled: !WAITING_STATES.includes(state) || offset !== null,
+    "aria-label": `Select message ${position}`,
+    "data-ref": ref,
+    "data-resource": queue === null ? `exchanges/${path(vhost, exchange)}` : `queues/${path(vhost, queue)}`,
+  });
+}
+
+const selection = () => [...document.querySelectorAll(".select:checked")].map(({ dataset }) => ({ ...dataset }));
+
+async function apply(selected, action, verb, fields = {}) {
+  let done = 0;
+  const notes = [];
+  for (const [resource, group] of Map.groupBy(selected, (each) => each.resource)) {
+    if (action === "move" && resource.startsWith("exchanges/")) continue;
+    const where = { ref: group.map(({ ref }) => ref) };
+    const { messages, warning } = await request("POST", `${resource}/${action}`, { ...fields, where });
+    done += messages;
+    if (warning) notes.push(warning);
+  }
+  const left = selected.length - done;
+  if (left > 0) notes.push(`${number(left)} not ${verb.toLowerCase()}: already gone, or the action does not apply.`);
+  return [`${verb} ${plural(done, "message")}.`, ...notes].join(" ");
+}
+
+function ask(open, label, question, action, verb, { fields, fixed } = {}) {
+  const selected = selection();
+  open({
+    title: `${label} selected messages`,
+    text: question(plural(selected.length, "message")),
+    fields,
+    label,
+    submit: (values) => apply(selected, action, verb, { ...values, ...fixed }),
+  });
+}
+
+const deliver = () => ask(openDialog, "Deliver", (count) => `End the delay of ${count}?`, "deliver-now", "Released");
+const replay = () =>
+  ask(openDialog, "Replay", (count) => `Return ${count} to the original queue?`, "move", "Replayed", {
+    fixed: { destination: "" },
+  });
+const move = () =>
+  ask(openDialog, "Move", (count) => `Move ${count}.`, "move", "Moved", {
+    fields: [{ name: "destination", label: "Destination queue", required: true, errors: /./ }],
+  });
+const remove = () =>
+  ask(confirmAction, "Delete", (count) => `Delete ${count}? This cannot be undone.`, "delete-messages", "Deleted");
+
+export const resultActions = () =>
+  h(
+    "div",
+    { class: "actions bulk-actions", key: "bulk", role: "group", "aria-label": "Selected messages" },
+    button("Deliver now", deliver, { icon: "play" }),
+    button("Replay selected", replay, { icon: "refresh" }),
+    button("Move selected", move, { icon: "move" }),
+    button("Delete selected", remove, { icon: "trash", variant: "danger" }),
+  );
