@@ -11,7 +11,7 @@ from typing import Final, final
 
 COMPACT_MIN: Final = 64
 # The maximum number of timers fired per call. A timer can be expensive: it may delete a queue.
-TIMERS_PER_CALL: Final = 2048
+TIMERS_PER_CALL: Final = 512
 
 
 class TimerTarget:
@@ -20,6 +20,11 @@ class TimerTarget:
     def on_timer(self, kind: int, now: float) -> None:
         """Handle an expired timer."""
         raise NotImplementedError
+
+
+# The target of a timer that has fired or was cancelled. A target usually keeps its timer, and the
+# two would form a reference cycle.
+NO_TARGET: Final = TimerTarget()
 
 
 @final
@@ -61,6 +66,7 @@ class Timers:
     def cancel(self, timer: Timer) -> None:
         """Cancel a timer, and compact the heap if most of its timers are cancelled."""
         timer.cancelled = True
+        timer.target = NO_TARGET
         self._cancelled_count += 1
         if self._cancelled_count > COMPACT_MIN and self._cancelled_count * 2 > len(self._heap):
             self._heap = [each for each in self._heap if not each.cancelled]
@@ -80,4 +86,6 @@ class Timers:
             left -= 1
             timer = heapq.heappop(self._heap)
             if not timer.cancelled:
-                timer.target.on_timer(timer.kind, now)
+                target = timer.target
+                timer.target = NO_TARGET
+                target.on_timer(timer.kind, now)

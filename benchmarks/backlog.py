@@ -21,12 +21,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 from _broker import machine_line, table
-from pipeline import GC_THRESHOLDS, PUBLISHER, READ_MESSAGES, Case, build, keep_freed_memory
+from pipeline import PUBLISHER, READ_MESSAGES, Case, Collector, build, keep_freed_memory
 
 SIZES = (100, 1024)
 SETTINGS: dict[str, Callable[[], None]] = {
     "Python's": lambda: None,
-    "the broker's": lambda: gc.set_threshold(*GC_THRESHOLDS),
+    "the broker's": lambda: Collector().install(),
 }
 
 

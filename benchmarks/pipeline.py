@@ -17,7 +17,6 @@ read. Each stage is timed separately, and the best of several rounds is reported
 from __future__ import annotations
 
 import argparse
-import gc
 import json
 import os
 import shutil
@@ -36,7 +35,8 @@ import amqbroker
 from amqbroker import build
 from amqbroker.config import Config
 from amqbroker.node import Node, PeerInfo
-from amqbroker.server.startup import GC_THRESHOLDS, keep_freed_memory
+from amqbroker.server.garbage import Collector
+from amqbroker.server.startup import keep_freed_memory
 from amqbroker.store.journal import Journal
 from amqbroker.wire.parser import Parser
 from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, method, publish
@@ -213,7 +213,7 @@ def main() -> int:
     if options.interpreted and build() == "compiled":
         return run_interpreted(sys.argv[1:])
     # Use the server's garbage collector and allocator settings, not Python's and glibc's defaults.
-    gc.set_threshold(*GC_THRESHOLDS)
+    Collector().install()
     keep_freed_memory()
     found = measure(options.reads, options.rounds)
     if options.json:

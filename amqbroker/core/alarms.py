@@ -84,13 +84,10 @@ class Alarms:
         retained by the allocator does not count towards the watermark, because new messages reuse
         it. All other resident memory does count.
         """
-        retained = max(
-            0, min(self.retained_bytes(accounted_bytes), resident_bytes - accounted_bytes)
-        )
+        used = self.used_bytes(resident_bytes, accounted_bytes)
         self.memory_bytes = resident_bytes
         self.accounted_memory_bytes = accounted_bytes
-        self.retained_memory_bytes = retained
-        used = max(accounted_bytes, resident_bytes - retained)
+        self.retained_memory_bytes = max(0, resident_bytes - used)
         watermark = self.memory_watermark
         if MEMORY in self.forced_alarms:
             self.memory_is_low = True
@@ -100,6 +97,14 @@ class Alarms:
             self.memory_is_low = True
         elif used <= watermark - watermark // MEMORY_HYSTERESIS_DIVISOR:
             self.memory_is_low = False
+
+    def used_bytes(self, resident_bytes: i64, accounted_bytes: i64) -> i64:
+        """Return the memory that would count towards the watermark with this measurement."""
+        return max(accounted_bytes, resident_bytes - self.retained_bytes(accounted_bytes))
+
+    def record_freed_garbage(self, size: i64) -> None:
+        """Count the memory of collected garbage as retained by the allocator."""
+        self.retained_memory_bytes += size
 
     def retained_bytes(self, accounted_bytes: i64) -> i64:
         """Estimate the freed memory that allocators retain, given the current accounted memory."""

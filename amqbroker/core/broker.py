@@ -19,6 +19,7 @@ from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
 from amqbroker.core.alarms import Alarms, format_megabytes
+from amqbroker.core.cleanup import Cleanup
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
 from amqbroker.core.delay_queues import delay_queue_for
@@ -28,6 +29,7 @@ from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
 from amqbroker.log import LogLine
+from amqbroker.queues import reasons
 from amqbroker.queues.consumers import consumer_tag_of
 from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.idle_timeout import IdleTimeout
@@ -81,6 +83,7 @@ class Broker:
         self.turn = Turn(self.memory, self.holders, random, recorder_for(config.tracing))
         self.timers = self.turn.timers
         self.dead_letters = DeadLettering(self)
+        self.cleanup = Cleanup(self)
         self.vhosts: dict[str, VirtualHost] = {}
         self.global_parameters: dict[str, str] = {}
         # Incremented when a parameter or policy changes, which may start or stop links.
@@ -136,8 +139,7 @@ class Broker:
         self.events = Events(self)
         self.churn = Churn()
         self.spelling_warnings = SpellingWarnings()
-        # Samples of the node's total traffic and message counts.
-        self.history = History()
+        self.history = History()  # Samples of the node's total traffic and message counts.
 
     def log(self, level: int, text: str, **fields: object) -> None:
         """Queue a log line for the I/O layer to write."""
@@ -224,6 +226,7 @@ class Broker:
             *self.closing_channels.values(),
             *self.external_holders,
         ]
+        result.extend(self.cleanup.dropped)
         result.extend(self.turn.retries.values())
         result.extend(self.turn.blocked_groups.values())
         result.extend(self.turn.skipped.values())
@@ -336,7 +339,8 @@ class Broker:
         """Drop a queue's ready, blocked and delayed messages and its waiting dead letters. Return
         their number.
         """
-        count = queue.purge() + self.dead_letters.purge(queue)
+        count = self.cleanup.drop_held_messages(queue, reasons.PURGED)
+        count += queue.purge() + self.dead_letters.purge(queue)
         self.dead_letters.check_capacity(queue)
         return count
 
@@ -360,17 +364,20 @@ class Broker:
     def drop_queue(self, vhost: VirtualHost, queue: Queue) -> tuple[int, int]:
         """Delete a queue on this node immediately, without asking the controller."""
         if queue.is_delay_queue:
+            self.cleanup.queue_deleted(queue)
             return int(queue.ready_count()), vhost.drop_delay_queue(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
             self.cluster.queue_deleted(queue)
-        self.turn.work += QUEUE_DELETION_COST
+        self.turn.work += QUEUE_DELETION_COST + vhost.binding_count_of(queue)
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
             owned = self.exclusive_queues[queue.owner]
             del owned[queue.id]
             if not owned:
                 del self.exclusive_queues[queue.owner]
-        count = self.dead_letters.queue_deleted(queue) + queue.delete()
+        count = self.cleanup.drop_held_messages(queue, reasons.QUEUE_DELETED)
+        count += self.dead_letters.queue_deleted(queue) + queue.delete()
+        self.cleanup.queue_deleted(queue)
         close_ledger(queue, vhost.name)
         # RabbitMQ cancels a channel's consumers in the order of their tags.
         for consumer in sorted(queue.consumers.all, key=consumer_tag_of):

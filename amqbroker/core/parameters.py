@@ -40,6 +40,8 @@ class Parameter:
         self.is_legacy = is_legacy
         self.token = ""
         self.progress: Table = {}
+        # What the link engine has derived from the value, which is expensive to parse.
+        self.parsed: object = None
 
     def differs_only_in_progress(self, other: Parameter) -> bool:
         """Return whether both parameters define the same links."""

@@ -18,6 +18,7 @@ from mypy_extensions import i64
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.dead_letter_checkpoint import DIED, DeadLetterCheckpoint
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.waiting import WaitingMessages
 from amqbroker.timers import TimerTarget
 
@@ -203,6 +204,16 @@ class UnroutableLetters(TimerTarget):
         kept = self.by_queue.pop(queue.id, None)
         self._active.pop(queue.id, None)
         return [] if kept is None else kept.remove_all_entries()
+
+    def detach_entries(self, queue: Queue) -> SortedEntries:
+        """Remove a queue's unroutable dead letters from it altogether, and return them."""
+        kept = self.by_queue.pop(queue.id, None)
+        if kept is None:
+            return SortedEntries()
+        self._active.pop(queue.id, None)
+        for line in queue.lines():
+            line.forget_kept_dead_letters()
+        return kept.detach_entries()
 
     def request_sweep(self, queue: Queue) -> None:
         """Schedule a sweep of a queue, if it has unroutable dead letters."""

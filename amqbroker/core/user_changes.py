@@ -23,6 +23,5 @@ def uninstall_user(broker: Broker, name: str, reason: str) -> None:
     """Remove an internal user, if it exists, and close its connections with "user NAME REASON"."""
     user = broker.users.get(name)
     broker.users.remove(name)
-    for client in list(broker.clients.values()):
-        if client.user is user:
-            client.force_close(f"user '{name}' {reason}")
+    connection_ids = [client.id for client in broker.clients.values() if client.user is user]
+    broker.cleanup.close_connections(connection_ids, f"user '{name}' {reason}")

@@ -15,6 +15,7 @@ Source: RabbitMQ's `rabbit_exchange:route`, `rabbit_binding`.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -24,7 +25,7 @@ from amqbroker.core import definitions
 from amqbroker.core.class_routes import CLASS_BYTES_MAX, ClassRoutes
 from amqbroker.core.names import decode_name, exchange_resource, is_reply_address, queue_resource
 from amqbroker.core.parameters import Parameter
-from amqbroker.core.work import TurnExhausted, Work
+from amqbroker.core.work import Work
 from amqbroker.errors import not_found
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.delayed import delay_ms
@@ -47,7 +48,8 @@ if TYPE_CHECKING:
 
 # The virtual host that contains the event exchange (events.py).
 EVENT_VHOST: Final = "/"
-# The size limit of the route cache, needed because clients can use any number of routing keys.
+# The size limit of the route cache, needed because clients can use any number of routing keys. The
+# cache may also hold one route for each queue.
 ROUTES_MAX: Final = 20_000
 # Routes from the class cache enter the route cache only while it is smaller than this. Beyond that
 # size it outgrows the CPU cache, and a lookup costs as much as finding the key's class.
@@ -340,29 +342,40 @@ class VirtualHost(QueueHost):
             position = max(position, self.remove_exchange(source))
         return position
 
-    def unbind_exchange_batch(self, source: Exchange) -> None:
+    def unbind_exchange_batch(self, source: Exchange) -> bool:
         """Remove one batch of an exchange's bindings if there are too many to delete in one turn.
 
-        After removing a batch, raise TurnExhausted so that the delete is retried in the next turn.
+        Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
-        if source.binding_count() > UNBINDS_PER_TURN:
-            self._unbind_batch(source, source.bindings())
+        if source.binding_count() <= UNBINDS_PER_TURN:
+            return False
+        for binding in source.some_bindings(UNBINDS_PER_TURN):
+            self.unbind(source, binding)
+        return True
 
-    def unbind_queue_batch(self, queue: Queue) -> None:
+    def unbind_queue_batch(self, queue: Queue) -> bool:
         """Remove one batch of a queue's bindings if there are too many to delete in one turn.
 
-        After removing a batch, raise TurnExhausted so that the delete is retried in the next turn.
+        Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
         destination = Destination(QUEUE, queue.name)
-        for name, count in self._binding_counts.get(destination, {}).items():
-            if count > UNBINDS_PER_TURN:
-                source = self.exchanges[name]
-                self._unbind_batch(source, source.bindings_to(destination))
+        counts = self._binding_counts.get(destination)
+        if counts is None or sum(islice(counts.values(), UNBINDS_PER_TURN + 1)) <= UNBINDS_PER_TURN:
+            return False
+        left = UNBINDS_PER_TURN
+        for name in list(islice(counts, UNBINDS_PER_TURN)):
+            # Unbinding can delete auto-delete exchanges.
+            source = self.exchanges.get(name)
+            if source is not None:
+                for binding in source.bindings_to(destination, left):
+                    self.unbind(source, binding)
+                    left -= 1
+        return True
 
-    def _unbind_batch(self, source: Exchange, bindings: list[Binding]) -> None:
-        for binding in bindings[:UNBINDS_PER_TURN]:
-            self.unbind(source, binding)
-        raise TurnExhausted
+    def binding_count_of(self, queue: Queue) -> int:
+        """Return the number of bindings to a queue."""
+        counts = self._binding_counts.get(Destination(QUEUE, queue.name))
+        return 0 if counts is None else sum(counts.values())
 
     def _remove_bindings_to(
         self, destination: Destination, durable: bool, to_remove: list[Exchange]
@@ -521,7 +534,7 @@ class VirtualHost(QueueHost):
             address, exchange, queues, needs_per_message_routing, is_reply_address(address)
         )
         if is_cached:
-            if len(self.routes) >= ROUTES_MAX:
+            if len(self.routes) >= ROUTES_MAX + len(self.queues):
                 self.routes = {}
             self.routes[address] = route
         return route

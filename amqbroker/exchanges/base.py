@@ -16,6 +16,7 @@ deterministic, no code here iterates over a set.
 from __future__ import annotations
 
 from decimal import Decimal
+from itertools import islice
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -201,6 +202,7 @@ class Exchange:
         self.partition_arguments: Table = {}
         self._by_destination: dict[Destination, dict[object, Binding]] = {}
         self._next_serial = 0
+        self._binding_count = 0
         # Incremented whenever the bindings change.
         self.bindings_version = 0
         self.traffic = Traffic()
@@ -220,6 +222,7 @@ class Exchange:
             return False
         binding = Binding(destination, key, arguments, self._next_serial)
         self._next_serial += 1
+        self._binding_count += 1
         by_identity[identity] = binding
         self._added(binding)
         self.bindings_version += 1
@@ -239,6 +242,7 @@ class Exchange:
             return False
         if not by_identity:
             del self._by_destination[destination]
+        self._binding_count -= 1
         self._removed(binding)
         self.bindings_version += 1
         return True
@@ -251,6 +255,7 @@ class Exchange:
         by_identity = self._by_destination.pop(destination, None)
         if by_identity is None:
             return 0
+        self._binding_count -= len(by_identity)
         for binding in by_identity.values():
             self._removed(binding)
         self.bindings_version += 1
@@ -300,16 +305,22 @@ class Exchange:
                 by_serial[binding.serial] = binding
         return [by_serial[serial] for serial in sorted(by_serial)]
 
-    def binding_count(self) -> int:
-        count = 0
+    def some_bindings(self, count_max: int) -> list[Binding]:
+        """Return up to `count_max` bindings, without visiting the others."""
+        found: list[Binding] = []
         for by_identity in self._by_destination.values():
-            count += len(by_identity)
-        return count
+            found.extend(islice(by_identity.values(), count_max - len(found)))
+            if len(found) == count_max:
+                break
+        return found
 
-    def bindings_to(self, destination: Destination) -> list[Binding]:
-        """Return the bindings to one destination in creation order."""
+    def binding_count(self) -> int:
+        return self._binding_count
+
+    def bindings_to(self, destination: Destination, count_max: int | None = None) -> list[Binding]:
+        """Return the bindings to one destination in creation order, or the first `count_max`."""
         by_identity = self._by_destination.get(destination)
-        return [] if by_identity is None else list(by_identity.values())
+        return [] if by_identity is None else list(islice(by_identity.values(), count_max))
 
     def find(self, destination: Destination, key: str, arguments: Table) -> Binding | None:
         """Return the stored binding with this destination, key and arguments, or None."""

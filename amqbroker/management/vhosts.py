@@ -9,6 +9,7 @@ Source: RabbitMQ's `rabbit_vhost`, `rabbit_vhost_limit` and `rabbitmq_cli`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from amqbroker import log
@@ -40,6 +41,8 @@ RULE_RECORD_KINDS: Final = (
     definitions.OPERATOR_POLICY_KIND,
     definitions.PARAMETER_KIND,
 )
+# The work units charged to the turn for deleting an exchange, without its bindings.
+EXCHANGE_DELETION_COST: Final = 4
 
 
 def config_warning(broker: Broker, name: str) -> str:
@@ -130,27 +133,45 @@ def delete_vhost(broker: Broker, name: str) -> int:
             client.force_close(f"vhost '{name}' is deleted")
             if turn.work >= work_max:
                 raise TurnExhausted
-    for queue in list(vhost.queues.values()):
-        if turn.work >= work_max:
-            raise TurnExhausted
-        broker.delete_queue(vhost, queue)
-    for exchange in list(vhost.exchanges.values()):
-        vhost.remove_exchange(exchange)
+    _delete_topology(broker, vhost, work_max)
     for user in broker.users.users.values():
         had_access = user.permissions.pop(name, None) is not None
         had_access = user.topic_permissions.pop(name, None) is not None or had_access
         if had_access and not is_configured_user(broker, user.name):
             value = definitions.user_value(user)
             broker.journal.define(definitions.user_key(user.name), value)
-    for kind in RULE_RECORD_KINDS:
-        prefix = kind + definitions.encode_short_string(name)
-        for key in [key for key in broker.journal.definitions if key.startswith(prefix)]:
-            broker.journal.undefine(key)
+    prefixes = tuple(kind + definitions.encode_short_string(name) for kind in RULE_RECORD_KINDS)
+    for key in [key for key in broker.journal.definitions if key.startswith(prefixes)]:
+        broker.journal.undefine(key)
     del broker.vhosts[name]
     _log_change(broker, name, "was deleted")
     broker.events.emit("vhost.deleted", {"name": name})
     # Remove the virtual host's own record last, so that the deletion can be repeated after a crash.
     return int(broker.journal.undefine(definitions.vhost_key(name)))
+
+
+def _delete_topology(broker: Broker, vhost: VirtualHost, work_max: int) -> None:
+    """Delete a virtual host's queues and exchanges. Raise TurnExhausted at `work_max`."""
+    turn = broker.turn
+    # Each deletion costs at least one unit, so the budget ends before these lists do.
+    count_max = max(0, work_max - turn.work) + 1
+    for queue in list(islice(vhost.queues.values(), count_max)):
+        if turn.work >= work_max or vhost.unbind_queue_batch(queue):
+            raise TurnExhausted
+        broker.delete_queue(vhost, queue)
+    # The predeclared exchanges go last and together, because clients can still connect.
+    declared = (each for each in vhost.exchanges.values() if not _is_predeclared(each.name))
+    for exchange in list(islice(declared, count_max)):
+        if turn.work >= work_max or vhost.unbind_exchange_batch(exchange):
+            raise TurnExhausted
+        turn.work += EXCHANGE_DELETION_COST + exchange.binding_count()
+        vhost.remove_exchange(exchange)
+    for exchange in list(vhost.exchanges.values()):
+        vhost.remove_exchange(exchange)
+
+
+def _is_predeclared(name: str) -> bool:
+    return not name or name.startswith("amq.")
 
 
 def list_vhosts(broker: Broker) -> list[dict[str, object]]:

@@ -18,6 +18,7 @@ RabbitMQ extensions.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -52,11 +53,14 @@ class Consumer:
         "exclusive",
         "is_standby",
         "link_name",
+        "next_in_rotation",
         "no_ack",
         "prefetch",
+        "previous_in_rotation",
         "priority",
         "progress",
         "queue",
+        "sequence",
         "tag",
         "unacked",
     )
@@ -86,6 +90,11 @@ class Consumer:
         self.blocked = False
         # The consumer's position, if its queue is a stream.
         self.progress: Progress | None = None
+        # A number that increases with each consumer that joins the queue.
+        self.sequence: i64 = 0
+        # The consumer's neighbours in its priority group, or None while it is in no group.
+        self.next_in_rotation: Consumer | None = None
+        self.previous_in_rotation: Consumer | None = None
 
     def can_take(self) -> bool:
         """Return whether the consumer can accept another message now."""
@@ -163,14 +172,44 @@ class WaitingGet:
 
 @final
 class PriorityGroup:
-    """The unblocked consumers of one priority, served round-robin starting at `cursor`."""
+    """The unblocked consumers of one priority, served round-robin starting at `first`.
 
-    __slots__ = ("consumers", "cursor", "priority")
+    They form a doubly linked ring, so that any of them can leave in constant time.
+    """
 
-    def __init__(self, priority: int) -> None:
-        self.priority = priority
-        self.cursor: i64 = 0
-        self.consumers: list[Consumer] = []
+    __slots__ = ("first", "priority")
+
+    def __init__(self, first: Consumer) -> None:
+        self.priority = first.priority
+        self.first = first
+        first.next_in_rotation = first.previous_in_rotation = first
+
+    def append(self, consumer: Consumer) -> None:
+        """Add a consumer, to be served after all others."""
+        first = self.first
+        last = first.previous_in_rotation
+        assert last is not None, first.tag
+        consumer.previous_in_rotation = last
+        consumer.next_in_rotation = first
+        last.next_in_rotation = first.previous_in_rotation = consumer
+
+    def remove(self, consumer: Consumer) -> bool:
+        """Remove a member, and return whether any others remain."""
+        previous, following = consumer.previous_in_rotation, consumer.next_in_rotation
+        assert previous is not None, consumer.tag
+        assert following is not None, consumer.tag
+        previous.next_in_rotation = following
+        following.previous_in_rotation = previous
+        consumer.next_in_rotation = consumer.previous_in_rotation = None
+        if self.first is consumer:
+            self.first = following
+        return following is not consumer
+
+    def rotate(self) -> None:
+        """Make the first consumer the last."""
+        following = self.first.next_in_rotation
+        assert following is not None, self.first.tag
+        self.first = following
 
 
 @final
@@ -226,6 +265,7 @@ class Consumers:
         "_capacity_meter",
         "_eligible_groups",
         "_only_consumer",
+        "_priority_max",
         "_unblocked_groups",
         "active_consumer",
         "all",
@@ -237,7 +277,10 @@ class Consumers:
     )
 
     def __init__(self, single_active: bool, is_paused: bool = False) -> None:
+        # The consumers in the order in which they joined.
         self.all: list[Consumer] = []
+        # An upper bound on their priorities.
+        self._priority_max = 0
         self.is_single_active = single_active
         self.is_paused = is_paused
         self.active_consumer: Consumer | None = None
@@ -264,6 +307,9 @@ class Consumers:
 
     def add(self, consumer: Consumer) -> None:
         """Add a consumer. The first consumer of a single-active queue becomes the active one."""
+        consumer.sequence = self.all[-1].sequence + 1 if self.all else 0
+        if not self.all or consumer.priority > self._priority_max:
+            self._priority_max = consumer.priority
         self.all.append(consumer)
         consumer.queue.touch()
         if self.active_consumer is None:
@@ -278,7 +324,9 @@ class Consumers:
         """Remove a cancelled consumer. If it was the active consumer, the oldest of the
         highest-priority consumers replaces it.
         """
-        self.all.remove(consumer)
+        position = bisect_left(self.all, consumer.sequence, key=_sequence_of)
+        assert self.all[position] is consumer, consumer.tag
+        del self.all[position]
         consumer.queue.touch()
         if consumer.queue.stream is not None:
             consumer.queue.stream.cursors.remove(consumer)
@@ -287,15 +335,20 @@ class Consumers:
         # to the rotation.
         consumer.blocked = False
         if self.active_consumer is consumer:
-            self.active_consumer = None
-            for candidate in self.all:
-                if (
-                    self.active_consumer is None
-                    or candidate.priority > self.active_consumer.priority
-                ):
-                    self.active_consumer = candidate
+            self.active_consumer = self._oldest_of_highest_priority()
         if consumer.link_name:
             self.choose_link_consumer(consumer.link_name)
+
+    def _oldest_of_highest_priority(self) -> Consumer | None:
+        best: Consumer | None = None
+        for candidate in self.all:
+            if candidate.priority == self._priority_max:
+                return candidate
+            if best is None or candidate.priority > best.priority:
+                best = candidate
+        if best is not None:
+            self._priority_max = best.priority
+        return best
 
     def choose_link_consumer(self, name: str) -> None:
         """Serve one consumer of a link: the one that holds messages, or else the oldest."""
@@ -306,6 +359,11 @@ class Consumers:
             each.is_standby = each is not holders[0] and not self.is_single_active
             if not each.is_standby:
                 each.unblock()
+
+    def clear_rotation(self) -> None:
+        """Unlink all consumers, because this object is being discarded."""
+        for consumer in self.all:
+            self._remove_from_rotation(consumer)
 
     def rules_changed(self) -> None:
         """Notify all consumers that the queue's effective options have changed."""
@@ -332,10 +390,13 @@ class Consumers:
             return min(count_max, active.available_credit())
         credit: i64 = 0
         for group in self._eligible_groups:
-            for consumer in group.consumers:
+            consumer: Consumer | None = group.first
+            while consumer is not None:
                 credit += consumer.available_credit()
                 if credit >= count_max:
                     return count_max
+                following = consumer.next_in_rotation
+                consumer = None if following is group.first else following
         return credit
 
     def mark_busy(self, turn: Turn) -> None:
@@ -385,10 +446,7 @@ class Consumers:
             self.block(active)
             return None
         while self._eligible_groups:
-            group = self._eligible_groups[0]
-            if group.cursor >= len(group.consumers):
-                group.cursor = 0
-            consumer = group.consumers[group.cursor]
+            consumer = self._eligible_groups[0].first
             if consumer.can_take():
                 return consumer
             # If this is the last consumer of its priority, its group is removed and the loop
@@ -399,7 +457,7 @@ class Consumers:
     def rotate(self) -> None:
         """Advance the rotation past the consumer that `next_consumer` returned."""
         if self._only_consumer is None and not self.is_single_active:
-            self._eligible_groups[0].cursor += 1
+            self._eligible_groups[0].rotate()
 
     def add_to_rotation(self, consumer: Consumer) -> None:
         """Add a consumer at the end of the rotation for its priority."""
@@ -412,16 +470,12 @@ class Consumers:
         position = 0
         for group in self._unblocked_groups:
             if group.priority == consumer.priority:
-                # The list is circular, so its end is just before the next consumer to be served.
-                group.consumers.insert(group.cursor, consumer)
-                group.cursor += 1
+                group.append(consumer)
                 return
             if group.priority < consumer.priority:
                 break
             position += 1
-        group = PriorityGroup(consumer.priority)
-        group.consumers.append(consumer)
-        self._unblocked_groups.insert(position, group)
+        self._unblocked_groups.insert(position, PriorityGroup(consumer))
 
     def block(self, consumer: Consumer) -> None:
         """Take a consumer without capacity out of the rotation, until it calls `unblock`."""
@@ -433,24 +487,21 @@ class Consumers:
         for group in self._unblocked_groups:
             if group.priority != consumer.priority:
                 continue
-            if consumer in group.consumers:
-                position = group.consumers.index(consumer)
-                del group.consumers[position]
-                if position < group.cursor:
-                    group.cursor -= 1
-                if not group.consumers:
-                    self._unblocked_groups.remove(group)
+            if consumer.next_in_rotation is not None and not group.remove(consumer):
+                self._unblocked_groups.remove(group)
             self._update_only_consumer()
             return
 
     def _update_only_consumer(self) -> None:
         self._only_consumer = None
-        if (
-            len(self._eligible_groups) == 1
-            and len(self._eligible_groups[0].consumers) == 1
-            and not self.is_single_active
-        ):
-            self._only_consumer = self._eligible_groups[0].consumers[0]
+        if len(self._eligible_groups) == 1 and not self.is_single_active:
+            first = self._eligible_groups[0].first
+            if first.next_in_rotation is first:
+                self._only_consumer = first
+
+
+def _sequence_of(consumer: Consumer) -> int:
+    return consumer.sequence
 
 
 def consumer_tag_of(consumer: Consumer) -> str:

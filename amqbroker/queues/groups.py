@@ -491,8 +491,7 @@ class MessageGroups(WaitingMessages):
         """Remove a blocked message that has expired."""
         self._remove_if_idle(self._unblock(entry))
 
-    def take_all(self) -> list[QueueEntry]:
-        """Remove and return all blocked messages."""
+    def detach_entries(self) -> SortedEntries:
         for group in self._groups_by_number.values():
             group.blocked_entries = None
             self._remove_if_idle(group)
@@ -501,7 +500,7 @@ class MessageGroups(WaitingMessages):
         turn = self._queue.turn
         turn.blocked_groups.pop(self._queue.id, None)
         turn.blocked_quota.release(self.entries.count)
-        return self.remove_all_entries()
+        return super().detach_entries()
 
     def release_entries(self) -> None:
         self.take_all()

@@ -297,6 +297,17 @@ class Line:
         self.dead_letter_bytes -= entry.counted_bytes
         self.dead_letters.remove(entry)
 
+    def forget_kept_dead_letters(self) -> None:
+        """Stop tracking the dead letters that a holder keeps, because they are being dropped."""
+        tracked = [] if self.dead_letters is None else self.dead_letters.entries()
+        remaining = self.dead_letters = SortedEntries()
+        for entry in tracked:
+            if entry.outstanding:
+                entry.is_dead_lettering = False
+                self.dead_letter_bytes -= entry.counted_bytes
+            else:
+                remaining.add(entry)
+
     def reset_accounting(self) -> None:
         """Reset the accounting of unacknowledged and dead-lettered messages, because this node no
         longer serves the queue.

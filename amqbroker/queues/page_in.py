@@ -10,6 +10,7 @@ If the queue is deleted, its segment files are kept until loading has finished.
 
 from __future__ import annotations
 
+from collections import deque
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -27,6 +28,7 @@ from amqbroker.store.segments import SegmentReader
 
 if TYPE_CHECKING:
     from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
+    from amqbroker.queues.line import Line
     from amqbroker.queues.turn import Turn
     from amqbroker.store.segment import Segment
 
@@ -43,7 +45,7 @@ class DeadLetterLoader(ReadHandler):
     def __init__(self, backlog: DeadLetterBacklog) -> None:
         self._backlog = backlog
         self._queue = backlog.queue
-        self._discards: list[DiscardBatch] = []
+        self._discards: deque[DiscardBatch] = deque()
         self._is_reading = False
         # The segments that must outlive the deleted queue, keyed by the line id and index of each
         # paged-out entry.
@@ -51,7 +53,12 @@ class DeadLetterLoader(ReadHandler):
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
         """Append discarded entries to the waiting list, and continue loading."""
-        self._discards.append(DiscardBatch(self._queue, entries, reason))
+        last = self._discards[-1] if self._discards else None
+        # A nack of many messages discards them one by one.
+        if last is not None and last.reason == reason and len(last.entries) < LOOKUP_BATCH_SIZE:
+            last.entries.extend(entries)
+        else:
+            self._discards.append(DiscardBatch(self._queue, list(entries), reason))
         self.resume()
 
     def entries(self) -> list[QueueEntry]:
@@ -76,7 +83,7 @@ class DeadLetterLoader(ReadHandler):
             if loaded:
                 self._backlog.schedule(loaded, first.reason)
             elif first.position == len(first.entries):
-                del self._discards[0]
+                self._discards.popleft()
             else:
                 entry = first.entries[first.position]
                 segment = self._segment_of(entry)
@@ -89,7 +96,7 @@ class DeadLetterLoader(ReadHandler):
         for segment in self._pinned_segments.values():
             self._queue.turn.memory.outbox.unpin(segment)
         self._pinned_segments = {}
-        self._discards = []
+        self._discards.clear()
         self._backlog.loader = None
 
     def pin_unread_segments(self) -> None:
@@ -149,7 +156,7 @@ class DeadLetterLoader(ReadHandler):
             segment = self._segment_of(entry)
             stops = has_other_source(self._queue)
             reader = segment.reader(data, request.offset, segment.offset, False, stops)
-            self._load(first, reader)
+            self._load(entry.line, reader)
             if retry_if_stopped(turn, request, segment, reader):
                 self._is_reading = True
                 return
@@ -169,14 +176,23 @@ class DeadLetterLoader(ReadHandler):
                 self._drop_unreadable(turn, request, "the message is missing from its segment")
         self.resume()
 
-    def _load(self, discard: DiscardBatch, reader: SegmentReader) -> None:
+    def _next_paged_out(self, line: Line) -> dict[int, QueueEntry]:
+        """Return the line's paged-out entries near the head of the waiting list, by index."""
+        found: dict[int, QueueEntry] = {}
+        left: i64 = LOOKUP_BATCH_SIZE
+        for discard in self._discards:
+            entries = discard.entries[discard.position : discard.position + left]
+            for entry in entries:
+                if entry.line is line and entry.message.is_evicted():
+                    found[entry.index] = entry
+            left -= len(entries)
+            if left == 0:
+                break
+        return found
+
+    def _load(self, line: Line, reader: SegmentReader) -> None:
         """Attach each message that was read from disk to its waiting entry."""
-        line = discard.entries[discard.position].line
-        wanted = {
-            entry.index: entry
-            for entry in discard.entries[discard.position : discard.position + LOOKUP_BATCH_SIZE]
-            if entry.line is line and entry.message.is_evicted()
-        }
+        wanted = self._next_paged_out(line)
         transient: list[QueueEntry] = []
         while wanted and reader.next_block():
             while (message := reader.next_record()) is not None:

@@ -135,7 +135,16 @@ def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
 class Retries(WaitingMessages):
     """The delayed messages of one queue. `queue.retries` is None while there are none."""
 
-    __slots__ = ("_by_due_time", "_clock_offset_s", "_has_warned", "_queue", "_timer", "is_full")
+    __slots__ = (
+        "_by_due_time",
+        "_clock_offset_s",
+        "_has_warned",
+        "_hastened",
+        "_hastened_at",
+        "_queue",
+        "_timer",
+        "is_full",
+    )
 
     def __init__(self, queue: Queue) -> None:
         super().__init__()
@@ -144,6 +153,10 @@ class Retries(WaitingMessages):
         # `_clock_offset_s` seconds ahead of the monotonic clock.
         self._by_due_time = SortedEntries(BY_TAG)
         self._clock_offset_s = 0.0
+        # The entries whose delays were ended early, and the time at which that happened. They are
+        # in delivery order, and are not in `_by_due_time`.
+        self._hastened = SortedEntries()
+        self._hastened_at = 0.0
         self._timer: Timer | None = None
         # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
@@ -158,6 +171,8 @@ class Retries(WaitingMessages):
 
     def due_at(self, entry: QueueEntry) -> float:
         """Return the monotonic time at which a message's delay ends."""
+        if self._is_hastened(entry):
+            return self._hastened_at
         return float(entry.delivery_tag) / MICROSECONDS_PER_SECOND - self._clock_offset_s
 
     def update_timer(self, not_before: float = 0.0) -> None:
@@ -167,7 +182,7 @@ class Retries(WaitingMessages):
         queue = self._queue
         timer = self._timer
         self.update_suspension()
-        first = self._by_due_time.first()
+        first = self._next_due()
         if first is None:
             queue.retries = None
             queue.turn.retries.pop(queue.id, None)
@@ -221,7 +236,7 @@ class Retries(WaitingMessages):
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         for _ in range(REQUEUE_BATCH_SIZE):
-            entry = self._by_due_time.first()
+            entry = self._next_due()
             if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS_PER_SECOND:
                 break
             self._remove(entry)
@@ -238,9 +253,9 @@ class Retries(WaitingMessages):
 
     def make_all_due(self) -> None:
         """Make all messages due now. They become ready when the timer fires."""
-        now = self._queue.turn.now
-        for entry in self._clear():
-            self.add(entry, now)
+        self._hastened = self.entries.copy()
+        self._hastened_at = self._queue.turn.now
+        self._by_due_time = SortedEntries(BY_TAG)
         self.update_timer()
 
     def take_by_index(self, line_id: i64, index: i64) -> QueueEntry | None:
@@ -254,24 +269,32 @@ class Retries(WaitingMessages):
         self.update_timer()
         return entry
 
-    def take_all(self) -> list[QueueEntry]:
-        """Remove and return all messages."""
-        entries = self._clear()
+    def detach_entries(self) -> SortedEntries:
+        self._clear_indexes()
+        entries = super().detach_entries()
         self.update_timer()
         return entries
 
     def release_entries(self) -> None:
-        self._clear()
+        self._clear_indexes()
+        self.remove_all_entries()
+
+    def _next_due(self) -> QueueEntry | None:
+        return self._hastened.first() if self._hastened.count > 0 else self._by_due_time.first()
+
+    def _is_hastened(self, entry: QueueEntry) -> bool:
+        hastened = self._hastened
+        return hastened.count > 0 and hastened.first_from(entry.queue_id, entry.index) is entry
 
     def _remove(self, entry: QueueEntry) -> None:
         self.remove_entry(entry)
-        self._by_due_time.remove(entry)
+        (self._hastened if self._is_hastened(entry) else self._by_due_time).remove(entry)
         self._queue.turn.delayed_quota.release(1)
 
-    def _clear(self) -> list[QueueEntry]:
+    def _clear_indexes(self) -> None:
         self._by_due_time = SortedEntries(BY_TAG)
+        self._hastened = SortedEntries()
         self._queue.turn.delayed_quota.release(self.entries.count)
-        return self.remove_all_entries()
 
 
 @final

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.queues.sorted_entries import precedes
+from amqbroker.queues.sorted_entries import SortedEntries, precedes
 from amqbroker.queues.waiting import WaitingMessages
 
 if TYPE_CHECKING:
@@ -67,10 +67,9 @@ class SkippedMessages(WaitingMessages):
         if self.entries.count == 0:
             self._close()
 
-    def take_all(self) -> list[QueueEntry]:
-        """Remove and return all messages."""
+    def detach_entries(self) -> SortedEntries:
         self._close()
-        return self.remove_all_entries()
+        return super().detach_entries()
 
     def release_entries(self) -> None:
         self.remove_all_entries()

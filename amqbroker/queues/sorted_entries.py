@@ -123,6 +123,13 @@ class SortedEntries:
         """Return all entries in order."""
         return self.first_n(self.count)
 
+    def copy(self) -> SortedEntries:
+        """Return a collection with the same entries and order."""
+        result = SortedEntries(self._order)
+        result._chunks = [chunk.copy() for chunk in self._chunks]
+        result.count = self.count
+        return result
+
     def _primary_key(self, entry: QueueEntry) -> i64:
         if self._order == BY_DELIVERY_ORDER:
             return 0

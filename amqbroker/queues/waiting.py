@@ -56,11 +56,23 @@ class WaitingMessages(Holder):
         self.entries.remove(entry)
         self.body_bytes -= entry.message.body_bytes()
 
+    def detach_entries(self) -> SortedEntries:
+        """Remove and return all entries without visiting them. They stay marked as outstanding.
+
+        A subclass extends this to update its indexes and its queue.
+        """
+        return self._replace_entries()
+
+    def take_all(self) -> list[QueueEntry]:
+        """Remove and return all entries."""
+        return _unmarked(self.detach_entries())
+
     def remove_all_entries(self) -> list[QueueEntry]:
-        """Empty the list, and return its entries."""
-        entries = self.entries.entries()
-        for entry in entries:
-            entry.outstanding = False
+        """Empty the list without any effect on the queue, and return its entries."""
+        return _unmarked(self._replace_entries())
+
+    def _replace_entries(self) -> SortedEntries:
+        entries = self.entries
         self.entries = SortedEntries()
         self.body_bytes = 0
         return entries
@@ -70,6 +82,13 @@ class WaitingMessages(Holder):
 
     def loaded_entries(self) -> list[QueueEntry]:
         return [entry for entry in self.held_entries() if not entry.message.is_evicted()]
+
+
+def _unmarked(held: SortedEntries) -> list[QueueEntry]:
+    entries = held.entries()
+    for entry in entries:
+        entry.outstanding = False
+    return entries
 
 
 @final

@@ -27,6 +27,7 @@ from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.queues.damage import DiskDamage
 from amqbroker.server import logs
+from amqbroker.server.garbage import Collector
 from amqbroker.server.listeners import Listeners, StartError
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.store.files import DirectoryLock
@@ -52,6 +53,8 @@ class Application:
         # start_app.
         self.stop_event = anyio.Event()
         self.config_reader = reread
+        # The garbage collection policy, if the broker has the process to itself.
+        self.collector: Collector | None = None
         self._reloader: ConfigReloader | None = None
         self._is_first_start = True
         self._has_served = False

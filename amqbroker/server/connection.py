@@ -135,6 +135,21 @@ class Connection:
 
     def eof_received(self) -> bool:
         """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
+        if self._tls is None and not self._runner.admit_disconnect():
+            self._runner.defer_disconnect(self.id, self._handle_deferred_eof)
+            return True
+        return self._handle_eof()
+
+    def _handle_deferred_eof(self) -> None:
+        transport = self.transport()
+        if transport is None:
+            return
+        if self._handle_eof():
+            self._runner.suspend_deliveries(self.id, False)
+        elif not transport.is_closing():
+            transport.close()
+
+    def _handle_eof(self) -> bool:
         while self._slices:
             self._runner.on_data_received(self.id, self._slices.pop())
         if self._runner.eof_received(self.id) or self._tls is not None:
@@ -162,7 +177,13 @@ class Connection:
         # A reset is not an error: it occurs whenever a client closes its socket with unread data.
         is_normal_close = exc is None or isinstance(exc, (ConnectionResetError, BrokenPipeError))
         reason = "" if is_normal_close else str(exc)
-        self._runner.on_connection_lost(self.id, reason, unread)
+        # A lingering protocol refers back to this object.
+        self._linger = None
+        if self._runner.admit_disconnect():
+            self._runner.on_connection_lost(self.id, reason, unread)
+        else:
+            report = partial(self._runner.on_connection_lost, self.id, reason, unread)
+            self._runner.defer_disconnect(self.id, report)
 
     def _drain_socket(self, transport: asyncio.Transport) -> list[bytes]:
         """Return the bytes left in a broken socket, in slices.

@@ -9,6 +9,7 @@ RabbitMQ's `vm_memory_monitor` and `rabbit_disk_monitor`; cgroups(7).
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import logging
@@ -24,6 +25,7 @@ from amqbroker.config import Config
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
 from amqbroker.server.damage_watch import DamageWatch
+from amqbroker.server.garbage import Collector, collect_everything
 from amqbroker.server.pauses import TICK_S
 from amqbroker.server.runner import Runner
 from amqbroker.store.files import DataDirectory
@@ -188,8 +190,12 @@ def check_alarms(runner: Runner) -> None:
 class ResourceMonitor:
     """The background task that reports memory use and free disk space to the node."""
 
-    def __init__(self, runner: Runner, directory: DataDirectory) -> None:
+    def __init__(
+        self, runner: Runner, directory: DataDirectory, collector: Collector | None = None
+    ) -> None:
+        """`collector` is given only if the broker has its own process."""
         self._runner = runner
+        self._collector = collector
         self._directory = directory
         self._damage_watch = DamageWatch(runner, directory)
         self._disk_error = ""
@@ -209,9 +215,13 @@ class ResourceMonitor:
         """Report garbage collections and the ticks of a timer to the account of pauses."""
         loop, pauses = self._runner.loop, self._runner.pauses
 
+        timer: asyncio.TimerHandle
+
         # A plain timer costs an idle broker less than a task that sleeps.
         def tick() -> None:
             nonlocal timer
+            if self._collector is not None:
+                self._collector.limit_young_objects(pauses.seconds)
             pauses.tick()
             timer = loop.call_later(TICK_S, tick)
 
@@ -239,7 +249,7 @@ class ResourceMonitor:
         A trim scans the whole heap, at about 0.2 ms per MiB.
         """
         node = self._runner.node
-        accounted = node.memory_usage().used_bytes()
+        accounted = node.broker.alarms.accounted_memory_bytes
         if self._malloc_trim is None or not self._trim_policy.is_due(
             resident - accounted, accounted
         ):
@@ -249,11 +259,27 @@ class ResourceMonitor:
         if remaining is not None:
             self._trim_policy.record_trim(remaining - node.memory_usage().used_bytes())
 
+    def _rule_out_garbage(self, resident: int) -> int:
+        """Run a full collection if garbage may be filling the memory. Return the resident bytes."""
+        node, collector = self._runner.node, self._collector
+        if collector is None or not node.is_serving:
+            return resident
+        alarms = node.broker.alarms
+        accounted = node.memory_usage().used_bytes()
+        if not collector.needs_full_collection(alarms, resident, accounted):
+            return resident
+        freed = collect_everything(resident, accounted)
+        remaining = resident_bytes() or resident
+        alarms.record_freed_garbage(max(0, freed - max(0, resident - remaining)))
+        collector.record_full_collection(alarms, remaining, accounted)
+        return remaining
+
     async def measure(self) -> None:
         """Measure memory and free disk space once, and trigger the node's check of the clock."""
         runner = self._runner
         resident = resident_bytes()
         if resident is not None:
+            resident = self._rule_out_garbage(resident)
             runner.node.memory_measured(resident, runner.now)
             await self._trim_heap(resident)
         runner.node.check_clock(runner.now)

@@ -39,6 +39,7 @@ from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.logs import write_line
 from amqbroker.server.outgoing import OutgoingSockets
 from amqbroker.server.pauses import BACKGROUND, CLIENT_INPUT, COMMAND, DISCONNECTS, OTHER, Pauses
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND, PacedCalls
 from amqbroker.server.tasks import start
 from amqbroker.server.tcp_info import seconds_since_activity
 from amqbroker.store.journal import Batch
@@ -141,6 +142,8 @@ class Runner:
         # Events to set at the end of the next turn.
         self._turn_waiters: list[anyio.Event] = []
         self.pauses = Pauses(self._connection_name)
+        self._disconnects = PacedCalls(self.loop.call_soon)
+        self._flushes = PacedCalls(self.loop.call_soon)
 
     def _connection_name(self, connection_id: int) -> str:
         client = self.node.broker.clients.get(connection_id)
@@ -201,6 +204,23 @@ class Runner:
         """Report the peer's EOF to the node, and return whether output for the peer remains."""
         self.end_turn()
         return self.node.client_input_ended(connection_id, self.now)
+
+    def admit_disconnect(self) -> bool:
+        """Return whether this iteration has time for another disconnect. If not, the caller must
+        use `defer_disconnect`.
+        """
+        return self._disconnects.admit()
+
+    def defer_disconnect(self, connection_id: int, handle: Callable[[], None]) -> None:
+        """Call `handle` in a later iteration. Until then, the client gets no deliveries."""
+        self.suspend_deliveries(connection_id, True)
+        self._disconnects.defer(handle)
+
+    def suspend_deliveries(self, connection_id: int, is_suspended: bool) -> None:
+        """Stop or resume deliveries to a client whose peer has disconnected."""
+        client = self.node.broker.clients.get(connection_id)
+        if client is not None:
+            client.suspend_deliveries(is_suspended)
 
     def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
         """Unregister a connection whose socket has closed. `unread` is its remaining input."""
@@ -339,10 +359,14 @@ class Runner:
             self.disk_check_requested.set()
         self._start_batch(now)
         self._bursts.end_turn()
-        for connection_id in node.outputs():
+        for index, connection_id in enumerate(node.outputs()):
             connection = self.connections.get(connection_id)
-            if connection is not None:
+            if connection is None:
+                continue
+            if index < CALLS_PER_ROUND:
                 connection.flush()
+            else:
+                self._flushes.defer(connection.flush)
         if node.relay.is_active:
             self._link_sockets.serve()
         if self.after_turn_callback is not None:

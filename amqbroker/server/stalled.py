@@ -9,8 +9,10 @@ from __future__ import annotations
 from typing import Final, final
 
 import anyio
+import anyio.lowlevel
 
 from amqbroker.server.runner import Runner
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND
 from amqbroker.server.tcp_info import bytes_acknowledged, has_unsent_output
 
 # The number of checks per `limits.send_timeout_s`.
@@ -33,15 +35,17 @@ class StallDetector:
             timeout_s = self._runner.node.broker.config.limits.send_timeout_s
             await anyio.sleep((timeout_s or 30) / CHECKS_PER_TIMEOUT)
             if timeout_s:
-                self._check(timeout_s)
+                await self._check(timeout_s)
 
-    def _check(self, timeout_s: int) -> None:
-        now = self._runner.now
+    async def _check(self, timeout_s: int) -> None:
         progress: dict[int, tuple[int, float]] = {}
-        for connection_id, connection in self._runner.connections.items():
+        for index, connection in enumerate(list(self._runner.connections.values()), 1):
+            if index % CALLS_PER_ROUND == 0:
+                await anyio.lowlevel.checkpoint()
             transport = connection.transport()
             if transport is None or not has_unsent_output(transport):
                 continue
+            now, connection_id = self._runner.now, connection.id
             acknowledged = bytes_acknowledged(transport)
             before = self._send_progress.get(connection_id)
             since = before[1] if before is not None and before[0] == acknowledged > 0 else now

@@ -58,6 +58,7 @@ from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.cluster.set_aside import SetAside, pause_links_of_a_copy
 from amqbroker.server.definitions_file import DefinitionsError, import_file
+from amqbroker.server.garbage import Collector
 from amqbroker.server.guest import warn_about_guest
 from amqbroker.server.key_rotation import KeyRotation
 from amqbroker.server.keys import (
@@ -80,8 +81,6 @@ from amqbroker.store.files import DataDirectory, open_data_directory
 
 __all__ = ["StartConfigError", "StartError", "run", "serve"]
 
-# A long queue consists of millions of live objects, so garbage collections should be rare.
-GC_THRESHOLDS: Final = (50_000, 20, 50)
 # The time that clients have to reply to connection.close at shutdown.
 CLOSE_TIMEOUT_S: Final = 3.0
 DRAIN_TIMEOUT_S: Final = 10.0
@@ -137,10 +136,11 @@ def first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
 
 async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> None:
     """Serve with process-wide tuning and signal handling, which in-process test brokers omit."""
-    gc.set_threshold(*GC_THRESHOLDS)
     keep_freed_memory()
     logs.disable_caller_info()
     application = Application(config, reread)
+    application.collector = Collector()
+    application.collector.install()
 
     def ready(_listeners: Listeners) -> None:
         application.mark_serving()
@@ -210,7 +210,7 @@ async def serve(
         reloader = _add_reloader(runner, listeners, directory, admin, application)
         environment.on_start(runner, admin.commands)
         statistics = Statistics(runner, admin)
-        monitor = ResourceMonitor(runner, directory)
+        monitor = ResourceMonitor(runner, directory, application.collector if application else None)
         http = HttpListeners(runner, admin.commands)
         await monitor.measure_disk()
         control = ControlServer(data_dir, admin.commands)

@@ -32,6 +32,7 @@ from amqbroker.errors import precondition_failed
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.rules import NO_LIMIT
+from amqbroker.sessions.cancels import supports_cancel
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -194,7 +195,7 @@ class AckWatch(TimerTarget):
         client = channel.client
         consumer = self.consumer
         closes = client.broker.config.limits.consumer_timeout_action == ACTION_CLOSE or (
-            consumer is not None and not client.cancel_notifier.is_supported()
+            consumer is not None and not supports_cancel(client)
         )
         cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
         subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"

@@ -15,20 +15,19 @@ if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
 
 
+def supports_cancel(client: Client) -> bool:
+    """Return whether the client advertised support for basic.cancel from the broker."""
+    return client.hello is not None and client.hello.consumer_cancel_notify
+
+
 @final
 class CancelNotifier:
     """The sender of basic.cancel notifications for one client."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(self) -> None:
         # The (channel, consumer tag) pairs to notify after the current command; None unless
         # notifications are being deferred.
         self._deferred_cancels: list[tuple[Channel, str]] | None = None
-
-    def is_supported(self) -> bool:
-        """Return whether the client advertised support for basic.cancel from the broker."""
-        introduction = self._client.hello
-        return introduction is not None and introduction.consumer_cancel_notify
 
     def defer(self) -> None:
         """Defer notifications while executing a command that may cancel the client's consumers."""
@@ -49,9 +48,9 @@ class CancelNotifier:
         """
         if self._deferred_cancels is not None:
             self._deferred_cancels.append((channel, tag))
-        elif self.is_supported():
-            data = self._client.encode(int(channel.number), m.BasicCancel(tag, True))
+        elif supports_cancel(channel.client):
+            data = channel.client.encode(int(channel.number), m.BasicCancel(tag, True))
             if channel.waiting_position > 0:
                 channel.waiting_reply += data
             else:
-                self._client.send_bytes(data)
+                channel.client.send_bytes(data)

@@ -49,7 +49,12 @@ DEFERRED_OVERHEAD_BYTES: Final = 200
 # The maximum number of revoked delivery tags that a channel remembers.
 REVOKED_TAGS_MAX: Final = 65_536
 
-# The value of `Channel.waiting_position` while the channel waits for messages to be paged in.
+# The number of queues that learn of a closed channel's consumers immediately. Each may have to be
+# deleted, so any others follow in later turns.
+QUEUES_UPDATED_AT_ONCE: Final = 1024
+
+# The value of `Channel.waiting_position` while the channel waits for messages to be paged in,
+# committed or released.
 WAITING_FOR_DISK: Final = -1
 
 
@@ -200,6 +205,19 @@ class Channel(Holder):
         self.waiting_position = position
         self.waiting_reply = reply
         self.client.broker.channels_awaiting_journal.append(self)
+
+    def reply_after_cleanup(self, reply: bytes) -> None:
+        """Send a reply once the broker has released all dropped messages, deferring later
+        commands.
+        """
+        self.waiting_position = WAITING_FOR_DISK
+        self.waiting_reply = reply
+        self.client.broker.cleanup.call_when_done(self._resume_after_cleanup)
+
+    def _resume_after_cleanup(self) -> None:
+        # Closing the channel resets its waiting position.
+        if self.waiting_position != 0:
+            self.client.resume(self)
 
     def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the most recently declared queue's name if it is empty.
@@ -430,11 +448,11 @@ class Channel(Holder):
             consumer.leave()
         # Delete auto-delete queues before requeueing, so that their messages are dropped with the
         # queue instead of being dead-lettered.
-        for consumer in consumers:
+        for consumer in consumers[:QUEUES_UPDATED_AT_ONCE]:
             self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
-        RequeueJob(self).resume()
+        RequeueJob(self, [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]).resume()
         if self.reply_consumer is not None:
             self.client.broker.reply_consumers.pop(self.reply_consumer.key, None)
             self.reply_consumer = None

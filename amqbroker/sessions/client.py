@@ -137,7 +137,7 @@ class Client(TimerTarget):
         # The numbers of channels closed by the broker. Late acks and nacks on them are ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
-        self.cancel_notifier = CancelNotifier(self)
+        self.cancel_notifier = CancelNotifier()
         self.pending_commands = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
@@ -182,6 +182,10 @@ class Client(TimerTarget):
     def has_buffer_space(self) -> bool:
         """Return whether the output buffer is below its size limit."""
         return self.output.size() < self.output_size_max
+
+    def suspend_deliveries(self, is_suspended: bool) -> None:
+        """Treat the output buffer as full, because the peer is gone, or stop doing so."""
+        self.output_size_max = 0 if is_suspended else self.broker.config.limits.outbox_bytes_max
 
     def consumer_blocked(self) -> None:
         """Record that a consumer was blocked.
@@ -619,7 +623,7 @@ class Client(TimerTarget):
 
     def on_socket_closed(self) -> None:
         """Clean up after either side has closed the socket."""
-        self.pending_commands.commands = []
+        self.pending_commands.close()
         if self.read_ahead is not None:
             self.read_ahead.close()
         if self.authorization is not None:
@@ -628,6 +632,8 @@ class Client(TimerTarget):
         self.state = DONE
         self.stop_timers()
         self._stop_awaiting_space()
+        # It refers to this client, which reference counting must be able to free.
+        self.authorization = None
 
     def finish(self) -> None:
         """Close the socket as soon as the buffered output has been sent."""

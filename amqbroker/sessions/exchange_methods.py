@@ -21,6 +21,7 @@ from amqbroker.core.partitions import (
     make_partitions,
     partitions_of,
 )
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import access_refused, precondition_failed
 from amqbroker.exchanges.base import EXCHANGE, Binding, Destination, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, check_type, make_exchange
@@ -129,7 +130,8 @@ def delete(channel: Channel, frame: Frame) -> None:
     for queue in partitions_of(vhost, exchange):
         access.check(channel.client, access.CONFIGURE, access.QUEUE, queue.name)
     require_controller(channel.client.broker.cluster)
-    vhost.unbind_exchange_batch(exchange)
+    if vhost.unbind_exchange_batch(exchange):
+        raise TurnExhausted
     client = channel.client
     # The exchange's partition queues are deleted too, which may cancel consumers.
     client.cancel_notifier.defer()

@@ -82,6 +82,7 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
         if get.is_active():
             get.abandon()
     queue.consumers.waiting_gets = []
+    queue.consumers.clear_rotation()
     queue.consumers = Consumers(queue.consumers.is_single_active, queue.consumers.is_paused)
     queue.unacked_count = 0
     return entries

@@ -21,7 +21,8 @@ class PendingCommands(Work):
     __slots__ = ("_client", "_is_scheduled", "commands", "next_command_arrived_at")
 
     def __init__(self, client: Client) -> None:
-        self._client = client
+        # None once the socket has closed, so that reference counting can free the client.
+        self._client: Client | None = client
         self._is_scheduled = False
         self.commands: list[object] = []
         # The arrival time of the next command; 0 unless a publish limit is delaying input.
@@ -34,9 +35,14 @@ class PendingCommands(Work):
 
     def schedule(self) -> None:
         """Schedule the pending commands to be retried in this turn."""
-        if self.commands and not self._is_scheduled:
+        if self.commands and not self._is_scheduled and self._client is not None:
             self._is_scheduled = True
             self._client.broker.deferred_jobs.append(self)
+
+    def close(self) -> None:
+        """Discard the commands, because the socket has closed."""
+        self.commands = []
+        self._client = None
 
     def is_runnable(self) -> bool:
         """Return whether commands are pending and only the broker or its back end delays them.
@@ -45,12 +51,16 @@ class PendingCommands(Work):
         be unable to send heartbeats.
         """
         client = self._client
-        return bool(self.commands) and (client.can_resume() or client.awaits_authorization())
+        if client is None or not self.commands:
+            return False
+        return client.can_resume() or client.awaits_authorization()
 
     def resume(self) -> None:
         """Execute the pending commands, unless they are still blocked."""
         self._is_scheduled = False
         client = self._client
+        if client is None:
+            return
         broker = client.broker
         must_wait = (
             client.has_published and not client.is_closing() and broker.must_publishers_wait()
@@ -67,6 +77,8 @@ class PendingCommands(Work):
         commands = self.commands
         self.commands = []
         client = self._client
+        if client is None:
+            return
         client.run(commands)
         if client.authorization is not None:
             client.authorization.release_finished()

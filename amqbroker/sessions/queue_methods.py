@@ -27,6 +27,7 @@ from amqbroker.core.names import (
 )
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
 from amqbroker.core.streams import refuse_on_stream
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
@@ -268,12 +269,19 @@ def purge(channel: Channel, frame: Frame) -> None:
     require_leader(queue)
     if defer_until_committed(channel, queue, frame):
         return
-    count = channel.client.broker.purge_queue(queue)
-    cluster = channel.client.broker.cluster
+    client = channel.client
+    cleanup = client.broker.cleanup
+    dropped_before = len(cleanup.dropped)
+    count = client.broker.purge_queue(queue)
+    cluster = client.broker.cluster
     if cluster is not None:
         cluster.flush_changes()
-    if not method.nowait:
-        channel.send(m.QueuePurgeOk(count))
+    reply = b"" if method.nowait else client.encode(channel.number, m.QueuePurgeOk(count))
+    if len(cleanup.dropped) > dropped_before:
+        # A later confirm or reply must imply that the journal has the whole purge.
+        channel.reply_after_cleanup(reply)
+    elif reply:
+        client.send_bytes(reply)
 
 
 def delete(channel: Channel, frame: Frame) -> None:
@@ -304,8 +312,9 @@ def delete(channel: Channel, frame: Frame) -> None:
     cluster = client.broker.cluster
     # The condition could fail in a later turn, after some of the bindings have been removed.
     is_conditional = method.if_empty or method.if_unused
-    if not is_conditional and (cluster is None or cluster.is_controller()):
-        vhost.unbind_queue_batch(queue)
+    may_unbind = not is_conditional and (cluster is None or cluster.is_controller())
+    if may_unbind and vhost.unbind_queue_batch(queue):
+        raise TurnExhausted
     client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)

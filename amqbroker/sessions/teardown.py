@@ -12,6 +12,7 @@ from amqbroker.sessions.transactions import apply_commit
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.core.vhost import VirtualHost
+    from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
@@ -22,11 +23,12 @@ class RequeueJob(Work):
 
     If a commit is in progress, the job finishes the commit first. If the transaction's publishes
     are not yet durable across the cluster, the deliveries that it would have settled are requeued
-    too.
+    too. Before that, it updates `left_queues`, which have each lost a consumer of the channel.
     """
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, channel: Channel, left_queues: list[Queue]) -> None:
         self._channel = channel
+        self._left_queues = left_queues
 
     def resume(self) -> None:
         """Requeue deliveries until the turn's budget is used up."""
@@ -35,6 +37,7 @@ class RequeueJob(Work):
         turn = broker.turn
         work_max = turn.connection_work_limit()
         try:
+            self._update_left_queues(work_max)
             if channel.transaction is not None:
                 if not apply_commit(channel, channel.transaction):
                     channel.unacked.restore(channel.transaction.settled_entries())
@@ -46,11 +49,19 @@ class RequeueJob(Work):
                 entries = channel.unacked.take_first(SETTLE_BATCH_SIZE)
                 local_entries = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
                 channel.requeue(local_entries, True)
-        if channel.transaction is not None or channel.unacked.count > 0:
+        if self._left_queues or channel.transaction is not None or channel.unacked.count > 0:
             broker.closing_channels[id(channel)] = channel
             broker.deferred_jobs.append(self)
         else:
             broker.closing_channels.pop(id(channel), None)
+
+    def _update_left_queues(self, work_max: int) -> None:
+        broker = self._channel.client.broker
+        while self._left_queues:
+            if broker.turn.work >= work_max:
+                raise TurnExhausted
+            broker.turn.work += 1
+            broker.on_consumer_removed(self._channel.vhost, self._left_queues.pop())
 
 
 @final
@@ -89,7 +100,13 @@ class ExclusiveQueueCleanup(Work):
             if turn.work >= work_max:
                 self._broker.deferred_jobs.append(self)
                 return
-            queue = self.queues.pop()
+            queue = self.queues[-1]
+            cluster = self._broker.cluster
+            may_unbind = not queue.deleted and (cluster is None or cluster.is_controller())
+            if may_unbind and self._vhost.unbind_queue_batch(queue):
+                self._broker.deferred_jobs.append(self)
+                return
+            self.queues.pop()
             if not queue.deleted:
                 # Requeued messages may have expired; dead-letter them before deleting the queue.
                 queue.catch_up()

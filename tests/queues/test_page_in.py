@@ -243,3 +243,23 @@ def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
         ch.get_bodies("other")
         node.advance(1)
     assert len(broker.journal._files) < FILES_MAX
+
+
+def test_a_nack_of_many_paged_out_messages_reads_each_about_once(
+    node: MemoryNode, ch: Channel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tags = rejected(node, ch)
+    stored = sum(map(len, node._disk.segments.values()))
+    lengths: list[int] = []
+    read = node._read
+
+    def count(request):
+        if request.name.startswith(f"queues/{node.queue('q').id}-"):
+            lengths.append(request.length)
+        read(request)
+
+    monkeypatch.setattr(node, "_read", count)
+    ch.nack(tags[-1], multiple=True, requeue=False)
+    node.advance(0.1)
+    assert node.queue("dead").ready_count() == COUNT
+    assert sum(lengths) < 4 * stored

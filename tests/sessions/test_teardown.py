@@ -3,12 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from itertools import pairwise
 
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
+from amqbroker.core.work import TurnExhausted
+from amqbroker.exchanges.base import QUEUE, Binding, Destination
+from amqbroker.management.vhosts import delete_vhost
+from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
 
@@ -185,3 +192,99 @@ def test_many_bindings_are_removed_over_several_turns(
         assert "x" not in node.vhost().exchanges
     node.restart(clean=False)
     assert ("x" in node.vhost().exchanges) == (what == "queue")
+
+
+def bind_many(node: MemoryNode, queue: str, exchanges: list[str], count: int) -> None:
+    vhost = node.vhost()
+    for name in exchanges:
+        for number in range(count):
+            vhost.bind(vhost.exchanges[name], Binding(Destination(QUEUE, queue), str(number), {}))
+
+
+def removals_per_turn(node: MemoryNode, count: Callable[[], int]) -> list[int]:
+    """Run turns until the node is idle, and return by how much each lowers `count`."""
+    counts = [count()]
+    while node.node.has_work():
+        node.node.end_turn(node.now)
+        counts.append(count())
+    return [before - after for before, after in pairwise(counts)]
+
+
+def test_an_exclusive_queue_loses_the_bindings_of_many_exchanges_in_batches(
+    node: MemoryNode, ch: Channel
+) -> None:
+    ch.declare_queue("q", exclusive=True)
+    bind_many(node, "q", ["amq.direct", "amq.topic", "amq.fanout"], UNBINDS_PER_TURN - 1)
+    queue, vhost = node.queue("q"), node.vhost()
+    node.paused = True
+    ch.peer.drop()
+    assert vhost.binding_count_of(queue) == 2 * UNBINDS_PER_TURN - 3
+    assert max(removals_per_turn(node, lambda: vhost.binding_count_of(queue))) <= UNBINDS_PER_TURN
+    node.paused = False
+    assert queue.deleted
+
+
+@needs_interpreted
+def test_deleting_an_exchange_never_lists_more_than_a_batch_of_bindings(
+    node: MemoryNode, ch: Channel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ch.declare_exchange("x")
+    ch.declare_queue("q")
+    bind_many(node, "q", ["x"], 3 * UNBINDS_PER_TURN)
+    exchange, sizes = node.vhost().exchanges["x"], []
+    listing = exchange.bindings
+    monkeypatch.setattr(exchange, "bindings", lambda: sizes.append(len(listing())) or listing())
+    ch.call(Exchange.Delete(exchange="x"), Exchange.DeleteOk)
+    assert max(sizes) <= UNBINDS_PER_TURN
+
+
+def test_the_auto_delete_queues_of_a_closed_channel_are_deleted_in_several_turns(
+    node: MemoryNode, ch: Channel
+) -> None:
+    with ch.peer.one_write():
+        for name in map(str, range(2 * QUEUES_UPDATED_AT_ONCE)):
+            ch.send(Queue.Declare(queue=name, auto_delete=True, nowait=True))
+            ch.send(Basic.Consume(queue=name, nowait=True))
+    node.paused = True
+    ch.peer.drop()
+    assert 0 < len(node.vhost().queues) <= QUEUES_UPDATED_AT_ONCE
+    node.paused = False
+    node.run()
+    assert not node.vhost().queues
+
+
+def test_a_virtual_host_loses_a_limited_number_of_bindings_and_exchanges_per_turn(
+    node: MemoryNode, ch: Channel
+) -> None:
+    vhost = node.vhost()
+    with ch.peer.one_write():
+        for name in map(str, range(1000)):
+            ch.send(Exchange.Declare(exchange=name, nowait=True))
+    ch.declare_queue("q")
+    bind_many(node, "q", ["amq.direct"], 3 * UNBINDS_PER_TURN)
+    sizes = []
+    while "/" in node.broker.vhosts:
+        sizes.append(
+            (len(vhost.exchanges), sum(e.binding_count() for e in vhost.exchanges.values()))
+        )
+        with suppress(TurnExhausted):
+            delete_vhost(node.broker, "/")
+        node.run()
+    for before, after in pairwise([*sizes, (0, 0)]):
+        assert before[0] - after[0] < 600
+        assert before[1] - after[1] <= UNBINDS_PER_TURN
+
+
+def test_consumers_may_leave_the_rotation_in_any_order(node: MemoryNode, ch: Channel) -> None:
+    ch.declare_queue("q")
+    for number in range(8):
+        ch.consume("q", str(number), arguments={"x-priority": int(number in (2, 5))})
+    consumers = node.queue("q").consumers
+    active = []
+    for tag in "07253":
+        ch.cancel(tag)
+        active.append(consumers.active_consumer.tag)
+    assert active == ["2", "2", "5", "1", "1"]
+    for _ in range(4):
+        ch.publish(key="q")
+    assert [message.method.consumer_tag for message in items(ch)] == ["1", "4", "6", "1"]

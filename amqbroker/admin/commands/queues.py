@@ -78,11 +78,10 @@ class QueueCommands:
 
     async def purge_queue(self, vhost: str, name: str) -> Result:
         """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
-        return {
-            "messages": self._runner.administer(
-                lambda broker: actions.purge_queue(broker, vhost, name)
-            )
-        }
+        count = self._runner.administer(lambda broker: actions.purge_queue(broker, vhost, name))
+        while self._runner.node.broker.cleanup.is_busy():
+            await self._runner.wait_turn()
+        return {"messages": count}
 
     async def retry_now(self, vhost: str, name: str) -> Result:
         """Make the delayed messages of a queue ready."""

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import Final
+
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.transfer.federation.exchange_links import exchange_links
@@ -16,6 +20,9 @@ from amqbroker.transfer.federation.upstreams import (
 from amqbroker.transfer.relay.spec import LinkId, LinkProvider, LinkSpec
 from amqbroker.transfer.relay.uris import Uri
 
+# Examining this many queues or exchanges without links costs about as much as deriving one link.
+OBJECTS_PER_BREAK: Final = 64
+
 
 class FederationProvider(LinkProvider):
     """The provider of the links of federated exchanges and queues."""
@@ -28,17 +35,21 @@ class FederationProvider(LinkProvider):
         parse_upstream_set(name, value)
         return []
 
-    def links(self, broker: Broker, vhost: VirtualHost) -> list[LinkSpec]:
+    def links(self, broker: Broker, vhost: VirtualHost) -> Iterator[LinkSpec | None]:
         upstreams = Upstreams(vhost)
         if not upstreams:
-            return []
-        links: list[LinkSpec] = []
-        for exchange in vhost.exchanges.values():
-            links += exchange_links(broker, upstreams, exchange)
-        for queue in vhost.queues.values():
-            links += queue_links(broker, upstreams, queue)
+            return
+        exchanges, queues = list(vhost.exchanges.values()), list(vhost.queues.values())
+        by_object: Iterator[Sequence[LinkSpec]] = chain(
+            (exchange_links(broker, upstreams, exchange) for exchange in exchanges),
+            (queue_links(broker, upstreams, queue) for queue in queues),
+        )
         # A set may list the same member twice.
-        distinct: dict[LinkId, LinkSpec] = {}
-        for link in links:
-            distinct.setdefault(link.id, link)
-        return list(distinct.values())
+        seen: set[LinkId] = set()
+        for count, links in enumerate(by_object, 1):
+            for link in links:
+                if link.id not in seen:
+                    seen.add(link.id)
+                    yield link
+            if count % OBJECTS_PER_BREAK == 0:
+                yield None

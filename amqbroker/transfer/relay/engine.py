@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from itertools import islice
 from typing import Final, final
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from amqbroker.transfer.relay.link import FINISHED, Link
 from amqbroker.transfer.relay.local import Disconnect
 from amqbroker.transfer.relay.progress import saved_progress
 from amqbroker.transfer.relay.rights import LinkAuthenticator
+from amqbroker.transfer.relay.scan import DefinitionScan
 from amqbroker.transfer.relay.spec import LinkId, LinkProvider, LinkSpec, local_queue
 from amqbroker.transfer.relay.status import PAUSED, LinkStatus, idle_status
 
@@ -40,6 +42,11 @@ CUT_OFF_PATIENCE_S: Final = 1.0
 SCAN_PAUSE_S: Final = 0.02
 SCAN_PAUSE_PER_OBJECT_S: Final = 50e-6
 SCAN_PAUSE_PER_LINK_S: Final = 500e-6
+# The number of links that one turn derives, creates or runs.
+LINKS_PER_TURN: Final = 128
+# With more links than that, changes of parameters and policies share a scan as well. Otherwise,
+# adding links one by one would cost the square of their number.
+CHANGE_PAUSE_PER_LINK_S: Final = 100e-6
 
 
 @final
@@ -66,7 +73,11 @@ class Relay:
         # The routing version at the last scan, for each virtual host that has parameters.
         self._versions: dict[str, int] = {}
         self._needs_scan = False
-        self._next_scan_at = 0.0
+        self._scan: DefinitionScan | None = None
+        self._scan_slice = LINKS_PER_TURN
+        # The earliest times for a scan after a change of the topology, and of the definitions.
+        self._next_scan_at = self._next_change_scan_at = 0.0
+        self._has_unstarted_links = False
         self._next_tick_at = 0.0
         self._cut_off_since = math.inf
         self._is_shutting_down = False
@@ -77,14 +88,9 @@ class Relay:
 
     def specs(self) -> list[LinkSpec]:
         """Return all links of the cluster, sorted by id."""
-        specs = [
-            spec
-            for vhost in self._broker.vhosts.values()
-            if vhost.parameters
-            for provider in self._providers
-            for spec in provider.links(self._broker, vhost)
-        ]
-        return sorted(specs, key=lambda spec: spec.id)
+        scan = DefinitionScan(self._broker, self._providers)
+        scan.advance()
+        return scan.specs()
 
     def statuses(self) -> list[LinkStatus]:
         """Return the status of the links that run on this node with their current settings, and
@@ -181,6 +187,8 @@ class Relay:
         """Return whether another turn would make progress without new input."""
         if self._cut_off_since != math.inf:
             return False
+        if self._scan is not None or self._has_unstarted_links:
+            return True
         if any(is_durable() for is_durable in self._transports.saving.values()):
             return True
         return bool(self._awake) or any(local.can_write() for local in self._transports.stalled)
@@ -193,12 +201,16 @@ class Relay:
             self._wait_while_cut_off(now)
             return
         self._cut_off_since = math.inf
-        if self._needs_scan:
-            self._scan(now)
+        if self._scan is not None or (self._needs_scan and now >= self._next_change_scan_at):
+            self._continue_scan(now)
+        elif self._has_unstarted_links:
+            self._place_links()
         if now >= self.deadline:
             self._on_deadline(now)
-        if self._has_topology_changed():
-            self._scan(now)
+        if self._scan is None and self._has_topology_changed():
+            self._continue_scan(now)
+        if self._needs_scan and now < self._next_change_scan_at:
+            self.deadline = min(self.deadline, self._next_change_scan_at)
         for local, wake in self._transports.stalled.items():
             if local.can_write():
                 wake()
@@ -208,7 +220,8 @@ class Relay:
                 wake()
         if self._awake:
             self._step_links()
-        if not (self._versions or self._links or self._needs_scan or self._transports.changed):
+        is_scanning = self._needs_scan or self._scan is not None
+        if not (self._versions or self._links or is_scanning or self._transports.changed):
             self.is_active = False
 
     def _wait_while_cut_off(self, now: float) -> None:
@@ -231,7 +244,9 @@ class Relay:
                 self.deadline = min(self.deadline, link.deadline)
 
     def _step_links(self) -> None:
-        links, self._awake = self._awake, {}
+        links = list(islice(self._awake, LINKS_PER_TURN))
+        for link in links:
+            del self._awake[link]
         has_finished_links = False
         for link in links:
             if link.phase != FINISHED:
@@ -255,24 +270,35 @@ class Relay:
                 self.deadline = min(self.deadline, self._next_scan_at)
         return False
 
-    def _scan(self, now: float) -> None:
-        """Derive the links from the definitions again."""
-        vhosts = [vhost for vhost in self._broker.vhosts.values() if vhost.parameters]
+    def _continue_scan(self, now: float) -> None:
+        """Derive more links from the definitions, and apply the result once it is complete."""
+        scan, self._scan = self._scan, None
+        if scan is None:
+            self._scan_slice = LINKS_PER_TURN
+        elif scan.is_outdated():
+            # Start again with larger steps, so that constant changes cannot starve the scan.
+            scan, self._scan_slice = None, 2 * self._scan_slice
+        scan = scan or DefinitionScan(self._broker, self._providers)
         # While a policy is being applied, links would seem to be missing and be cleaned up.
-        self._needs_scan = any(vhost.policy_changes for vhost in vhosts)
+        self._needs_scan = any(vhost.policy_changes for vhost in scan.vhosts)
         if self._needs_scan:
             return
-        before, self._versions = (
-            self._versions,
-            {each.name: each.routing_version for each in vhosts},
-        )
-        self._specs = {spec.id: spec for spec in self.specs()}
+        if scan.advance(self._scan_slice):
+            self._apply_scan(scan, now)
+        else:
+            self._scan = scan
+
+    def _apply_scan(self, scan: DefinitionScan, now: float) -> None:
+        before, self._versions = self._versions, scan.versions
+        self._specs = {spec.id: spec for spec in scan.specs()}
         self._paused = {
             key: last for key, last in self._paused.items() if last.spec == self._specs.get(key)
         }
-        object_count = sum(len(vhost.queues) + len(vhost.exchanges) for vhost in vhosts)
+        object_count = sum(len(vhost.queues) + len(vhost.exchanges) for vhost in scan.vhosts)
         pause_s = object_count * SCAN_PAUSE_PER_OBJECT_S + len(self._specs) * SCAN_PAUSE_PER_LINK_S
         self._next_scan_at = now + SCAN_PAUSE_S + pause_s
+        if len(self._specs) > LINKS_PER_TURN:
+            self._next_change_scan_at = now + len(self._specs) * CHANGE_PAUSE_PER_LINK_S
         self._place_links()
         for link_id, link in self._links.items():
             if before.get(link_id.vhost) != self._versions.get(link_id.vhost):
@@ -302,10 +328,15 @@ class Relay:
                 if is_wanted and link.has_reached_limit():
                     self._delete(link.spec)
         self.watchers = {}
-        for link_id, spec in self._specs.items():
-            if link_id not in self._links and self._runs_on_this_node(spec):
-                self._links[link_id] = Link(self._transports, spec, self._wake)
-                self._links[link_id].wake()
+        unstarted = [
+            spec
+            for link_id, spec in self._specs.items()
+            if link_id not in self._links and self._runs_on_this_node(spec)
+        ]
+        self._has_unstarted_links = len(unstarted) > LINKS_PER_TURN
+        for spec in unstarted[:LINKS_PER_TURN]:
+            self._links[spec.id] = Link(self._transports, spec, self._wake)
+            self._links[spec.id].wake()
         for link in self._links.values():
             is_watching = link.driver.follows_demand or link.intake.watches_room()
             if is_watching and (queue := local_queue(self._broker, link.spec.destination)):
@@ -322,7 +353,9 @@ class Relay:
         broker = self._broker
         del self._specs[spec.id]
         vhost = broker.vhosts.get(spec.id.vhost)
-        if vhost is not None and spec in self.specs():
+        if vhost is not None and any(
+            provider.link_of(vhost, *spec.parameter) == spec for provider in self._providers
+        ):
             remove_parameter(broker, vhost, *spec.parameter)
             broker.log(log.INFO, f"{spec.id} has moved its messages and is deleted")
 

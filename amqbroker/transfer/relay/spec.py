@@ -210,10 +210,16 @@ class LinkProvider:
         """
         raise NotImplementedError
 
-    def links(self, broker: Broker, vhost: VirtualHost) -> Iterable[LinkSpec]:
-        """Return the links that the definitions of a virtual host specify, including paused ones.
+    def links(self, broker: Broker, vhost: VirtualHost) -> Iterable[LinkSpec | None]:
+        """Yield the links that the definitions of a virtual host specify, including paused ones.
 
         This is called after changes to parameters, policies or topology, and only for virtual hosts
         that have parameters. It must not raise for a stored value that is invalid.
+
+        The caller may end its turn after any item. None is an item that only allows such a break.
         """
         raise NotImplementedError
+
+    def link_of(self, vhost: VirtualHost, component: str, name: str) -> LinkSpec | None:
+        """Return the link of a parameter that defines exactly one, or else None."""
+        return None

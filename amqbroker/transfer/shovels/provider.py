@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from functools import lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
@@ -64,14 +63,23 @@ class ShovelProvider(LinkProvider):
         return [*settings.source.spec.uris, *settings.destination.spec.uris]
 
     def links(self, broker: Broker, vhost: VirtualHost) -> Iterator[LinkSpec]:
-        for (component, name), parameter in vhost.parameters.items():
+        for (component, name), parameter in list(vhost.parameters.items()):
             if component == SHOVEL:
-                yield _spec_of(LinkId(SHOVEL, vhost.name, name), parameter)
+                yield _spec_of(vhost, name, parameter)
+
+    def link_of(self, vhost: VirtualHost, component: str, name: str) -> LinkSpec | None:
+        parameter = vhost.parameters.get((component, name)) if component == SHOVEL else None
+        return None if parameter is None else _spec_of(vhost, name, parameter)
 
 
-@lru_cache(maxsize=1024)
-def _spec_of(link_id: LinkId, parameter: Parameter) -> LinkSpec:
+def _spec_of(vhost: VirtualHost, name: str, parameter: Parameter) -> LinkSpec:
     """Return a shovel's specification. Cached, because it is needed after every topology change."""
+    if not isinstance(parameter.parsed, LinkSpec):
+        parameter.parsed = _parse(LinkId(SHOVEL, vhost.name, name), parameter)
+    return parameter.parsed
+
+
+def _parse(link_id: LinkId, parameter: Parameter) -> LinkSpec:
     try:
         settings = read_settings(link_id.name, json.loads(parameter.text))
     except InvalidLinkError as error:

@@ -27,7 +27,7 @@ def node():
 def links(node, pattern, definition):
     set_policy(node.broker, "/", "p", pattern, definition)
     found = FederationProvider().links(node.broker, node.vhost())
-    return {link.id.name: link for link in found}
+    return {link.id.name: link for link in found if link is not None}
 
 
 def test_default_internal_and_exclusive_objects_are_not_federated(node):

@@ -1,0 +1,108 @@
+"""Keeps the pauses of Python's cyclic garbage collector short, however large the heap is.
+
+A collection takes time in proportion to the objects that it examines: seconds for 100,000 queues.
+The three generations are therefore kept small, and the survivors of the oldest are *frozen*, which
+hides them from later collections. Reference counting still frees a frozen object, and the broker
+breaks the reference cycles of the objects that it deletes (core/cleanup.py).
+
+A frozen cycle that nothing breaks is freed only by a full collection. That is the last resort, for
+memory that the broker's own accounting cannot explain.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import sys
+import time
+from typing import Final, final
+
+from amqbroker.core.alarms import MEMORY_HYSTERESIS_DIVISOR, Alarms, format_megabytes
+
+YOUNG_OBJECTS_MAX: Final = 10_000
+# Every seventh collection or so examines the oldest generation.
+GC_THRESHOLDS: Final = (YOUNG_OBJECTS_MAX, 1, 1)
+OLDEST: Final = 2
+# Fewer survivors than this are not frozen, so that a small broker always finds all its garbage.
+SURVIVORS_MAX: Final = 30_000
+# The time that the event loop must have been busy before the young objects are counted again.
+BUSY_S_PER_COUNT: Final = 0.02
+# Without an alarm, unexplained memory causes a full collection once it has grown by this much, and
+# by the size of the explained memory, and has stayed so for a number of measurements.
+GROWTH_BYTES_MIN: Final = 64 * 1024 * 1024
+GROWTH_MEASUREMENTS: Final = 60
+# The average size of a small object.
+BLOCK_BYTES: Final = 96
+
+logger = logging.getLogger("amqbroker")
+
+
+@final
+class Collector:
+    """The garbage collection policy of a broker that has its own process."""
+
+    def __init__(self) -> None:
+        self._counted_at_busy_s = 0.0
+        # The lowest unexplained memory since the last full collection, which is not garbage.
+        self._settled_bytes = 0
+        self._grown_count = 0
+
+    def install(self) -> None:
+        """Apply the policy to the whole process."""
+        gc.set_threshold(*GC_THRESHOLDS)
+        gc.callbacks.append(freeze_survivors)
+
+    def limit_young_objects(self, busy_s: float) -> None:
+        """Collect if the youngest generation has grown unnoticed. `busy_s` is the event loop's
+        total busy time.
+
+        Python counts allocations minus deallocations. While queues are being replaced, that count
+        stays low, although the generation gains every new queue.
+        """
+        if gc.isenabled() and abs(busy_s - self._counted_at_busy_s) >= BUSY_S_PER_COUNT:
+            self._counted_at_busy_s = busy_s
+            if len(gc.get_objects(0)) > 2 * YOUNG_OBJECTS_MAX:
+                gc.collect(OLDEST)
+
+    def needs_full_collection(self, alarms: Alarms, resident: int, accounted: int) -> bool:
+        """Return whether garbage may explain a measurement that the alarms have not seen yet."""
+        used = alarms.used_bytes(resident, accounted)
+        self._settled_bytes = min(self._settled_bytes, used - accounted)
+        growth = used - accounted - self._settled_bytes
+        has_grown = growth > max(GROWTH_BYTES_MIN, accounted)
+        self._grown_count = self._grown_count + 1 if has_grown else 0
+        watermark = alarms.memory_watermark
+        may_cause_alarm = used > watermark > accounted + self._settled_bytes
+        if may_cause_alarm and growth > watermark // MEMORY_HYSTERESIS_DIVISOR:
+            return True
+        return self._grown_count >= GROWTH_MEASUREMENTS
+
+    def record_full_collection(self, alarms: Alarms, resident: int, accounted: int) -> None:
+        """Note the measurement after a full collection."""
+        self._settled_bytes = alarms.used_bytes(resident, accounted) - accounted
+        self._grown_count = 0
+
+
+def freeze_survivors(phase: str, details: dict[str, int]) -> None:
+    """Freeze the oldest generation if it is large after a collection. A `gc.callbacks` callback."""
+    is_after_oldest = phase == "stop" and details["generation"] == OLDEST
+    if is_after_oldest and len(gc.get_objects()) > SURVIVORS_MAX:
+        gc.freeze()
+
+
+def collect_everything(resident: int, accounted: int) -> int:
+    """Run a full collection, which includes frozen objects. Estimate the bytes freed."""
+    started_at = time.monotonic()
+    blocks = sys.getallocatedblocks()
+    gc.unfreeze()
+    count = gc.collect()
+    gc.freeze()
+    logger.info(
+        "a full garbage collection freed %d objects in %.2f s; it ran because the process used %s, "
+        "of which the broker could explain %s",
+        count,
+        time.monotonic() - started_at,
+        format_megabytes(resident),
+        format_megabytes(accounted),
+    )
+    return max(0, blocks - sys.getallocatedblocks()) * BLOCK_BYTES

@@ -1,0 +1,51 @@
+"""Spreads the work for thousands of sockets over several iterations of the event loop.
+
+Closing a socket, cleaning up after it or writing to it takes tens of microseconds. When a load
+balancer restarts, or a message fans out to every client, all sockets need this at once.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, final
+
+# The number of calls in one iteration.
+CALLS_PER_ROUND: Final = 256
+
+
+@final
+class PacedCalls:
+    """A FIFO queue of calls, of which each iteration of the event loop runs a limited number."""
+
+    def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        self._call_soon = call_soon
+        self._waiting: deque[Callable[[], None]] = deque()
+        self._used = 0
+        self._is_scheduled = False
+
+    def admit(self) -> bool:
+        """Return whether the caller may do its work now. If not, it must call `defer`."""
+        self._schedule()
+        self._used += 1
+        return self._used <= CALLS_PER_ROUND and not self._waiting
+
+    def defer(self, call: Callable[[], None]) -> None:
+        """Run a call in a later iteration."""
+        self._waiting.append(call)
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._call_soon(self._run_round)
+
+    def _run_round(self) -> None:
+        self._is_scheduled = False
+        self._used = 0
+        try:
+            for _ in range(min(len(self._waiting), CALLS_PER_ROUND)):
+                self._waiting.popleft()()
+        finally:
+            if self._waiting:
+                self._schedule()

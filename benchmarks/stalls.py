@@ -1,0 +1,291 @@
+"""Measure the longest pause that expensive operations cause on a large broker.
+
+    make bench ARGS="stalls"
+    make bench ARGS="stalls --against ../before --scale 0.1 --scenarios churn,connections"
+
+A pause is the CPU time that the broker's event loop uses while a request on another connection
+waits, so it does not depend on the machine's load. Requests are 10 ms apart, so a pause can be
+reported up to 10 ms too short. The total CPU time includes these requests.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import multiprocessing
+import resource
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from _broker import Installed, machine_line, parser_of, table
+from _testbed import builds
+from management import LOGIN, Ports
+from many import cpu_seconds
+from pamqp import base
+from pamqp.commands import Basic, Exchange, Queue
+
+from tests.support.client import CHANNEL, Client, method, nack_frame, publish
+from tests.support.process import BrokerProcess
+
+TIMEOUT_S = 900
+PROBE_INTERVAL_S = 0.01
+# The broker has finished once it uses less than QUIET_CPU_S in QUIET_S.
+QUIET_S, QUIET_CPU_S, SETTLE_ROUNDS_MAX = 0.5, 0.04, 40
+# Each body starts with this mark, so that a consumer can count messages without parsing.
+MARK = b"<body>"
+BODY = MARK.ljust(100, b".")
+# The total CPU time and the longest pause of each operation, in milliseconds.
+Results = dict[str, tuple[float, float]]
+
+
+def probe(port: int, pid: int, pipe: Connection) -> None:
+    """Send requests, and report the longest pause since the last report whenever asked."""
+    client, longest = Client(port, timeout_s=TIMEOUT_S), 0
+    statistics = Path(f"/proc/{pid}/task/{pid}/schedstat")
+    while True:
+        if pipe.poll(PROBE_INTERVAL_S):
+            pipe.recv()
+            pipe.send(longest / 1e6)
+            longest = 0
+        before = int(statistics.read_text().split()[0])
+        client.call(Basic.Qos())
+        longest = max(longest, int(statistics.read_text().split()[0]) - before)
+
+
+def send(client: Client, items: Iterable[base.Frame | bytes]) -> None:
+    """Send methods that need no reply and encoded frames, and wait until they have run."""
+    client.send(b"".join(i if isinstance(i, bytes) else method(CHANNEL, i) for i in items))
+    client.call(Basic.Qos(), Basic.QosOk)
+
+
+def declare(name: str, arguments: dict | None = None, *, exclusive: bool = False) -> base.Frame:
+    """Return a queue.declare that needs no reply."""
+    return Queue.Declare(0, name, False, not exclusive, exclusive, False, True, arguments)
+
+
+def message(key: str, exchange: str = "", headers: dict | None = None) -> bytes:
+    """Encode a persistent message."""
+    return publish(exchange, key, BODY, persistent=True, headers=headers)
+
+
+class Run:
+    """One scenario on a new broker."""
+
+    def __init__(self, broker: BrokerProcess, ports: Ports) -> None:
+        self.broker = broker
+        self.results: Results = {}
+        self._ports = ports
+        self._pipe, other = multiprocessing.Pipe()
+        self.probe = multiprocessing.get_context("fork").Process(
+            target=probe, args=(broker.port, broker.pid, other), daemon=True
+        )
+        self.probe.start()
+        other.close()
+        self.client = self.connect()
+        # The first request loads the HTTP server's modules.
+        self.request("GET", "overview")
+
+    def connect(self) -> Client:
+        """Open another connection."""
+        return Client(self.broker.port, timeout_s=TIMEOUT_S)
+
+    def measure(self, title: str, action: Callable[[], object]) -> None:
+        """Record the cost of an action, including the work that it leaves."""
+        self._settle()
+        self._longest_pause_ms()
+        before = cpu_seconds(self.broker.pid)
+        action()
+        self._settle()
+        used_ms = (cpu_seconds(self.broker.pid) - before) * 1e3
+        self.results[title] = used_ms, self._longest_pause_ms()
+
+    def _longest_pause_ms(self) -> float:
+        self._pipe.send(None)
+        return self._pipe.recv()
+
+    def _settle(self) -> None:
+        for _ in range(SETTLE_ROUNDS_MAX):
+            before = cpu_seconds(self.broker.pid)
+            time.sleep(QUIET_S)
+            if cpu_seconds(self.broker.pid) - before < QUIET_CPU_S:
+                return
+
+    def request(self, verb: str, path: str, body: object = None) -> None:
+        """Send a request to the HTTP API, and read the response."""
+        connection = http.client.HTTPConnection("127.0.0.1", self._ports.api, timeout=TIMEOUT_S)
+        headers = {"Authorization": LOGIN, "Content-Type": "application/json"}
+        connection.request(verb, f"/api/{path}", body and json.dumps(body), headers)
+        response = connection.getresponse()
+        text = response.read()
+        connection.close()
+        if response.status >= 300:
+            sys.exit(f"{verb} {path}: {response.status} {text[:300]!r}")
+
+    def hold(self, queue: str, count: int) -> Client:
+        """Return a consumer that has received `count` messages and acknowledged none."""
+        client, tail = self.connect(), b""
+        client.send(method(CHANNEL, Basic.Consume(queue=queue, nowait=True)))
+        while count > 0:
+            tail = tail[1 - len(MARK) :] + client.read_some()
+            count -= tail.count(MARK)
+        return client
+
+
+def churn(run: Run, count: int) -> None:
+    """Replace exclusive queues over and over."""
+    declarations = [method(CHANNEL, declare(f"q{i}", exclusive=True)) for i in range(count)]
+
+    def replace() -> None:
+        for _ in range(5):
+            owner = run.connect()
+            send(owner, declarations)
+            owner.close()
+
+    run.measure("declare and delete five times", replace)
+
+
+def queues(run: Run, count: int) -> None:
+    """Operate on many durable queues."""
+    names = [f"q{i}" for i in range(count)]
+    policy = {"pattern": "^q", "definition": {"max-length": 10}}
+    traffic = [publish("", "flow", bytes(65536), persistent=True)] * 600
+
+    def roll_journal() -> None:
+        for _ in range(6):
+            send(run.client, [declare("flow"), *traffic, Queue.Purge(queue="flow", nowait=True)])
+
+    run.measure("declare", lambda: send(run.client, map(declare, names)))
+    run.measure("one message to each", lambda: send(run.client, map(message, names)))
+    run.measure("set a policy", lambda: run.request("PUT", "policies/%2F/p", policy))
+    for path in ("overview", "attention", "queues", "definitions"):
+        run.measure(f"GET /api/{path}", lambda path=path: run.request("GET", path))
+    run.measure("230 MiB through another queue", roll_journal)
+
+
+def connections(run: Run, count: int) -> None:
+    """Lose many connections at once. Each has its own queue, and also consumes a shared one."""
+    send(run.client, [declare("shared")])
+    clients = [run.connect() for _ in range(count)]
+    for number, client in enumerate(clients):
+        name = f"q{number}"
+        consumes = (Basic.Consume(queue=each, nowait=True) for each in (name, "shared"))
+        binding = Queue.Bind(0, name, "amq.fanout", nowait=True)
+        send(client, [declare(name, exclusive=True), binding, *consumes])
+
+    def drop_all() -> None:
+        # A suspended broker sees all the closed sockets at once.
+        run.broker.send_signal(signal.SIGSTOP)
+        for client in clients:
+            client.drop()
+        run.broker.send_signal(signal.SIGCONT)
+
+    run.measure("one message to all", lambda: send(run.client, [message("", "amq.fanout")]))
+    run.measure("all disconnect", drop_all)
+
+
+def held(run: Run, count: int) -> None:
+    """List, dead-letter and purge messages that are unacknowledged, blocked or delayed."""
+    client = run.client
+    dies = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    send(client, [declare("dead"), declare("q", dies), message("q") * count])
+    worker = run.hold("q", count)
+    run.measure("list unacknowledged", lambda: run.request("GET", "queues/%2F/q/unacknowledged"))
+    run.measure("reject all", lambda: worker.send(nack_frame(0, True, False)))
+    worker.drop()
+    grouped = (message("groups", headers={"g": str(i)}) * 10 for i in range(count // 10))
+    send(client, [declare("groups", {"x-group-header": "g"}), *grouped])
+    worker = run.hold("groups", count // 10)
+    run.measure("purge blocked", lambda: client.call(Queue.Purge(queue="groups")))
+    worker.drop()
+    retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 10**8}
+    send(client, [declare("retry", retries), message("retry") * count])
+    run.measure("delay all", run.hold("retry", count).drop)
+    run.measure("purge delayed", lambda: client.call(Queue.Purge(queue="retry")))
+
+
+def bindings(run: Run, count: int) -> None:
+    """Delete an exchange with many bindings."""
+    send(run.client, [Exchange.Declare(0, "x", durable=True, nowait=True)])
+    send(run.client, (declare(f"q{i}") for i in range(100)))
+    binds = (Queue.Bind(0, f"q{i % 100}", "x", f"k{i}", True) for i in range(count))
+    run.measure("bind", lambda: send(run.client, binds))
+    run.measure("delete the exchange", lambda: run.client.call(Exchange.Delete(0, "x")))
+
+
+def shovels(run: Run, count: int) -> None:
+    """Add local shovels one by one."""
+
+    def add() -> None:
+        for i in range(count):
+            ends = {"src-queue": f"s{i}", "dest-queue": f"d{i}"}
+            value = {"src-uri": "amqp://", "dest-uri": "amqp://", **ends}
+            run.request("PUT", f"parameters/shovel/%2F/l{i}", {"value": value})
+
+    run.measure("add one by one", add)
+    run.measure("GET /api/shovels", lambda: run.request("GET", "shovels"))
+
+
+SCENARIOS = {
+    "churn": (churn, 100_000),
+    "queues": (queues, 100_000),
+    "connections": (connections, 19_000),
+    "held": (held, 1_000_000),
+    "bindings": (bindings, 200_000),
+    "shovels": (shovels, 2_000),
+}
+
+
+def measure(installed: Installed, scenario: Callable[[Run, int], None], size: int) -> Results:
+    """Run a scenario on a new broker."""
+    with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
+        ports = Ports(Path(name))
+        with installed.broker(Path(name), arguments=ports.arguments) as broker:
+            run = Run(broker, ports)
+            try:
+                scenario(run, size)
+            finally:
+                run.probe.kill()
+                run.probe.join()
+                broker.kill()
+            return run.results
+
+
+def main() -> int:
+    """Print a table, or JSON."""
+    parser = parser_of(__doc__)
+    add = parser.add_argument
+    add("--scenarios", default=",".join(SCENARIOS), help="(%(default)s)")
+    add("--against", type=Path, help="another checkout or virtual environment")
+    add("--scale", type=float, default=1.0, help="a factor for all sizes (%(default)s)")
+    options = parser.parse_args()
+    names = options.scenarios.split(",")
+    if unknown := set(names) - set(SCENARIOS):
+        parser.error(f"unknown scenarios: {', '.join(sorted(unknown))}")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    installed = builds(options)
+    found: dict[str, list[tuple[float, float]]] = {}
+    for name in names:
+        scenario, size = SCENARIOS[name]
+        size = max(10, int(size * options.scale))
+        for build in installed.values():
+            for title, figures in measure(build, scenario, size).items():
+                found.setdefault(f"{name}, {size:,}: {title}", []).append(figures)
+    if options.json:
+        print(json.dumps(found))
+        return 0
+    rows = [
+        [title, *(f"{pause:,.0f} ({total:,.0f})" for total, pause in figures)]
+        for title, figures in found.items()
+    ]
+    print(f"The longest pause (and the total CPU time) in ms, on {machine_line()}\n")
+    print(table(["operation", *map(str, installed.values())], rows))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,94 @@
+"""The garbage collection policy: small generations, and a full collection as the last resort."""
+
+import gc
+
+import pytest
+
+from amqbroker.core.alarms import Alarms
+from amqbroker.server import garbage
+from amqbroker.server.garbage import GROWTH_MEASUREMENTS, Collector, collect_everything
+
+MIB = 1 << 20
+# The most objects that a collection may examine, with a margin for the interpreter's bookkeeping.
+EXAMINED_MAX = garbage.SURVIVORS_MAX + 9 * garbage.YOUNG_OBJECTS_MAX
+
+
+@pytest.fixture
+def examined():
+    """Install the policy, and record how many objects each collection could examine."""
+    sizes = []
+
+    def record(phase, _details):
+        if phase == "start":
+            sizes.append(len(gc.get_objects()))
+
+    thresholds, callbacks = gc.get_threshold(), gc.callbacks[:]
+    gc.freeze()
+    gc.collect()
+    Collector().install()
+    gc.callbacks.append(record)
+    yield sizes
+    gc.callbacks[:] = callbacks
+    gc.set_threshold(*thresholds)
+
+
+def test_collections_stay_small_while_the_heap_grows(examined):
+    heap = [[] for _ in range(4 * EXAMINED_MAX)]
+    assert 0 < max(examined) <= EXAMINED_MAX < len(heap)
+
+
+def test_objects_that_replace_others_do_not_accumulate_in_the_youngest_generation(examined):
+    heap = [{0: []} for _ in range(3 * EXAMINED_MAX)]
+    examined.clear()
+    collector = Collector()
+    for index in range(len(heap)):
+        heap[index] = {0: []}
+        if index % 5000 == 0:
+            collector.limit_young_objects(float(index))
+    gc.collect(0)
+    assert max(examined) <= EXAMINED_MAX
+
+
+def alarms_with(watermark):
+    alarms = Alarms()
+    alarms.memory_watermark = watermark
+    alarms.measure_memory(50 * MIB, 50 * MIB)
+    return alarms
+
+
+def test_unexplained_memory_is_collected_once_before_it_raises_an_alarm():
+    collector, alarms = Collector(), alarms_with(200 * MIB)
+    assert not collector.needs_full_collection(alarms, 199 * MIB, 50 * MIB)
+    assert collector.needs_full_collection(alarms, 201 * MIB, 50 * MIB)
+    collector.record_full_collection(alarms, 201 * MIB, 50 * MIB)
+    for _ in range(2 * GROWTH_MEASUREMENTS):
+        assert not collector.needs_full_collection(alarms, 205 * MIB, 50 * MIB)
+
+
+def test_explained_memory_never_causes_a_full_collection():
+    collector, alarms = Collector(), alarms_with(200 * MIB)
+    for _ in range(2 * GROWTH_MEASUREMENTS):
+        assert not collector.needs_full_collection(alarms, 500 * MIB, 400 * MIB)
+
+
+def test_far_from_the_watermark_only_lasting_growth_causes_a_full_collection():
+    collector, alarms = Collector(), alarms_with(10_000 * MIB)
+    sizes = [300] * (GROWTH_MEASUREMENTS - 1) + [60] + [300] * GROWTH_MEASUREMENTS
+    needed = [collector.needs_full_collection(alarms, size * MIB, 50 * MIB) for size in sizes]
+    assert needed == [False] * (len(sizes) - 1) + [True]
+
+
+def test_collected_garbage_raises_no_alarm_although_the_allocator_keeps_it():
+    alarms = alarms_with(200 * MIB)
+    alarms.record_freed_garbage(100 * MIB)
+    alarms.measure_memory(250 * MIB, 50 * MIB)
+    assert not alarms.memory_is_low
+
+
+def test_a_full_collection_frees_frozen_cycles(examined):
+    cycles = [[] for _ in range(10_000)]
+    for each in cycles:
+        each.append(each)
+    gc.freeze()
+    del cycles, each
+    assert collect_everything(0, 0) >= 10_000 * garbage.BLOCK_BYTES

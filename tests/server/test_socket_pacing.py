@@ -1,0 +1,101 @@
+"""Thousands of sockets that close, or have output, at once are served over several iterations."""
+
+import asyncio
+import socket
+
+from pamqp.commands import Basic
+
+from amqbroker.server.connection import Connection
+from amqbroker.server.protocol import ClientProtocol
+from amqbroker.server.runner import Runner
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND, PacedCalls
+from tests.support.node import MemoryNode
+
+COUNT = CALLS_PER_ROUND + 20
+
+
+def test_deferred_calls_run_in_order_and_in_rounds():
+    scheduled, done = [], []
+    calls = PacedCalls(scheduled.append)
+    for number in range(3 * CALLS_PER_ROUND):
+        if calls.admit():
+            done.append(number)
+        else:
+            calls.defer(lambda number=number: done.append(number))
+    sizes = [len(done)]
+    while scheduled:
+        scheduled.pop()()
+        sizes.append(len(done))
+    assert done == list(range(3 * CALLS_PER_ROUND))
+    assert sizes == [CALLS_PER_ROUND, 2 * CALLS_PER_ROUND, 3 * CALLS_PER_ROUND]
+    assert calls.admit()
+
+
+async def read_nothing(*_):
+    return b""
+
+
+async def attach(node, runner, channels):
+    """Give each channel's client a real socket, and return the far ends."""
+    runner.set_next_connection_id(10_000)
+    ends = []
+    for ch in channels:
+        connection = Connection(runner)
+        near, far = socket.socketpair()
+        await runner.loop.connect_accepted_socket(lambda c=connection: ClientProtocol(c), near)
+        del runner.connections[connection.id]
+        node.node.client_lost(connection.id, "", node.now)
+        connection.id = node.core_client(ch.peer).id
+        runner.connections[connection.id] = connection
+        ends.append(far)
+    return ends
+
+
+def test_clients_that_wait_for_their_cleanup_get_no_requeued_messages():
+    """Such a delivery would count as an attempt, and be lost without acknowledgements."""
+    node = MemoryNode()
+    channels = [node.channel() for _ in range(COUNT)]
+    channels[0].declare_queue("q")
+    channels[0].fill("q", b"m")
+    for ch in channels:
+        ch.send(Basic.Consume(queue="q", no_ack=ch is not channels[0], nowait=True))
+    queue = node.queue("q")
+
+    async def test():
+        runner = Runner(node.node, lambda *_: None, read_nothing, lambda *_: None, lambda: node.now)
+        for far in await attach(node, runner, channels):
+            far.close()
+        counts = {COUNT}
+        async with asyncio.timeout(10):
+            while runner.connections:
+                await asyncio.sleep(0)
+                counts.add(len(runner.connections))
+        runner.halt()
+        assert counts - {COUNT, 0}
+
+    asyncio.run(test())
+    assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
+
+
+def test_output_for_many_clients_is_written_in_several_iterations():
+    node = MemoryNode()
+    channels = [node.channel() for _ in range(COUNT)]
+    clients = [node.core_client(ch.peer) for ch in channels]
+
+    async def test():
+        runner = Runner(node.node, lambda *_: None, read_nothing, lambda *_: None, lambda: node.now)
+        ends = await attach(node, runner, channels)
+        for client in clients:
+            client.send_bytes(b"x")
+        runner.end_turn()
+        await asyncio.sleep(0)
+        assert sum(client.has_output for client in clients) == COUNT - CALLS_PER_ROUND
+        await asyncio.sleep(0)
+        assert [far.recv(1) for far in ends] == [b"x"] * COUNT
+        runner.abort()
+        for far in ends:
+            far.close()
+        async with asyncio.timeout(10):
+            await runner.wait_all_closed()
+
+    asyncio.run(test())

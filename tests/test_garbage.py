@@ -1,0 +1,117 @@
+"""Deleted queues, channels, connections and consumers are freed without the garbage collector."""
+
+import gc
+from collections import Counter
+
+import pytest
+from pamqp.commands import Basic, Tx
+
+from amqbroker.core.cleanup import RECHECK_INTERVAL_S
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode
+
+DIES = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+ARGUMENTS = {
+    "plain": {},
+    "priorities": {"x-max-priority": 5},
+    "limits": {"x-message-ttl": 60_000, "x-max-length": 4, "x-expires": 60_000, **DIES},
+    "quorum": {"x-queue-type": "quorum", **DIES},
+    "retries": {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000},
+    "groups": {"x-group-header": "g"},
+    "deduplication": {"x-message-deduplication": True},
+    "single active": {"x-single-active-consumer": True},
+}
+
+
+@pytest.fixture
+def garbage(node: MemoryNode):
+    """A function that counts the broker's objects that only a collection can free, by class."""
+
+    def count():
+        node.advance(RECHECK_INTERVAL_S + 1)
+        gc.set_debug(gc.DEBUG_SAVEALL)
+        gc.collect()
+        gc.set_debug(0)
+        kinds = [type(each) for each in gc.garbage]
+        gc.garbage.clear()
+        return Counter(each.__name__ for each in kinds if each.__module__.startswith("amqbroker"))
+
+    # Hide the objects of earlier tests, which may become garbage during this one.
+    gc.collect()
+    gc.freeze()
+    gc.disable()
+    yield count
+    gc.enable()
+
+
+def live_count(name):
+    return sum(type(each).__name__ == name for each in gc.get_objects())
+
+
+def use(ch):
+    """Leave messages in every state that the queue `q` has."""
+    ch.qos(2)
+    ch.consume("q", "first")
+    ch.consume("q", "second")
+    for number in range(10):
+        headers = {"g": str(number % 3), "x-deduplication-header": str(number)}
+        properties = Basic.Properties(delivery_mode=2, priority=number % 3, headers=headers)
+        ch.publish(key="q", properties=properties)
+    ch.sync()
+    ch.ack(1)
+    ch.nack(2)
+    ch.reject(3, requeue=False)
+
+
+@pytest.mark.parametrize("is_closed_first", [False, True])
+@pytest.mark.parametrize("kind", ARGUMENTS)
+def test_a_deleted_queue_is_freed(node, ch, garbage, kind, is_closed_first):
+    ch.declare_queue("dead")
+    ch.declare_queue("warms up")
+    ch.delete_queue("warms up")
+    queue_count = live_count("Queue")
+    ch.declare_queue("q", durable=True, arguments=ARGUMENTS[kind])
+    ch.bind("q", "amq.topic", "a.#")
+    user = node.channel()
+    use(user)
+    if is_closed_first:
+        user.close()
+    ch.delete_queue("q")
+    user.peer.drop()
+    assert garbage() == {}
+    assert live_count("Queue") == queue_count
+
+
+@pytest.mark.parametrize("ending", ["close", "drop", "channel error", "missed heartbeats"])
+def test_a_closed_connection_is_freed_with_all_that_it_had(node, garbage, ending):
+    names = ("Client", "Channel", "ChannelConsumer")
+    before = [live_count(name) for name in names]
+    peer = node.connect(heartbeat=1)
+    ch, other = peer.open_channel(), peer.open_channel()
+    ch.confirm()
+    ch.declare_queue("q", exclusive=True)
+    use(ch)
+    other.consume("amq.rabbitmq.reply-to", no_ack=True)
+    other.call(Tx.Select(), Tx.SelectOk)
+    other.publish(key="q", properties=PERSISTENT)
+    if ending == "channel error":
+        ch.ack(1000)
+    if ending == "close":
+        peer.close()
+    elif ending == "missed heartbeats":
+        node.advance(5)
+    peer.drop()
+    del peer, ch, other
+    assert garbage() == {}
+    assert [live_count(name) for name in names] == before
+
+
+def test_a_cancelled_consumer_is_freed_while_its_channel_stays_open(node, ch, garbage):
+    ch.declare_queue("q")
+    before = live_count("ChannelConsumer")
+    for tag in "abc":
+        ch.consume("q", tag)
+    for tag in "bac":
+        ch.cancel(tag)
+    assert garbage() == {}
+    assert live_count("ChannelConsumer") == before

@@ -1,0 +1,83 @@
+"""Many links are derived, started and run over several turns, and their changes share scans."""
+
+import pytest
+
+from amqbroker.management.parameters import clear_parameter, import_parameter
+from amqbroker.transfer.relay.engine import LINKS_PER_TURN
+from amqbroker.transfer.shovels import provider
+from tests.support.node import MemoryNode
+
+COUNT = 2 * LINKS_PER_TURN + 10
+
+
+def add(node, number, *, paused=True):
+    ends = {"src-queue": f"s{number}", "dest-queue": f"d{number}"}
+    value = {"src-uri": "amqp://", "dest-uri": "amqp://", **ends}
+    import_parameter(node.broker, "/", "shovel", f"l{number}", value, paused)
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """The names of the provider's functions that have been called."""
+    names = []
+
+    def record(owner, name):
+        function = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *given: names.append(name) or function(*given))
+
+    record(provider, "_parse")
+    record(provider.ShovelProvider, "links")
+    return names
+
+
+def test_each_shovel_is_parsed_once_however_many_there_are(node: MemoryNode, calls):
+    for number in range(1100):
+        add(node, number)
+    node.node.end_turn(node.now)
+    assert calls.count("_parse") == LINKS_PER_TURN
+    node.run()
+    add(node, 1100)
+    node.advance(1)
+    assert calls.count("_parse") == len(node.node.relay.specs()) == 1101
+
+
+def test_changes_beside_many_links_share_a_scan(node: MemoryNode, calls):
+    for number in range(COUNT):
+        add(node, number)
+    node.run()
+    calls.clear()
+    for number in range(COUNT, COUNT + 20):
+        add(node, number, paused=False)
+        node.run()
+    assert calls == []
+    node.advance(0.1)
+    assert {status.state for status in node.node.relay.statuses()} == {"running"}
+    for number in range(COUNT, COUNT + 20):
+        clear_parameter(node.broker, "/", "shovel", f"l{number}")
+    node.advance(1)
+    assert not node.node.relay.has_links()
+
+
+def test_constant_changes_do_not_starve_a_scan(node: MemoryNode):
+    for number in range(COUNT):
+        add(node, number)
+    add(node, COUNT, paused=False)
+    for number in range(1, 5):
+        node.node.end_turn(node.now)
+        add(node, COUNT + number)
+    assert node.node.relay.has_links()
+    clear_parameter(node.broker, "/", "shovel", f"l{COUNT}")
+    node.advance(1)
+
+
+def test_a_turn_connects_a_limited_number_of_links(node: MemoryNode):
+    count = LINKS_PER_TURN + 10
+    for number in range(count):
+        add(node, number, paused=False)
+    while not node.broker.clients:
+        node.node.end_turn(node.now)
+    assert len(node.broker.clients) == LINKS_PER_TURN
+    node.advance(0.1)
+    assert [status.state for status in node.node.relay.statuses()] == ["running"] * count
+    node.node.relay.abort()
+    node.node.relay.shut_down()
