@@ -54,6 +54,12 @@ CHANGES = [
     ("DELETE", "shovels/vhost/v/unknown/restart", None, 404),
     ("DELETE", "federation-links/vhost/v/unknown/node/restart", None, 404),
     ("GET", "aliveness-test/v", None, 200),
+    ("POST", "search/v", {}, 200),
+    ("POST", "search/v/count", {"by": "queue"}, 200),
+    ("POST", "queues/v/q/delete-messages", {"where": "body:m"}, 200),
+    ("POST", "queues/v/q/deliver-now", {"where": "body:m"}, 200),
+    ("POST", "exchanges/v/x/delete-messages", {"where": "body:m"}, 400),
+    ("POST", "exchanges/v/x/deliver-now", {"where": "body:m"}, 400),
 ]
 
 names = (f"user-{number}" for number in count())
