@@ -29,6 +29,8 @@ ENCODED_PLACEMENT_FIELD: Final = b"\x07mirrors"
 # A queue id is the controller's epoch shifted left by this many bits, plus a counter. Two
 # controllers therefore never assign the same id.
 QUEUE_ID_EPOCH_SHIFT: Final = 32
+# Storing this many pending changes counts as one step of a turn's budget (pace.py).
+PENDING_CHANGES_PER_STEP: Final = 4
 
 
 @final
@@ -101,6 +103,7 @@ class BrokerDefinitions(Definitions):
         the data directory for any stream that they define.
         """
         mirrored = self.gateway.mirrored_queues
+        self.gateway.nodes.pace.spend(len(changes) // PENDING_CHANGES_PER_STEP)
         if is_snapshot:
             mirrored.forget_pending_terms()
         for change in changes:

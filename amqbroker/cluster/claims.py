@@ -79,13 +79,19 @@ class Claims:
                 [each for each in settlements if each.message_key() not in claimed]
             )
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
+        counts: dict[str, int] = {}
         for claim in claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
                 continue
-            if nodes.connection_to(queue.leader) is None:
+            connection = nodes.connection_to(queue.leader)
+            if connection is None:
                 detach(claim)
                 continue
+            count = counts.get(queue.leader, 0)
+            counts[queue.leader] = count + 1
+            if count > 0 and count % nodes.pace.steps_per_turn == 0:
+                connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
             nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 

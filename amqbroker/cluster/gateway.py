@@ -524,6 +524,10 @@ class ClusterGateway(ClusterApi):
         self.acked_position = min(self.acked_position, self._acked_up_to())
         if self.confirmable_position >= 0:
             self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
+        if self.nodes.pace.is_used_up():
+            # Otherwise the deferred messages of many turns would reach a peer in one packet.
+            for connection in self.nodes.connections.values():
+                connection.flush_deferred()
         self.nodes.pace.end_turn()
 
     def progress(self) -> bool:

@@ -313,9 +313,9 @@ class Forwarding(ReplicaCountListener):
             self._needs_resend = True
         else:
             # The queue was deleted, and its leader may never learn that it existed.
-            deleted = [each.queue for each in buffer.publishes if each.queue.id == queue_id]
+            deleted = buffer.publishes_to(queue_id)
             if deleted:
-                self.leaders_changed({int(queue_id): deleted[0]})
+                self.leaders_changed({int(queue_id): deleted[0].queue})
 
     def on_too_few_replicas(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's report on whether a queue has too few in-sync replicas to confirm

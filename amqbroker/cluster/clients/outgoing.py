@@ -143,6 +143,19 @@ class PublishBuffer:
         # The last message sent on the connection. A repeat of this message is sent as just the
         # SAME_MESSAGE flag.
         self._last_message: Message | None = None
+        # The publishes by queue id, or None if they have changed since they were last grouped.
+        self._by_queue: dict[int, list[PendingPublish]] | None = None
+        # The queues that have sent nothing since `mark_for_resend`.
+        self._marked_queues: dict[int, bool] = {}
+
+    def publishes_to(self, queue_id: i64) -> list[PendingPublish]:
+        """Return a queue's publishes, oldest first. Consecutive calls search the buffer once."""
+        by_queue = self._by_queue
+        if by_queue is None:
+            by_queue = self._by_queue = {}
+            for publish in self.publishes:
+                by_queue.setdefault(publish.queue.id, []).append(publish)
+        return by_queue.get(queue_id, [])
 
     def add(self, connection: PeerLink | None, publish: PendingPublish, position: i64) -> None:
         """Buffer a publish, and send it unless there is no connection or older publishes are still
@@ -154,6 +167,7 @@ class PublishBuffer:
             self._insert(publish)
         else:
             self.publishes.append(publish)
+        self._by_queue = None
         self.bytes += publish.message.cost
         if connection is not None and publish.queue.id not in self._held_back_queues:
             self._send(connection, publish, 0, position)
@@ -200,12 +214,10 @@ class PublishBuffer:
         individually, such as dead letters and publishes in a transaction.
         """
         refused: list[PendingPublish] = []
-        for publish in self.publishes:
-            if (
-                publish.queue.id != queue_id
-                or publish.sent_position == UNSENT
-                or publish.is_refused
-            ):
+        if not has_few and self._detached_count == 0:
+            return refused
+        for publish in self.publishes_to(queue_id):
+            if publish.sent_position == UNSENT or publish.is_refused:
                 continue
             if has_few:
                 self.detach(publish)
@@ -228,20 +240,21 @@ class PublishBuffer:
     def has_unsent(self, queue_id: i64) -> bool:
         """Return whether a publish to this queue is still unsent."""
         return queue_id in self._held_back_queues and any(
-            publish.queue.id == queue_id
-            and publish.sent_position == UNSENT
-            and not publish.is_refused
-            for publish in self.publishes
+            publish.sent_position == UNSENT and not publish.is_refused
+            for publish in self.publishes_to(queue_id)
         )
 
     def mark_for_resend(self, queue_id: i64) -> None:
         """Mark a queue's publishes for resending, because the peer replied that it cannot accept
         them now.
         """
+        if queue_id in self._marked_queues:
+            # The peer sends this reply once for each publish that was in flight.
+            return
+        self._marked_queues[queue_id] = True
         self._started_queues.pop(queue_id, None)
-        for publish in self.publishes:
-            if publish.queue.id == queue_id:
-                self._hold_back(publish)
+        for publish in self.publishes_to(queue_id):
+            self._hold_back(publish)
 
     def acknowledge(self, position: i64) -> None:
         """Remove the publishes sent up to `position`, which the leader has acknowledged."""
@@ -249,6 +262,7 @@ class PublishBuffer:
         if self._detached_count == 0:
             while pending and (pending[0].sent_position <= position or pending[0].is_refused):
                 self.bytes -= pending.popleft().message.cost
+                self._by_queue = None
             return
         remaining: deque[PendingPublish] = deque()
         for publish in pending:
@@ -276,6 +290,7 @@ class PublishBuffer:
 
     def _complete(self, publish: PendingPublish) -> None:
         self.bytes -= publish.message.cost
+        self._by_queue = None
         self._first_attached_position = -1
         if publish.is_detached:
             self._detached_count -= 1
@@ -331,12 +346,8 @@ class PublishBuffer:
             del self._refusal_positions[queue_id]
             self._held_back_queues.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
-            for publish in self.publishes:
-                if (
-                    publish.queue.id == queue_id
-                    and publish.sent_position == UNSENT
-                    and not publish.is_refused
-                ):
+            for publish in self.publishes_to(queue_id):
+                if publish.sent_position == UNSENT and not publish.is_refused:
                     self._send(connection, publish, 0, position)
 
     def check_progress(self, now: float) -> None:
@@ -370,6 +381,7 @@ class PublishBuffer:
     def forget(self, queue_id: i64) -> None:
         """Discard the sending state of a deleted queue."""
         self._started_queues.pop(queue_id, None)
+        self._marked_queues.pop(queue_id, None)
 
     def take_publishes(self, queues: dict[int, Queue]) -> list[PendingPublish]:
         """Remove and return the publishes for queues that have changed leader or were deleted."""
@@ -391,6 +403,7 @@ class PublishBuffer:
                 remaining.append(publish)
         if len(remaining) < len(self.publishes):
             self.publishes = remaining
+            self._by_queue = None
         return publishes
 
     def adopt_publishes(self, publishes: list[PendingPublish]) -> None:
@@ -405,6 +418,7 @@ class PublishBuffer:
         combined = [*self.publishes, *publishes]
         combined.sort(key=publish_sort_key)
         self.publishes = deque(combined)
+        self._by_queue = None
 
     def _send(
         self, connection: PeerLink, publish: PendingPublish, extra_flags: i64, position: i64
@@ -415,6 +429,7 @@ class PublishBuffer:
             flags |= IS_MOVED
         if publish.queue.id not in self._started_queues:
             self._started_queues[publish.queue.id] = True
+            self._marked_queues.pop(publish.queue.id, None)
             flags |= OLDEST
         publish.sent_position = position
         is_same = message is self._last_message

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import final
+from typing import Final, final
 
 from mypy_extensions import i64
 
@@ -27,6 +27,9 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.store.journal import Journal
+
+# The size of the changes that count as one step of a turn's budget (pace.py): about one placement.
+CHANGE_BYTES_PER_STEP: Final = 256
 
 
 @final
@@ -199,7 +202,12 @@ class CommitProtocol:
             if progress.stored_version.is_before(progress.sent_version)
             else progress.stored_version
         )
+        size = 0
         for before, entry in self.log.entries_since(known):
+            if size >= self._nodes.pace.steps_per_turn * CHANGE_BYTES_PER_STEP:
+                size = 0
+                _end_installment(connection, controller, progress, before)
+            size += len(entry.changes)
             packer = Packer()
             before.pack(packer)
             entry.version.pack(packer)
@@ -366,6 +374,17 @@ class CommitProtocol:
             own.stored_version = version
             own.applied_version = self.log.applied_up_to()
         self.commit()
+
+
+def _end_installment(
+    connection: PeerLink, controller: ControllerState, progress: MemberProgress, version: Version
+) -> None:
+    """Let a member that has missed many changes apply those up to `version` in one turn."""
+    # A member's first COMMITTED in an epoch tells it that it is up to date.
+    is_following = progress.applied_version.epoch == controller.epoch
+    if is_following and version.is_before(controller.committed_version):
+        _send_version(connection, protocol.COMMITTED, version)
+    connection.split_packet()
 
 
 def _send_version(connection: PeerLink, kind: int, version: Version) -> None:

@@ -16,6 +16,7 @@ from typing import Final, final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
+from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.changes import Changes
 from amqbroker.cluster.transport.packets import (
     MESSAGE_HEADER_BYTES,
@@ -82,6 +83,11 @@ class PeerLink:
         self._unacked_bytes: i64 = 0
         # The size of the deferred messages at the start of the buffered packet.
         self._deferred_bytes: i64 = 0
+        # The packets that `split_packet` has completed in advance, and their total size.
+        self._early_packets: list[bytes] = []
+        self._early_bytes: i64 = 0
+        # The position of the last packet that had messages.
+        self._sent_position: i64 = 0
 
     def send(self, kind: int, body: bytes) -> None:
         """Queue a message to be sent at the end of this turn."""
@@ -109,6 +115,19 @@ class PeerLink:
         self.flush_changes()
         self._deferred_bytes = 0
 
+    def split_packet(self) -> None:
+        """Put the messages so far into a packet of their own, so that the peer may end its turn
+        after them.
+
+        That packet repeats the previous packet's position and acknowledges nothing. The peer thus
+        acknowledges none of this turn's messages before it has processed all of them.
+        """
+        self.flush_deferred()
+        self._early_bytes += self.writer.size()
+        self._early_packets.append(self.writer.take(self._sent_position, 0, 0, 0))
+        # One of the earlier messages may need a prompt acknowledgement.
+        self.send(protocol.STORAGE_ACK_REQUEST, b"")
+
     def is_packet_due(self) -> bool:
         """Return whether an urgent message or acknowledgement is waiting to be sent."""
         return self.ack_due or self.writer.size() > self._deferred_bytes
@@ -130,7 +149,7 @@ class PeerLink:
 
     def bytes_in_flight(self) -> i64:
         """Return the number of bytes that are encoded but unacknowledged."""
-        return self._in_flight_bytes + self.writer.size()
+        return self._in_flight_bytes + self._early_bytes + self.writer.size()
 
     def is_full(self) -> bool:
         """Return whether the bytes in flight exceed the limit at which publishers are paused."""
@@ -172,7 +191,7 @@ class PeerLink:
                 self.stored_position = theirs
 
     def take_packet(self, position: i64, now: float) -> bytes:
-        """Build and return this turn's packet."""
+        """Build and return this turn's packet, after any packets that were split off."""
         assert self.done_position <= self.stored_position <= self.seen_position, (
             self.done_position,
             self.stored_position,
@@ -183,10 +202,16 @@ class PeerLink:
         self.ack_due = False
         self._unacked_bytes = 0
         self._deferred_bytes = 0
-        size = self.writer.size()
+        size = self._early_bytes + self.writer.size()
         if size > 0:
             self._in_flight.append((position, size))
             self._in_flight_bytes += size
-        return self.writer.take(
+            self._sent_position = position
+        packet = self.writer.take(
             position, self.seen_position, self.stored_position, self.done_position
         )
+        if self._early_packets:
+            packet = b"".join([*self._early_packets, packet])
+            self._early_packets = []
+            self._early_bytes = 0
+        return packet

@@ -1,6 +1,7 @@
 """Acknowledgements and flow control on a connection between two nodes."""
 
-from amqbroker.cluster.transport.packets import Packet
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import Packet, PacketReader
 from amqbroker.cluster.transport.peer_link import IN_FLIGHT_BYTES_MAX, UNACKED_BYTES_MAX, PeerLink
 from tests.cluster.transport.take_packet import take
 
@@ -106,3 +107,21 @@ def test_replicated_messages_are_acknowledged_before_the_send_window_fills():
     assert not connection.ack_due
     connection.record_processed(packet, 1, is_awaited=True, only_replicates=True)
     assert connection.ack_due
+
+
+def test_a_packet_that_is_split_off_advances_no_position():
+    connection = PeerLink("b", 0.0)
+    connection.send(9, b"earlier")
+    take(connection, 5)
+    # A heartbeat may carry the position of the next turn.
+    take(connection, 6)
+    record_processed(connection, 10, 1)
+    connection.send(9, b"first")
+    connection.split_packet()
+    connection.send(9, b"second")
+    in_flight = connection.bytes_in_flight()
+    first, second = PacketReader().receive(connection.take_packet(6, 5.0))
+    assert (first.position, first.seen_position, first.messages) == (5, 0, [(9, b"first")])
+    assert (second.position, second.seen_position) == (6, 10)
+    assert second.messages == [(protocol.STORAGE_ACK_REQUEST, b""), (9, b"second")]
+    assert connection.bytes_in_flight() == in_flight

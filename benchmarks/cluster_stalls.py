@@ -1,0 +1,203 @@
+"""Measure the longest event-loop pause of a cluster's nodes while many queues change hands.
+
+    python benchmarks/cluster_stalls.py
+    python benchmarks/cluster_stalls.py --queues 3000 --beside ../amqbroker-0.4.0
+
+Starts three nodes and a real ZooKeeper (Debian's package). Node a leads all quorum queues at first.
+The channels are on node b, and each has a consumer that holds one unacknowledged message.
+
+A pause is the CPU time that a node's event loop uses between a basic.qos on an otherwise idle
+connection and its reply, so it hardly depends on the load of the machine. Needs Linux.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from _broker import Installed, machine_line, parser_of, table
+from cluster import cluster
+from connections import raise_file_limit
+from declarations import import_queues
+from pamqp import commands
+
+from amqbroker.cli.client import ControlClient
+from tests.support.client import Client, ClientError, method, publish
+from tests.support.cluster.zookeeper import is_installed
+from tests.support.polling import wait_until
+from tests.support.process import BrokerProcess
+
+CHANNELS_PER_CONNECTION = 10
+PROBE_INTERVAL_S = 0.002
+TIMEOUT_S = 300.0
+# Longer than the failure timeout, and shorter than the time after which a node closes its clients.
+FREEZE_S = 5.0
+
+
+def loop_cpu_s(node: BrokerProcess) -> float:
+    """Return the CPU time of a node's event loop, which runs in the main thread."""
+    return int(Path(f"/proc/{node.pid}/task/{node.pid}/schedstat").read_text().split()[0]) / 1e9
+
+
+def ask(node: BrokerProcess, command: str, **arguments: Any) -> Any:
+    """Run a control command on a node."""
+    with ControlClient(node.data_dir, TIMEOUT_S) as control:
+        return control.ask(command, arguments)
+
+
+@contextmanager
+def probing(node: BrokerProcess) -> Iterator[list[float]]:
+    """Collect a node's pauses until the block ends or the node closes the connection."""
+    client, pauses, done = Client(node.port, timeout_s=TIMEOUT_S), [0.0], threading.Event()
+
+    def probe() -> None:
+        with suppress(ClientError, OSError):
+            # Pauses that begin between two requests count too.
+            before = loop_cpu_s(node)
+            while not done.wait(PROBE_INTERVAL_S):
+                client.call(commands.Basic.Qos())
+                after = loop_cpu_s(node)
+                pauses.append(after - before)
+                before = after
+
+    thread = threading.Thread(target=probe)
+    thread.start()
+    try:
+        yield pauses
+    finally:
+        done.set()
+        thread.join()
+        client.drop()
+
+
+class Scenario:
+    """The operations, in the order in which they run on one cluster."""
+
+    def __init__(self, nodes: list[BrokerProcess], queue_count: int, channel_count: int) -> None:
+        self.nodes = nodes
+        self._queue_count = queue_count
+        self._channel_count = channel_count
+        self._clients: list[Client] = []
+
+    def steps(self) -> dict[str, tuple[Callable[[], object], list[BrokerProcess]]]:
+        """Return each operation and the nodes on which it is measured, by name."""
+        a, b, c = self.nodes
+        return {
+            "declare the queues": (lambda: import_queues(a, 0, self._queue_count), [a, b, c]),
+            "start the consumers": (self.start_consumers, [a, b, c]),
+            "idle": (lambda: time.sleep(3.0), [a, b, c]),
+            "rebalance": (self.rebalance, [a, b, c]),
+            "drain c": (lambda: self.drain(c), [a, b, c]),
+            "rebalance again": (self.rebalance, [a, b, c]),
+            "c freezes and resumes": (lambda: self.freeze(c), [a, b, c]),
+            "kill the controller a": (a.kill, [b, c]),
+            "a returns": (a.start_serving, [b, c]),
+            "all clients disconnect": (self.drop_clients, [a, b, c]),
+        }
+
+    def start_consumers(self) -> None:
+        for first in range(0, self._channel_count, CHANNELS_PER_CONNECTION):
+            client = Client(self.nodes[1].port, timeout_s=TIMEOUT_S)
+            self._clients.append(client)
+            for offset in range(min(CHANNELS_PER_CONNECTION, self._channel_count - first)):
+                name = f"queue-{(first + offset) * self._queue_count // self._channel_count}"
+                frames = [
+                    commands.Channel.Open(),
+                    commands.Basic.Qos(prefetch_count=1),
+                    commands.Basic.Consume(queue=name),
+                ]
+                client.send(b"".join(method(offset + 2, frame) for frame in frames))
+                client.send(publish("", name, bytes(100), persistent=True))
+                client.expect(commands.Basic.ConsumeOk)
+
+    def rebalance(self) -> None:
+        ask(self.nodes[0], "rebalance")
+        wait_until(self._is_balanced, "the leaders are spread", TIMEOUT_S, 0.5)
+
+    def _is_balanced(self) -> bool:
+        counts = [each["leads"] for each in ask(self.nodes[0], "cluster_status")["members"]]
+        return sum(counts) == self._queue_count and max(counts) - min(counts) <= 2
+
+    def drain(self, node: BrokerProcess) -> None:
+        ask(node, "drain")
+        ask(node, "revive")
+
+    def freeze(self, node: BrokerProcess) -> None:
+        node.send_signal(signal.SIGSTOP)
+        time.sleep(FREEZE_S)
+        node.send_signal(signal.SIGCONT)
+
+    def drop_clients(self) -> None:
+        for client in self._clients:
+            client.drop()
+        self._clients = []
+
+    def settle(self, nodes: list[BrokerProcess]) -> None:
+        """Wait until the nodes have almost nothing to do."""
+        # The failure detector and the status reports react within this time.
+        time.sleep(1.0)
+
+        def is_quiet() -> bool:
+            before = sum(map(loop_cpu_s, nodes))
+            time.sleep(1.0)
+            return sum(map(loop_cpu_s, nodes)) - before < 0.07 * len(nodes)
+
+        wait_until(is_quiet, "the nodes are idle", TIMEOUT_S)
+
+
+def measure(installed: Installed, queue_count: int, channel_count: int) -> dict[str, Any]:
+    """Return each operation's longest pause by node, and the CPU time of all event loops."""
+    found = {}
+    with cluster(installed) as running, ExitStack() as cleanup:
+        scenario = Scenario(running.nodes, queue_count, channel_count)
+        cleanup.callback(scenario.drop_clients)
+        names = dict(zip(running.nodes, "abc", strict=True))
+        for name, (operation, nodes) in scenario.steps().items():
+            before = sum(map(loop_cpu_s, nodes))
+            with ExitStack() as probes:
+                pauses = {names[node]: probes.enter_context(probing(node)) for node in nodes}
+                operation()
+                scenario.settle(nodes)
+            found[name] = {
+                "pause_ms": {node: round(max(each) * 1000) for node, each in pauses.items()},
+                "cpu_s": round(sum(map(loop_cpu_s, nodes)) - before, 1),
+            }
+            print(f"{installed}: {name}: {found[name]}", file=sys.stderr)
+    return found
+
+
+def main() -> None:
+    parser = parser_of(__doc__)
+    parser.add_argument("--queues", type=int, default=10_000, help="quorum queues (%(default)s)")
+    parser.add_argument("--channels", type=int, default=4_000, help="channels (%(default)s)")
+    parser.add_argument("--beside", type=Path, help="also measure this checkout or environment")
+    options = parser.parse_args()
+    if not is_installed():
+        sys.exit("this benchmark needs ZooKeeper: apt install zookeeper default-jre-headless")
+    raise_file_limit(options.channels // CHANNELS_PER_CONNECTION)
+    brokers = [Installed(options.python)]
+    if options.beside:
+        brokers.append(Installed.at(options.beside, options.python))
+    results = [measure(each, options.queues, options.channels) for each in brokers]
+    if options.json:
+        print(json.dumps(list(zip(map(str, brokers), results, strict=True)), indent=2))
+        return
+    print(f"{options.queues} queues, {options.channels} channels; {machine_line()}\n")
+    heads = [head for each in brokers for head in (f"{each}: longest pause, ms", "CPU time, s")]
+    rows = [[name] for name in results[0]]
+    for row in rows:
+        for result in results:
+            step = result[row[0]]
+            row += [str(max(step["pause_ms"].values())), str(step["cpu_s"])]
+    print(table(["operation", *heads], rows))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,232 @@
+"""No turn processes more than a few queues, however many a failure or an operator affects."""
+
+from itertools import pairwise
+
+import pytest
+
+from amqbroker.cluster.pace import Pace
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.peer_link import PeerLink
+from amqbroker.management.policies import set_policy
+from amqbroker.queues.placement import REMOTE_LEADER
+from tests.support.cluster import at_rest
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import QUORUM
+from tests.support.messages import PERSISTENT
+
+QUEUES = 60
+NAMES = [f"q{number}" for number in range(QUEUES)]
+STEPS = 2
+# A turn can spend its budget on input, apply a full window, and give each backlog its minimum.
+CHANGED_MAX = 6 * STEPS
+
+
+def describe_queues(found):
+    """Return everything about a broker's queues that takes work to change, by id."""
+    leaders = found.cluster.queue_leaders.queues
+    return {
+        queue_id: (
+            each.placement and each.placement.version,
+            each.role,
+            len(each.consumers.all),
+            tuple(leaders[queue_id].mirrors) if queue_id in leaders else (),
+        )
+        for queue_id, each in found.queues_by_id.items()
+    }
+
+
+class WatchedCluster(MemoryCluster):
+    """Records the largest number of queues that each node has changed in one turn."""
+
+    def __init__(self):
+        self.most_changed = {}
+        super().__init__()
+        self.front.is_draining = self.front.node.broker.cluster.is_draining = False
+
+    def steps_per_turn(self, node):
+        return STEPS
+
+    def watch(self):
+        self.advance(2.0)
+        self.most_changed = dict.fromkeys(self.nodes, 0)
+
+    def turn(self):
+        watched = [node for node in self.up() if node.name in self.most_changed]
+        states = [describe_queues(node.broker) for node in watched]
+        busy = super().turn()
+        for node, before in zip(watched, states, strict=True):
+            after = describe_queues(node.broker)
+            count = sum(after.get(key) != state for key, state in before.items())
+            self.most_changed[node.name] = max(self.most_changed[node.name], count)
+        return busy
+
+    def check(self, names):
+        """Let the cluster come to rest, and check that these nodes have worked in small steps."""
+        self.advance(8.0)
+        for name in names:
+            assert 0 < self.most_changed[name] <= CHANGED_MAX, self.most_changed
+        at_rest.check_nothing_is_under_way(self)
+
+
+def busy_cluster(leader="b", client="c", arguments=QUORUM):
+    """Return a cluster and a channel that holds one message from each of the leader's queues."""
+    cluster = WatchedCluster()
+    declaring, consuming = channel(cluster, leader), channel(cluster, client)
+    for name in NAMES:
+        declaring.declare_queue(name, durable=True, arguments=arguments)
+        declaring.publish(key=name, properties=PERSISTENT)
+        consuming.consume(name)
+    cluster.watch()
+    for _ in NAMES:
+        consuming.expect_delivery()
+    return cluster, consuming
+
+
+def served_by(cluster, node):
+    return sum(queue(cluster, node, name).role != REMOTE_LEADER for name in NAMES)
+
+
+def check_deliveries_were_kept(cluster, consuming):
+    """Check that no message was redelivered, and that the acks reach the current leaders."""
+    assert not consuming.peer.waiting()
+    consuming.ack(QUEUES, multiple=True)
+    cluster.advance(0.5)
+    for name in NAMES:
+        found = queue(cluster, queue(cluster, "c", name).leader, name)
+        assert (found.ready_count(), found.unacked_count, len(found.consumers.all)) == (0, 0, 1)
+
+
+@pytest.mark.parametrize("leader", "ab")
+def test_a_rebalance_hands_over_a_few_queues_per_turn(leader):
+    cluster, consuming = busy_cluster(leader)
+    assert cluster.administered.cluster.handovers.rebalance() == 2 * QUEUES // 3
+    assert served_by(cluster, leader) >= QUEUES - STEPS
+    cluster.check("abc")
+    assert [served_by(cluster, node) for node in "abc"] == [QUEUES // 3] * 3
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_a_rebalance_moves_no_more_queues_to_a_node_that_has_begun_to_drain():
+    cluster, _ = busy_cluster()
+    cluster.administered.cluster.handovers.rebalance()
+    broker(cluster, "c").cluster.is_draining = True
+    cluster.advance(4.0)
+    assert served_by(cluster, "c") <= CHANGED_MAX
+
+
+@pytest.mark.parametrize(("leader", "victim"), ["bb", "aa", "ab"])
+def test_a_failure_changes_a_few_queues_per_turn(leader, victim):
+    cluster, consuming = busy_cluster(leader)
+    cluster.nodes[victim].stop()
+    cluster.check(set("abc") - {victim})
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_a_restarted_node_becomes_a_mirror_of_a_few_queues_per_turn():
+    cluster, _ = busy_cluster("a")
+    cluster.nodes["b"].stop()
+    cluster.advance(4.0)
+    cluster.nodes["b"].start()
+    cluster.check("ac")
+    at_rest.check_placements(cluster)
+
+
+def test_a_node_that_was_frozen_applies_the_missed_changes_over_many_turns():
+    cluster, consuming = busy_cluster()
+    cluster.hung = {"b"}
+    cluster.advance(6.0)
+    cluster.wake()
+    cluster.check("abc")
+    at_rest.check_placements(cluster)
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_a_policy_replicates_a_few_queues_per_turn():
+    cluster, consuming = busy_cluster(arguments={})
+    set_policy(cluster.administered, "/", "all", "^q", {"ha-mode": "all"})
+    cluster.check("abc")
+    assert all(len(queue(cluster, "a", name).placement.in_sync) == 3 for name in NAMES)
+    at_rest.check_copies(cluster)
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_the_transient_queues_of_a_failed_node_are_deleted_a_few_per_turn():
+    cluster = WatchedCluster()
+    ch = channel(cluster, "b")
+    for name in NAMES:
+        ch.declare_queue(name, exclusive=True)
+    cluster.watch()
+    cluster.nodes["b"].stop()
+    cluster.check("ac")
+    assert not broker(cluster, "c").queues_by_id
+
+
+def test_a_confirm_waits_for_a_lost_mirror_that_its_queue_has_not_removed_yet():
+    cluster, _ = busy_cluster("a")
+    ch = channel(cluster, "a")
+    ch.confirm()
+    # Without ZooKeeper, b stays in the in-sync sets.
+    cluster.register_is_away = True
+    cluster.nodes["b"].stop()
+    cluster.turn()
+    assert "b" in queue(cluster, "a", NAMES[-1]).replicator.mirrors
+    ch.publish(key=NAMES[-1], properties=PERSISTENT)
+    cluster.advance(1.0)
+    assert not ch.peer.waiting()
+    cluster.register_is_away = False
+    cluster.advance(6.0)
+    ch.expect_confirms(1)
+
+
+def test_queues_that_wait_for_a_stopped_node_take_no_periodic_work():
+    cluster, _ = busy_cluster("a")
+    cluster.nodes["b"].stop()
+    cluster.advance(4.0)
+    gateway = broker(cluster, "a").cluster
+    assert len(gateway.queue_leaders.under_replicated_queues) == QUEUES
+    gateway.tick(cluster.now)
+    assert gateway.nodes.pace.allowance() == STEPS
+
+
+def test_a_leader_takes_the_claims_of_a_reconnected_node_over_many_turns():
+    cluster, consuming = busy_cluster()
+    cluster.cuts = {frozenset("bc")}
+    cluster.run()
+    cluster.cuts = set()
+    counts = [0]
+    while cluster.turn():
+        proxies = [each for each in broker(cluster, "b").clients.values() if each.proxy_for == "c"]
+        counts.append(sum(len(each.channels[1].consumers) for each in proxies))
+    assert counts[-1] == QUEUES
+    assert max(after - before for before, after in pairwise(counts)) <= CHANGED_MAX
+    cluster.advance(2.0)
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_a_malformed_packet_that_had_to_wait_closes_its_connection():
+    cluster = WatchedCluster()
+    node, sender = cluster.nodes["a"], PeerLink("a", 0.0)
+    sender.send(protocol.FOLLOW, b"short")
+    node.node.cluster.nodes.pace.spend(STEPS)
+    node.node.cluster.received("b", sender.take_packet(1, 0.0), cluster.now)
+    assert "b" in node.node.cluster.connections
+    node.turn()
+    assert "b" not in node.node.cluster.connections
+    assert "node 'node-b' sent a malformed packet: truncated" in node.log_lines[-1]
+
+
+def test_a_backlog_gets_a_minimum_share_of_a_budget_that_is_used_up():
+    pace, backlog = Pace(), list(range(1000))
+    assert pace.next_batch(backlog) == backlog[: pace.steps_per_turn]
+    assert 0 < len(pace.next_batch(backlog)) < pace.steps_per_turn
+    pace.end_turn()
+    assert pace.is_behind
+
+
+def test_a_backlog_that_waits_for_other_nodes_requests_no_turn():
+    pace = Pace()
+    assert pace.next_batch([1, 2, 3], 1) == [1]
+    assert pace.next_batch([2, 3], -1) == []
+    pace.end_turn()
+    assert not pace.is_behind
