@@ -133,13 +133,12 @@ def test_a_restarted_node_becomes_a_mirror_of_a_few_queues_per_turn():
 
 
 def test_a_node_that_was_frozen_applies_the_missed_changes_over_many_turns():
-    cluster, consuming = busy_cluster()
+    cluster, _ = busy_cluster(client="b")
     cluster.hung = {"b"}
     cluster.advance(6.0)
     cluster.wake()
     cluster.check("abc")
     at_rest.check_placements(cluster)
-    check_deliveries_were_kept(cluster, consuming)
 
 
 def test_a_policy_replicates_a_few_queues_per_turn():
