@@ -49,7 +49,10 @@ def loop_cpu_s(node: BrokerProcess) -> float:
 def ask(node: BrokerProcess, command: str, **arguments: Any) -> Any:
     """Run a control command on a node."""
     with ControlClient(node.data_dir, TIMEOUT_S) as control:
-        return control.ask(command, arguments)
+        answer = control.ask(command, arguments)
+    if "result" not in answer:
+        sys.exit(f"{command} failed: {answer}")
+    return answer["result"]
 
 
 @contextmanager
