@@ -12,12 +12,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           description: "Check its log. In a cluster, its replicated queues fail over to other nodes."
+          runbook: docs/internals/RUNBOOK.md#brokerdown
       - alert: JournalFailed
         expr: rabbitmq_journal_failed == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal and is rejecting all publishes"
           description: "Check its log for the error. Repair the disk, then restart a single broker. A cluster node reopens its data directory by itself."
+          runbook: docs/internals/RUNBOOK.md#journalfailed
       # The counters of disk damage may be above 0 from the start, which increase() would miss.
       - alert: DiskDamaged
         expr: rabbitmq_disk_damage_found_total > 0 unless rabbitmq_disk_damage_found_total == rabbitmq_disk_damage_found_total offset 1d
@@ -25,6 +27,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has had {{ $value }} damaged files or failed writes"
           description: "The node repairs what it can, and its log names the files. Check the disk, and replace it if the damage recurs."
+          runbook: docs/internals/RUNBOOK.md#diskdamaged
       - alert: RepairStalled
         expr: rabbitmq_disk_replicas_awaiting_repair + rabbitmq_disk_files_awaiting_repair > 0
         for: 10m
@@ -32,12 +35,14 @@ groups:
         annotations:
           summary: "{{ $value }} damaged replicas or files on {{ $labels.instance }} have not been repaired"
           description: "A replica needs an intact replica on a running node, and a file needs free disk space."
+          runbook: docs/internals/RUNBOOK.md#repairstalled
       - alert: QueueDamaged
         expr: rabbitmq_disk_unrepairable_segments > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} damaged segments on {{ $labels.instance }} have no other replica"
           description: "The log and the web UI name the queues. Their unreadable messages are lost unless a backup has them."
+          runbook: docs/internals/RUNBOOK.md#queuedamaged
       - alert: MessagesLost
         expr: >-
           (rabbitmq_disk_messages_lost_total > 0 unless rabbitmq_disk_messages_lost_total == rabbitmq_disk_messages_lost_total offset 1d)
@@ -46,12 +51,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost data to disk damage"
           description: "No other replica could supply the data. The log names the files, which are kept with the suffix .damaged."
+          runbook: docs/internals/RUNBOOK.md#messageslost
       - alert: MessagesUnroutable
         expr: increase(rabbitmq_ledger_messages_total{reason="unroutable"}[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is dropping messages that no binding matches"
           description: "`amqbroker ctl list_unroutable` shows the exchanges. Bind a queue, or set an alternate exchange."
+          runbook: docs/internals/RUNBOOK.md#messagesunroutable
       - alert: DeadLettersDropped
         expr: >-
           increase(rabbitmq_ledger_messages_total{reason="no_dead_letter_target"}[15m]) > 0
@@ -60,25 +67,30 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }})"
           description: "The log and the web UI name the queues. Correct their dead-letter routes."
+          runbook: docs/internals/RUNBOOK.md#deadlettersdropped
       - alert: DeadLettersWaiting
-        expr: rabbitmq_queue_messages_dead_lettering > 0 and rabbitmq_queue_oldest_dead_lettering_message_seconds > 900
+        expr: >-
+          rabbitmq_finding_age_seconds{kind="held_dead_letters"} > 900
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} dead letters on {{ $labels.instance }} are waiting for a route or for room"
-          description: "`amqbroker ctl list_queues name messages_dead_lettering` shows the queues. Correct the route, or consume from the target."
+          summary: "dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} are waiting for a route or for room"
+          description: "Correct the dead-letter route, or consume from its target."
+          runbook: docs/internals/RUNBOOK.md#deadletterswaiting
       - alert: DataSetAside
         expr: rabbitmq_disk_set_aside_directories > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has set aside confirmed data that its cluster lacks"
           description: "`amqbroker status` shows the directory. Recover the messages that you need, then remove it."
+          runbook: docs/internals/RUNBOOK.md#datasetaside
       - alert: VerificationBehind
         expr: rabbitmq_disk_verification_age_seconds > 7 * 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
           description: "Damage may stay unnoticed. Raise store.verify_bytes_per_second."
+          runbook: docs/internals/RUNBOOK.md#verificationbehind
       - alert: PlaintextNode
         expr: max by (job) (rabbitmq_plaintext_nodes) > 0
         for: 10m
@@ -86,6 +98,7 @@ groups:
         annotations:
           summary: "{{ $value }} nodes store plaintext, although they have an empty key source or encrypted peers"
           description: "The log and the web UI name the nodes. Give each a key, and run `amqbroker journal convert --in-place`."
+          runbook: docs/internals/RUNBOOK.md#plaintextnode
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m
@@ -93,6 +106,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use ZooKeeper"
           description: "No failover is possible and no node can join. Check ZooKeeper's quorum and the network to it."
+          runbook: docs/internals/RUNBOOK.md#zookeeperunreachable
       - alert: ReplicasMissing
         expr: rabbitmq_queue_copies_behind > 0
         for: 10m
@@ -100,6 +114,7 @@ groups:
         annotations:
           summary: "{{ $value }} replicas of queues led by {{ $labels.instance }} are missing or out of sync"
           description: "Another failure could make these queues unavailable. `amqbroker ctl cluster_status` shows which node is down."
+          runbook: docs/internals/RUNBOOK.md#replicasmissing
       - alert: DiskSlow
         expr: rabbitmq_disk_slow == 1
         for: 1m
@@ -107,6 +122,7 @@ groups:
         annotations:
           summary: "Journal writes on {{ $labels.instance }} take more than a second"
           description: "Its mirrors are out of sync, and the queues that it leads are slow. Drain the node and check its disk."
+          runbook: docs/internals/RUNBOOK.md#diskslow
       - alert: NodeUnreachable
         expr: rabbitmq_unreachable_cluster_peers_count > 0
         for: 10m
@@ -114,6 +130,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} cluster nodes"
           description: "Start the nodes, or remove them with `amqbroker ctl forget_cluster_node`."
+          runbook: docs/internals/RUNBOOK.md#nodeunreachable
       - alert: PublishersBlocked
         expr: rabbitmq_alarms_memory_used_watermark == 1 or rabbitmq_alarms_free_disk_space_watermark == 1
         for: 1m
@@ -121,6 +138,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is blocking all publishers"
           description: "Memory or disk space is low. Start consumers, purge unneeded queues, or free disk space."
+          runbook: docs/internals/RUNBOOK.md#publishersblocked
       - alert: DiskFull
         expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes
         for: 5m
@@ -128,26 +146,61 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
           description: "Publishers are blocked when free space falls below disk.free_limit."
+          runbook: docs/internals/RUNBOOK.md#diskfull
       - alert: NobodyConsumes
-        expr: rabbitmq_queue_messages_without_consumer > 0
+        expr: >-
+          rabbitmq_finding_messages{kind="unconsumed"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} messages on {{ $labels.instance }} are in queues without consumers"
-          description: "`amqbroker ctl list_queues name messages consumers` shows the queues."
-      - alert: MessagesWaitLong
-        expr: rabbitmq_queue_oldest_message_seconds > 3600
+          summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} messages and no consumers"
+          description: "Start its workers, or delete the queue if it is abandoned."
+          runbook: docs/internals/RUNBOOK.md#nobodyconsumes
+      - alert: ConsumersStalled
+        expr: >-
+          rabbitmq_finding_messages{kind="idle"} > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the consumers of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} have stalled"
+          description: "The Consumers tab of the queue shows why each consumer waits. Restart the workers that hang."
+          runbook: docs/internals/RUNBOOK.md#consumersstalled
+      - alert: BacklogGrowing
+        expr: >-
+          max without (kind) (rabbitmq_finding_messages{kind=~"growing|slow"})
+          > max without (kind) (rabbitmq_finding_messages{kind=~"growing|slow"} offset 10m)
+          and max without (kind) (rabbitmq_finding_age_seconds{kind=~"growing|slow"}) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "a message on {{ $labels.instance }} has waited for {{ $value | humanizeDuration }}"
-          description: "Consumers are not keeping up, or the queue is abandoned."
+          summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has grown to {{ $value }} messages"
+          description: "Messages wait for over five minutes, and the backlog is rising. Add workers, or find out what slows them."
+          runbook: docs/internals/RUNBOOK.md#backloggrowing
+      - alert: MessagesWaitLong
+        expr: >-
+          max without (kind) (rabbitmq_finding_age_seconds{kind=~"unconsumed|idle|paused|blocked|growing|slow"}) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a message in queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has waited for {{ $value | humanizeDuration }}"
+          description: "Consumers are not keeping up, or the queue is paused or abandoned. The overview in the web UI says which."
+          runbook: docs/internals/RUNBOOK.md#messageswaitlong
+      - alert: ManyQueuesAffected
+        expr: >-
+          rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying|overtaken"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} more queues on {{ $labels.instance }} are {{ $labels.kind }}"
+          description: "Only the 100 largest queues with each problem get alerts. `amqbroker ctl list_queues name messages consumers` shows all."
+          runbook: docs/internals/RUNBOOK.md#manyqueuesaffected
       - alert: StreamConsumerOvertaken
         expr: increase(rabbitmq_stream_messages_overtaken_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "a stream consumer on {{ $labels.instance }} has missed messages that retention removed"
           description: "The log names the stream and the consumer. Raise the stream's limits, or speed up the consumer."
+          runbook: docs/internals/RUNBOOK.md#streamconsumerovertaken
       - alert: LinkFailed
         expr: rabbitmq_shovel_dynamic{status="terminated"} > 0 or rabbitmq_federation_links{status="error"} > 0
         for: 5m
@@ -155,6 +208,7 @@ groups:
         annotations:
           summary: "{{ $value }} shovels or federation links on {{ $labels.instance }} have failed"
           description: "`amqbroker ctl shovel_status` and `amqbroker ctl federation_status` show the reason."
+          runbook: docs/internals/RUNBOOK.md#linkfailed
       - alert: LinkBlocked
         expr: rabbitmq_shovel_dynamic{status="blocked"} > 0 or rabbitmq_federation_links{status="blocked"} > 0
         for: 15m
@@ -162,6 +216,7 @@ groups:
         annotations:
           summary: "{{ $value }} shovels or federation links on {{ $labels.instance }} cannot deliver"
           description: "The destination is full or has an alarm. Messages accumulate at the source."
+          runbook: docs/internals/RUNBOOK.md#linkblocked
       - alert: FewFilesLeft
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m
@@ -169,3 +224,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} open files and will soon refuse connections"
           description: "Each connection uses a file descriptor. Raise LimitNOFILE, or find the clients that open too many connections."
+          runbook: docs/internals/RUNBOOK.md#fewfilesleft

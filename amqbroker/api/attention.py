@@ -5,7 +5,8 @@ from __future__ import annotations
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response
 from amqbroker.api.links import link_findings
-from amqbroker.management.findings import BEHIND, LISTED_QUEUES_MAX, rank, severity
+from amqbroker.management.finding_kinds import BEHIND, rank, severity
+from amqbroker.management.findings import LISTED_QUEUES_MAX
 from amqbroker.management.idle import PAUSED
 from amqbroker.queues.reasons import UNROUTABLE
 

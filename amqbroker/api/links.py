@@ -15,7 +15,7 @@ from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request, Response, no_content, not_authorised
 from amqbroker.api.lists import render_list
 from amqbroker.auth.users import User
-from amqbroker.management import findings
+from amqbroker.management import finding_kinds, findings
 from amqbroker.management.link_fields import (
     FEDERATION,
     SHOVEL,
@@ -27,7 +27,10 @@ from amqbroker.management.parameters import link_author
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.status import BLOCKED, TERMINATED
 
-_FINDING_BY_STATE: Final = {TERMINATED: findings.LINK_FAILED, BLOCKED: findings.LINK_BLOCKED}
+_FINDING_BY_STATE: Final = {
+    TERMINATED: finding_kinds.LINK_FAILED,
+    BLOCKED: finding_kinds.LINK_BLOCKED,
+}
 
 
 async def links(api: Api, request: Request) -> Response:

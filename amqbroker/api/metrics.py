@@ -23,6 +23,7 @@ from prometheus_client.utils import floatToGoString
 from amqbroker import __version__
 from amqbroker.admin.recount import current_census
 from amqbroker.api.api import Api
+from amqbroker.api.finding_metrics import finding_gauges
 from amqbroker.api.http import ApiError, Item
 from amqbroker.api.metric_table import (
     AGE_METRIC_PREFIX,
@@ -127,6 +128,10 @@ class Metrics:
             _ledger_metric(facts),
             *_login_metrics(facts),
             *await self._link_counts(),
+            *[
+                _metric(name, GAUGE, help_text, samples)
+                for name, help_text, samples in await finding_gauges(self._api.broker)
+            ],
             *self._info_metrics(endpoint),
             self._wait_histogram(),
             self._pause_histogram(),

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.verification import Verifier
-from amqbroker.management import findings
+from amqbroker.management import finding_kinds
 from amqbroker.management.findings import LISTED_QUEUES_MAX, Row
 from amqbroker.queues.queue import Queue
 
@@ -60,27 +61,30 @@ class DiskHealth:
                     found.append(f"{subject} has a damaged segment")
         return found
 
-    def finding_rows(self, queues: list[Queue]) -> list[Row]:
+    def finding_rows(self, queues: Iterable[Queue]) -> list[Row]:
         """Return the findings about this node and about those of its queues that are listed."""
         damage, node = self._damage, self._broker.name
         rows = [
-            _row(findings.SET_ASIDE, "", node, 1, path.rpartition("/")[2])
+            _row(finding_kinds.SET_ASIDE, "", node, 1, path.rpartition("/")[2])
             for path in damage.set_aside_paths
         ]
         if damage.lost_message_count > 0:
-            rows.append(_row(findings.MESSAGES_LOST, "", node, damage.lost_message_count))
+            rows.append(_row(finding_kinds.MESSAGES_LOST, "", node, damage.lost_message_count))
         if damage.has_lost_records:
-            rows.append(_row(findings.RECORDS_LOST, "", node, 1))
+            rows.append(_row(finding_kinds.RECORDS_LOST, "", node, 1))
         if damage.found_count > 0:
-            rows.append(_row(findings.DISK_DAMAGE, "", node, damage.found_count))
+            rows.append(_row(finding_kinds.DISK_DAMAGE, "", node, damage.found_count))
         if not (self._segment_counts or damage.damaged_replicas):
             return rows
-        by_kind: dict[str, list[Row]] = {findings.DAMAGED_QUEUE: [], findings.AWAITING_REPAIR: []}
+        by_kind: dict[str, list[Row]] = {
+            finding_kinds.DAMAGED_QUEUE: [],
+            finding_kinds.AWAITING_REPAIR: [],
+        }
         for queue in queues:
             if queue.id in damage.damaged_replicas:
-                kind, count = findings.AWAITING_REPAIR, 1
+                kind, count = finding_kinds.AWAITING_REPAIR, 1
             else:
-                kind = findings.DAMAGED_QUEUE
+                kind = finding_kinds.DAMAGED_QUEUE
                 count = sum(self._segment_counts[int(line.id)] for line in queue.lines())
             if count > 0 and queue.vhost is not None:
                 by_kind[kind].append(_row(kind, queue.vhost.name, queue.name, count, node))

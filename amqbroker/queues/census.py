@@ -30,6 +30,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.sorted_names import SortedNames
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import has_only_ready_messages, oldest_arrival
+from amqbroker.queues.watch_lists import WatchLists
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue, QueueHost
@@ -83,6 +84,7 @@ class Census:
         self.consumed: dict[Queue, None] = {}
         # The queues whose latest statistics sample differs from the one before.
         self.active: dict[Queue, None] = {}
+        self.watch_lists = WatchLists()
         # The remaining attributes are always up to date.
         self._names: dict[QueueHost, SortedNames] = {}
         self.streams: dict[Queue, None] = {}
@@ -112,6 +114,7 @@ class Census:
             return
         self.touch(queue)
         self._changed.pop(queue).add_to_totals(-1)
+        self.watch_lists.forget(queue)
         self.queue_bytes -= line_bytes(queue) * len(queue.lines())
         if queue.vhost is not None and not queue.is_delay_queue:
             self.names_in(queue.vhost).remove(queue.name)
@@ -168,6 +171,7 @@ class Census:
     def _count(self, queue: Queue) -> Share:
         """Return the queue's current share, and update the sets that it belongs to."""
         is_remote = queue.role == REMOTE_LEADER
+        self.watch_lists.pending[queue] = None
         figures = remote_figures_of(queue) if is_remote else figures_of(queue)
         if figures[MESSAGES_INDEX] > 0:
             self._note_messages(queue)

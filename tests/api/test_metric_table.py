@@ -5,14 +5,17 @@ import re
 import pika
 
 from amqbroker import testing
-from tests.support.admin.metrics import RULES, assert_firing, needs_promtool, scrape
+from tests.support.admin.metrics import RULES, assert_firing, metrics, needs_promtool, scrape
 from tests.support.polling import wait_until
 
 
 def test_every_metric_in_the_alert_rules_is_served(metrics_url):
-    assert set(re.findall(r"rabbitmq_\w+(?:\{.*?\})?", RULES.read_text())) <= set(
-        scrape(metrics_url)
-    )
+    used = set(re.findall(r"rabbitmq_\w+(?:\{.*?\})?", RULES.read_text()))
+    # A finding has a series only while a queue has the problem.
+    findings = {name for name in used if name.startswith("rabbitmq_finding_")}
+    assert used - findings <= set(scrape(metrics_url))
+    types = {f"# TYPE {name.partition('{')[0]} gauge" for name in findings}
+    assert types <= set(metrics(f"{metrics_url}/metrics"))
 
 
 @needs_promtool
@@ -57,14 +60,6 @@ def test_unintended_drops_raise_alerts_until_they_stop(tmp_path):
         samples = scrape(url)
     assert_firing(tmp_path, samples, "MessagesUnroutable", "DeadLettersDropped", earlier=earlier)
     assert_firing(tmp_path, samples)
-
-
-@needs_promtool
-def test_dead_letters_that_wait_long_raise_an_alert(tmp_path):
-    waiting = {"rabbitmq_queue_messages_dead_lettering": 3}
-    age = "rabbitmq_queue_oldest_dead_lettering_message_seconds"
-    assert_firing(tmp_path, waiting | {age: 60})
-    assert_firing(tmp_path, waiting | {age: 1000}, "DeadLettersWaiting")
 
 
 @needs_promtool

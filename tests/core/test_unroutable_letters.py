@@ -9,7 +9,8 @@ from amqbroker.core.unroutable_letters import SLICE_SIZE
 from amqbroker.exchanges.base import Table
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.findings import COLUMNS, HELD_DEAD_LETTERS, Findings
+from amqbroker.management.finding_kinds import HELD_DEAD_LETTERS
+from amqbroker.management.findings import COLUMNS, Findings
 from amqbroker.management.policies import set_policy
 from amqbroker.queues import reasons
 from amqbroker.queues.states import has_waiting_dead_letters, held_count

@@ -42,7 +42,8 @@ def samples_of(api):
     overview = api.get("overview")
     own = [each for each in overview["listeners"] if each["node"] == overview["node"]]
     (port,) = (each["port"] for each in own if each["protocol"] == "http/prometheus")
-    return {**scrape(f"http://127.0.0.1:{port}"), "rabbitmq_queue_messages_without_consumer": 0}
+    samples = scrape(f"http://127.0.0.1:{port}")
+    return {name: value for name, value in samples.items() if "_finding_" not in name}
 
 
 def findings_of(api):

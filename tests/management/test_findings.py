@@ -3,6 +3,7 @@
 from amqbroker.management.findings import COLUMNS, LISTED_QUEUES_MAX, Findings
 from amqbroker.management.queue_settings import pause_queue
 from amqbroker.traffic import SAMPLE_INTERVAL_S
+from tests.support.census import recount
 from tests.support.queues import streams as clients
 from tests.support.sampling import sample
 
@@ -116,3 +117,47 @@ def test_a_stored_offset_beyond_the_end_of_a_stream_is_reported_until_reset(node
     assert row["reason"] == "the name 'billing' is at offset 1006, but the stream ends at offset 5"
     node.queue("s").stream.set_named_offset("billing", 0)
     assert findings(node) == ({}, {})
+
+
+def test_a_slowly_growing_backlog_is_reported_and_then_its_long_wait(node, ch):
+    ch.declare_queue("q")
+    ch.fill("q", *[b"m"] * 50)
+    consumer = node.channel()
+    consumer.qos(1)
+    consumer.consume("q", "c")
+    for step in range(6 * MINUTE):
+        if step < 2 * MINUTE:
+            ch.publish(b"m", key="q")
+        if step % 4 == 0:
+            consumer.ack(consumer.expect_delivery().tag)
+        sample(node)
+        if step == MINUTE + 4:
+            assert findings(node)[1] == {"growing": 1}
+    assert findings(node)[1] == {"slow": 1}
+
+
+def test_only_work_queues_count_as_lacking_consumers(node, ch):
+    for name, target, ttl in [("orders", "parked", 0), ("retry", "jobs", 0), ("delay", "x", 9000)]:
+        route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": target}
+        ch.declare_queue(target)
+        ch.declare_queue(name, arguments={**route, "x-message-ttl": ttl})
+        ch.publish(b"m", key=name)
+    ch.fill(ch.declare_queue(exclusive=True).queue, b"reply")
+    node.advance(0.1)
+    reasons = {n: row["reason"] for (k, n), row in findings(node)[0].items() if k == "unconsumed"}
+    assert reasons == {"parked": "the queue holds dead letters", "jobs": ""}
+
+
+def test_unchanged_queues_are_reported_without_being_judged_again(node, ch):
+    for number in range(30):
+        ch.declare_queue(f"q{number}")
+        ch.fill(f"q{number}", b"m")
+    recount(node.broker)
+    findings(node)
+    ch.delete_queue("q1")
+    ch.purge("q2")
+    recount(node.broker)
+    found = Findings(node.broker)
+    assert found.pending_queues() == [node.queue("q2")]
+    found.inspect(node.queue("q2"))
+    assert found.variants("unconsumed", 1)["unconsumed"][1] == 28

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from typing import Annotated, Final, final
 
-import anyio.lowlevel
-
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
+from amqbroker.admin.findings import current_findings
 from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.admin.searching import run_search
-from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
-from amqbroker.management import findings
+from amqbroker.management import finding_kinds, findings
 from amqbroker.management.actions import find_queue
 from amqbroker.management.disk_health import DiskHealth
-from amqbroker.management.findings import Findings
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import FirstMatches, Match
 from amqbroker.management.search.results import holder_of
@@ -54,19 +51,17 @@ class DiagnosticCommands:
         """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
-        queues = [queue for each in vhosts for queue in each.queues.values()]
-        found = Findings(
-            broker, is_unreplicated if await self._should_report_unreplicated() else None
-        )
-        for index, queue in enumerate(queues):
-            found.inspect(queue)
-            if index % ITEMS_PER_SLICE == ITEMS_PER_SLICE - 1:
-                await anyio.lowlevel.checkpoint()
-        rows = found.rows()
+        wanted = list(findings.QUEUE_KINDS)
+        if broker.cluster and broker.cluster.why_unsupported(finding_kinds.UNKNOWN_KINDS_RELEASE):
+            wanted = list(finding_kinds.OLDEST_KINDS)
+        elif not await self._should_report_unreplicated():
+            wanted.remove(finding_kinds.UNREPLICATED)
+        rows = (await current_findings(broker)).rows(vhost, wanted)
         if disk:
+            queues = (queue for each in vhosts for queue in each.queues.values())
             rows += DiskHealth(broker).finding_rows(queues) + findings.drop_findings(broker, vhost)
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
-                rows.append([findings.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
+                rows.append([finding_kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
         return Rows(list(findings.COLUMNS), iter(rows))
 
     async def _should_report_unreplicated(self) -> bool:

@@ -16,10 +16,11 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="ne
 
 
 def scrape(url):
-    """Return the samples that have no label except `status` or `reason`."""
+    """Return the findings, and the samples that have no label except `status` or `reason`."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
         text = answer.read().decode()
-    return dict(re.findall(r'^(rabbitmq_\w+(?:\{(?:status|reason)="\w+"\})?) (\S+)$', text, re.M))
+    name = r'rabbitmq_\w+(?:\{(?:status|reason)="\w+"\})?|rabbitmq_finding_\w+\{.*\}'
+    return dict(re.findall(rf"^({name}) (\S+)$", text, re.M))
 
 
 def assert_firing(folder, samples, *alerts, earlier=None):
@@ -29,7 +30,8 @@ def assert_firing(folder, samples, *alerts, earlier=None):
     """
     first = earlier or samples
     series = [
-        {"series": name, "values": f"{first[name]}x10 {value}x9"} for name, value in samples.items()
+        {"series": name, "values": f"{first.get(name, 0)}x10 {value}x9"}
+        for name, value in samples.items()
     ]
     check = {
         "expr": f'count by (alertname) (ALERTS{{alertstate="firing", alertname!~"{IGNORED}"}})',

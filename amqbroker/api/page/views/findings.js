@@ -62,16 +62,26 @@ const KINDS = {
   },
   growing: {
     describe: (finding) => [
-      [queueLink(finding), ` is growing by ${plural(finding.growth, "message")} per second.`],
+      [queueLink(finding), ` is growing by ${plural(Math.round(finding.growth * 60), "message")} per minute.`],
       backlog(finding),
     ],
     more: "with a growing backlog",
   },
+  slow: {
+    describe: (finding) => [[queueLink(finding), " keeps messages waiting."], backlog(finding)],
+    more: "with long waits",
+  },
+  overtaken: {
+    describe: (finding) => [
+      [queueLink(finding), ` has removed ${plural(finding.count, "message")} that a consumer had not read.`],
+    ],
+    more: "with overtaken consumers",
+  },
   unconsumed: {
-    // The broker lowers the severity for a dead-letter queue.
+    // The broker lowers the severity for a dead-letter or reply queue.
     describe: (finding) => [
       finding.severity === "info"
-        ? [queueLink(finding, { tab: "messages" }), " holds dead letters."]
+        ? [queueLink(finding, { tab: "messages" }), `${finding.reason.replace("the queue", "")}.`]
         : [queueLink(finding), " has no consumers."],
       backlog(finding),
     ],

@@ -1,0 +1,93 @@
+"""Every rule in config/alerts.yaml fires and clears under promtool, and has a runbook entry."""
+
+import json
+import re
+import subprocess
+
+import yaml
+
+from tests.support.admin.metrics import RULES, needs_promtool
+
+ALERTS = {rule["alert"]: rule for rule in yaml.safe_load(RULES.read_text())["groups"][0]["rules"]}
+RUNBOOK = "docs/internals/RUNBOOK.md"
+# One value a minute: the trouble lasts for 30 minutes, and is over afterwards.
+ON_OFF, COUNTING, PRESENT = "1x30 0x30", "0+1x30 30x30", "{}x30 stale"
+
+
+def finding(metric, kind, values):
+    return {f'rabbitmq_finding_{metric}{{kind="{kind}",vhost="/",queue="orders"}}': values}
+
+
+CASES = {
+    "BrokerDown": {'up{job="amqbroker"}': "0x30 1x30"},
+    "JournalFailed": {"rabbitmq_journal_failed": ON_OFF},
+    "DiskDamaged": {"rabbitmq_disk_damage_found_total": ON_OFF},
+    "RepairStalled": {
+        "rabbitmq_disk_replicas_awaiting_repair": ON_OFF,
+        "rabbitmq_disk_files_awaiting_repair": "0x60",
+    },
+    "QueueDamaged": {"rabbitmq_disk_unrepairable_segments": ON_OFF},
+    "MessagesLost": {"rabbitmq_disk_messages_lost_total": ON_OFF},
+    "MessagesUnroutable": {'rabbitmq_ledger_messages_total{reason="unroutable"}': COUNTING},
+    "DeadLettersDropped": {'rabbitmq_ledger_messages_total{reason="cycle"}': COUNTING},
+    "DeadLettersWaiting": finding("age_seconds", "held_dead_letters", PRESENT.format(1000)),
+    "DataSetAside": {"rabbitmq_disk_set_aside_directories": ON_OFF},
+    "VerificationBehind": {"rabbitmq_disk_verification_age_seconds": "700000x30 0x30"},
+    "PlaintextNode": {"rabbitmq_plaintext_nodes": ON_OFF},
+    "ZooKeeperUnreachable": {"rabbitmq_zookeeper_unreachable": ON_OFF},
+    "ReplicasMissing": {"rabbitmq_queue_copies_behind": ON_OFF},
+    "DiskSlow": {"rabbitmq_disk_slow": ON_OFF},
+    "NodeUnreachable": {"rabbitmq_unreachable_cluster_peers_count": ON_OFF},
+    "PublishersBlocked": {"rabbitmq_alarms_memory_used_watermark": ON_OFF},
+    "DiskFull": {
+        "rabbitmq_disk_space_available_bytes": "40x30 90x30",
+        "rabbitmq_disk_space_available_limit_bytes": "10x60",
+    },
+    "NobodyConsumes": finding("messages", "unconsumed", PRESENT.format(3))
+    | finding("messages", "dead_letters", "1x60"),
+    "ConsumersStalled": finding("messages", "idle", PRESENT.format(3)),
+    "BacklogGrowing": finding("messages", "growing", "100+10x30 400-10x30")
+    | finding("age_seconds", "growing", "600x60"),
+    "MessagesWaitLong": finding("age_seconds", "slow", PRESENT.format(4000))
+    | finding("age_seconds", "dead_letters", "90000x60"),
+    "ManyQueuesAffected": {'rabbitmq_finding_unnamed_queues{kind="unconsumed"}': ON_OFF},
+    "StreamConsumerOvertaken": {"rabbitmq_stream_messages_overtaken_total": COUNTING},
+    "LinkFailed": {'rabbitmq_shovel_dynamic{status="terminated"}': ON_OFF},
+    "LinkBlocked": {'rabbitmq_federation_links{status="blocked"}': ON_OFF},
+    "FewFilesLeft": {
+        "rabbitmq_process_open_fds": "90x30 9x30",
+        "rabbitmq_process_max_fds": "99x60",
+    },
+}
+
+
+def test_every_alert_has_a_case_and_a_runbook_entry():
+    entries = re.findall(r"^### (\w+)\n\n\S", (RULES.parents[1] / RUNBOOK).read_text(), re.M)
+    assert set(ALERTS) == set(CASES) == set(entries)
+    for name, rule in ALERTS.items():
+        assert rule["annotations"]["runbook"] == f"{RUNBOOK}#{name.lower()}"
+
+
+def promtool_case(name, series):
+    names_queue = "$labels.queue" in ALERTS[name]["annotations"]["summary"]
+    assert names_queue == any("queue=" in each for each in series)
+    labels = f'{{alertname="{name}"' + (',queue="orders"}' if names_queue else "}")
+    firing = 'count by (alertname, queue) (ALERTS{alertstate="firing"})'
+    return {
+        "interval": "1m",
+        "input_series": [{"series": key, "values": values} for key, values in series.items()],
+        "promql_expr_test": [
+            {"expr": firing, "eval_time": "25m", "exp_samples": [{"labels": labels, "value": 1}]},
+            {"expr": firing, "eval_time": "55m", "exp_samples": []},
+        ],
+    }
+
+
+@needs_promtool
+def test_every_alert_fires_alone_and_clears(tmp_path):
+    tests = [promtool_case(name, series) for name, series in CASES.items()]
+    file = tmp_path / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    command = ["promtool", "test", "rules", str(file)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
