@@ -15,7 +15,9 @@ export function table(label, allColumns, rows, { empty, keyOf = defaultKey, quer
   if (!rows.length) return emptyState(empty ?? `No ${label.toLowerCase()}.`);
   const columns = allColumns.filter(({ visible }) => visible?.(rows) ?? true);
   const cells = (row) =>
-    columns.map((column) => h("td", { class: classOf(column), key: column.title }, column.cell(row)));
+    columns.map((column) =>
+      h("td", { class: classOf(column), key: column.title, "data-label": column.title }, column.cell(row)),
+    );
   return h(
     "div",
     { class: "table", key: label, tabindex: 0, role: "region", "aria-label": label },

@@ -24,7 +24,10 @@ export function prefetch(perConsumer, perChannel) {
 
 function client({ channel_details: channel, user_provided_name: name }) {
   if (!channel) return "HTTP or internal client";
-  return [link(["connections", channel.connection_name], name || channel.name), name && h("small", {}, channel.name)];
+  return [
+    link(["connections", channel.connection_name], name || channel.name),
+    h("small", {}, `User ${channel.user} on ${channel.peer_host}:${channel.peer_port}`),
+  ];
 }
 
 function consumerStatus({ idle_reason: reason, activity_status: activity }) {
