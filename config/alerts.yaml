@@ -187,7 +187,7 @@ groups:
           runbook: docs/internals/RUNBOOK.md#messageswaitlong
       - alert: ManyQueuesAffected
         expr: >-
-          rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying|overtaken"} > 0
+          rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -53,7 +53,7 @@ def problems_of(broker: Broker, queue: Queue) -> list[Problem]:
     if queue.ready_count() > 0 and not queue.type.retains_messages:
         found.append(_backlog_problem(queue))
     if queue.stream is not None:
-        found += [_name_problem(queue.stream), _retention_problem(queue.stream)]
+        found.append(_name_problem(queue.stream))
     if queue.dead_letters is not None:
         found.append(_held_dead_letters(broker, queue))
     if count := _recent_dead_letters(queue):
@@ -78,7 +78,9 @@ def _backlog_problem(queue: Queue) -> Problem | None:
     if not _is_consumed(queue):
         return _unconsumed(queue, backlog._replace(kind=kinds.UNCONSUMED))
     had_backlog = _value_ago(queue, READY_COUNT_INDEX, WINDOW_S) > 0
-    if had_backlog and consumers.all and _is_stalled(queue):
+    # A new queue's history is shorter than the window, so it alone does not prove a stall.
+    has_waited = backlog.oldest_message_s >= WINDOW_S - SAMPLE_INTERVAL_S
+    if had_backlog and has_waited and consumers.all and _is_stalled(queue):
         reason, connection, client = _first_idle_reason(consumers.all)
         return backlog._replace(
             kind=kinds.IDLE, reason=reason, connection=connection, client=client
@@ -149,11 +151,6 @@ def _name_problem(stream: Stream) -> Problem | None:
     (name, offset), end = found, int(stream.end_offset())
     reason = f"the name '{name}' is at offset {offset}, but the stream ends at offset {end}"
     return Problem(kinds.NAME_BEYOND_END, offset - end, reason=reason)
-
-
-def _retention_problem(stream: Stream) -> Problem | None:
-    count = int(stream.cursors.overtaken_count)
-    return Problem(kinds.OVERTAKEN, count) if count > 0 else None
 
 
 def _held_dead_letters(broker: Broker, queue: Queue) -> Problem | None:

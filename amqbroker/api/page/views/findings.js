@@ -71,12 +71,6 @@ const KINDS = {
     describe: (finding) => [[queueLink(finding), " keeps messages waiting."], backlog(finding)],
     more: "with long waits",
   },
-  overtaken: {
-    describe: (finding) => [
-      [queueLink(finding), ` has removed ${plural(finding.count, "message")} that a consumer had not read.`],
-    ],
-    more: "with overtaken consumers",
-  },
   unconsumed: {
     // The broker lowers the severity for a dead-letter or reply queue.
     describe: (finding) => [
