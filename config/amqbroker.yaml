@@ -360,7 +360,7 @@ links:
 tracing:
   # The URL of an OTLP/HTTP receiver, such as http://localhost:4318. If empty, tracing is off.
   endpoint: ""
-  # The number of messages that this node traces per second. Each costs about 0.5 ms of CPU time.
+  # The number of messages that this node traces per second.
   messages_per_second_max: 200
 
 # Logs go to standard error.
