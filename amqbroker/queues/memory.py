@@ -302,7 +302,10 @@ class Memory:
         writes = SPILL_WRITES_MAX
         count: i64 = SPILL_COUNT_MAX
         for line in self.next_batch_lines:
-            line.write_tail()
+            if line.queue.stream is None:
+                line.write_tail()
+            else:
+                line.queue.stream.direct_writes.write()
         while self.spilling_lines and budget > 0 and writes > 0 and count > 0:
             line = self.spilling_lines[0]
             extra: i64 = NOTHING_TO_SPILL

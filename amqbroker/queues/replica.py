@@ -117,6 +117,8 @@ class Replica(LogObserver):
         line.next_index = max(line.next_index, index + 1)
         line.memory.hold(message)
         position = log.append(entry)
+        if line.queue.stream is not None:
+            line.queue.stream.direct_writes.message_added(log, message)
         limit = line.memory.replica_journal_bytes_max
         if self.journal_bytes > limit:
             self.move_to_segments(limit // JOURNAL_KEEP_DIVISOR)
@@ -232,9 +234,9 @@ class Replica(LogObserver):
 
     # Paging.
 
-    def move_to_segments(self, keep_bytes: i64) -> None:
+    def move_to_segments(self, keep_bytes: i64, is_direct: bool = False) -> None:
         """Move the oldest messages from the journal to segments with the next batch, until about
-        `keep_bytes` remain in the journal.
+        `keep_bytes` remain in the journal. `is_direct` marks a stream's direct write.
         """
         line = self.line
         log = line.log
@@ -244,7 +246,7 @@ class Replica(LogObserver):
         entries: list[Entry] = [cast("Entry", entry) for entry in self.entries.values()]
         entries.sort(key=index_of)
         if self.missing_until == 0:
-            self._write_segments(log, entries, keep_bytes)
+            self._write_segments(log, entries, keep_bytes, is_direct)
             return
         # A segment must not span the indexes of the missing messages, because those messages could
         # not be inserted into it later.
@@ -260,7 +262,9 @@ class Replica(LogObserver):
         for entry in self.entries.values():
             self.journal_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
 
-    def _write_segments(self, log: QueueLog, entries: list[Entry], keep_bytes: i64) -> None:
+    def _write_segments(
+        self, log: QueueLog, entries: list[Entry], keep_bytes: i64, is_direct: bool = False
+    ) -> None:
         line = self.line
         memory = line.memory
         start: i64 = 0
@@ -276,12 +280,8 @@ class Replica(LogObserver):
             else:
                 # Keep the newest messages in memory for the consumers that follow the stream's end.
                 run = stamps.consecutive_prefix(_oldest(run, self.journal_bytes - keep_bytes))
-                first_offset = stamps.offset_of(run[0].message)
-                newest_ms = stamps.time_of(run[-1].message)
-                holes = log.backlog.insert_unacked(memory.writer, run, first_offset, newest_ms)
-                # A batch has its segment records after its messages. If these messages are not in
-                # the journal yet, a torn batch would keep only newer ones, after a gap.
-                log.journal.make_atomic()
+                line.queue.stream.write_segment(log, run, is_direct)
+                holes = []
             start += len(run)
             size = memory.writer.size
             log.moved_to_segment(run)

@@ -248,10 +248,8 @@ class Backlog:
         Return the index ranges between the entries that have no message. The caller must record
         these gaps as settled, because a segment accounts for every index in its range.
         """
-        segment = self._open_segment
+        segment = self.open_segment()
         holes = holes_between(entries)
-        if segment is not None and (segment.seed != self._outbox.seed or segment.is_damaged):
-            segment = None
         if segment is None or holes or segment.last + 1 != entries[0].index:
             segment = self._new_segment(entries[0].index)
             if self.unread == 0:
@@ -299,14 +297,43 @@ class Backlog:
         position = bisect_segments(self.segments, segment.first)
         self.segments.insert(position, segment)
         holes = holes_between(entries)
-        self._write(writer, segment, entries, holes)
-        self.unread -= segment.unread
-        self.unread_bytes -= segment.unread_bytes
-        segment.mark_new_as_read(writer)
+        self._write_as_read(writer, segment, entries, holes)
         if position <= self._cursor_position:
             self._cursor_position += 1
         # Report no gaps for a segment without durable messages: settling them would delete it.
         return holes if segment.count > 0 else []
+
+    def open_segment(self) -> Segment | None:
+        """Return the segment that may be appended to, if there is one."""
+        segment = self._open_segment
+        if segment is None or segment.seed != self._outbox.seed or segment.is_damaged:
+            return None
+        return segment
+
+    def keep_open(self, index: i64) -> None:
+        """Let `extend_stream_segment` append to the segment that was just created for `index`."""
+        self._open_segment = self.segment_of(index)
+
+    def extend_stream_segment(
+        self, writer: SegmentWriter, entries: list[Entry], newest_ms: i64
+    ) -> None:
+        """Append entries to the open segment, whose indexes and offsets they must continue."""
+        segment = self._open_segment
+        assert segment is not None, self.queue_id
+        segment.newest_ms = newest_ms
+        self._write_as_read(writer, segment, entries, [])
+
+    def _write_as_read(
+        self,
+        writer: SegmentWriter,
+        segment: Segment,
+        entries: list[Entry],
+        holes: list[tuple[int, int]],
+    ) -> None:
+        self._write(writer, segment, entries, holes)
+        self.unread -= segment.unread
+        self.unread_bytes -= segment.unread_bytes
+        segment.mark_new_as_read(writer)
 
     def next_stored_index(self, index: i64) -> i64:
         """Return the lowest index >= `index` that a segment covers, or INDEX_MAX if none does."""

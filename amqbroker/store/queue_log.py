@@ -139,6 +139,10 @@ class QueueLog:
         else:
             self._begin_range(index)
 
+    def pending_count(self) -> i64:
+        """Return the number of entries that the next batch will write to the journal."""
+        return self._pending_entry_count
+
     def stored_count(self) -> int:
         """Return the number of entries in the journal and in segments."""
         self._flush_settled_count()

@@ -173,6 +173,7 @@ class Segment:
         record.body_bytes = self.body_bytes
         record.expires_from = self.expires_from
         record.expires_until = self.expires_until
+        record.newest_ms = self.newest_ms
 
     def grow(self, writer: SegmentWriter, messages: i64) -> None:
         """Account for the messages that `writer` has just encoded."""
@@ -239,7 +240,10 @@ class Segment:
         return holes
 
     def mark_new_as_read(self, writer: SegmentWriter) -> None:
-        """Mark a new segment as fully read, because its messages are unacknowledged."""
+        """Mark the messages just written as read, because they are unacknowledged or in a stream.
+
+        The segment must have no other unread messages.
+        """
         # A stream keeps no seek points, which would take 2.5 MB of memory for each GB on disk.
         if self.first_offset < 0:
             self._seek_indexes = writer.block_first_indexes

@@ -33,6 +33,9 @@ def check_accounts(broker: Broker) -> None:
         entries += [] if queue.deduplication is None else queue.deduplication.entries()
     loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
     cost = sum({id(message): message.cost for message in loaded}.values())
+    cost += sum(
+        int(each.stream.storage.recent.bytes) for each in broker.all_queues() if each.stream
+    )
     expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
     assert (broker.memory.bytes, broker.memory.evicted_unacked_count) == expected
 

@@ -254,6 +254,17 @@ class Cursors:
         for cursor in self._by_consumer.values():
             cursor.close_readers()
 
+    def has_any(self) -> bool:
+        """Return whether the stream has consumers on this node."""
+        return bool(self._by_consumer)
+
+    def lowest_offset(self, start: i64, end: i64) -> i64:
+        """Return the lowest position of an active cursor between two offsets, or else `end`."""
+        for cursor in self._by_consumer.values():
+            if cursor.is_active and start <= cursor.reader.offset < end:
+                end = cursor.reader.offset
+        return end
+
     def count_by_name(self) -> Counter[str]:
         """Return the number of consumers with each name."""
         return Counter([cursor.subscription.name for cursor in self._by_consumer.values()])

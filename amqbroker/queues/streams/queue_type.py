@@ -70,8 +70,9 @@ class _StreamType(QueueType):
         return sum(int(segment.live()) for segment in _stream_of(queue).storage.segments())
 
     def message_memory(self, queue: Queue) -> int:
-        entries = _stream_of(queue).storage.entries().values()
-        return sum(int(entry.message.cost) + ENTRY_OVERHEAD_BYTES for entry in entries)
+        storage = _stream_of(queue).storage
+        costs = [int(each.message.cost) for each in storage.entries().values()]
+        return sum(costs) + len(costs) * ENTRY_OVERHEAD_BYTES + int(storage.recent.bytes)
 
     def body_bytes_in_memory(self, queue: Queue) -> int:
         entries = _stream_of(queue).storage.entries().values()

@@ -77,6 +77,12 @@ class Reader(ReadHandler):
                     self._index += 1
                     self.offset += 1
                     return entry.message
+                recent = self._storage.recent
+                cached = recent.get(self.offset)
+                if cached is not None:
+                    self._index = recent.index_at(self.offset) + 1
+                    self.offset += 1
+                    return cached
                 self._locate(end)
             elif segment.count == 0:
                 # Retention has removed the segment.
@@ -148,6 +154,9 @@ class Reader(ReadHandler):
                 return None
         self._index += 1
         self.offset += 1
+        if self._index > self._last_index and segment.settled.total == 0:
+            # Direct writes may have extended the segment since it was located.
+            self._last_index = segment.last
         if self._index > self._last_index:
             self.close()
         elif self._piece_bytes > READ_BYTES and piece.index == piece.last:

@@ -14,17 +14,23 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.message import Entry
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.ledger import record
 from amqbroker.queues.line import Line
 from amqbroker.queues.reasons import Reason
 from amqbroker.queues.replica import Replica, attach
+from amqbroker.queues.streams.direct_writes import BUSY_MS
+from amqbroker.queues.streams.recent import RecentMessages
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.store.journal import Journal
+from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import difference
 from amqbroker.store.segment import Segment
 
 NO_OFFSET: Final = -1
+# Direct writes extend a segment until it reaches half of a replica's size limit in the journal.
+SEGMENT_SIZE_DIVISOR: Final = 2
 
 
 @final
@@ -48,10 +54,11 @@ class Location:
 class Storage:
     """The messages that this node stores for one stream, including uncommitted ones."""
 
-    __slots__ = ("line",)
+    __slots__ = ("line", "recent")
 
     def __init__(self, line: Line) -> None:
         self.line = line
+        self.recent = RecentMessages(line.memory)
 
     def journal(self) -> Journal:
         """Return the node's journal. The stream must not be deleted."""
@@ -78,8 +85,36 @@ class Storage:
         """Return the entries in the journal by index, in no particular order."""
         return {} if self.line.log is None else self.replica().entries
 
+    def write_segment(self, log: QueueLog, entries: list[Entry], is_direct: bool) -> None:
+        """Write entries to a segment with the next batch. They must be a `consecutive_prefix`.
+
+        A direct write extends the segment of the previous one if possible.
+        """
+        writer, backlog = self.line.memory.writer, log.backlog
+        newest_ms = time_of(entries[-1].message)
+        segment = backlog.open_segment() if is_direct else None
+        if segment is not None and self._can_extend(segment, entries[0]):
+            backlog.extend_stream_segment(writer, entries, newest_ms)
+        else:
+            backlog.insert_unacked(writer, entries, offset_of(entries[0].message), newest_ms)
+            if is_direct:
+                backlog.keep_open(entries[0].index)
+        # A batch has its segment records after its messages. If these messages are not in the
+        # journal yet, a torn batch would keep only newer ones, after a gap.
+        log.journal.make_atomic()
+
+    def _can_extend(self, segment: Segment, entry: Entry) -> bool:
+        return (
+            entry.index == segment.last + 1
+            and offset_of(entry.message) == offset_in(segment, entry.index)
+            and 0 <= time_of(entry.message) - segment.newest_ms <= BUSY_MS
+            and segment.settled.total == 0
+            and segment.size < self.line.memory.replica_journal_bytes_max // SEGMENT_SIZE_DIVISOR
+        )
+
     def remove(self, first_index: i64, last_index: i64) -> None:
         """Remove the messages in an index range. This affects readers immediately."""
+        self.recent.drop_through_index(last_index)
         self.replica().drop(first_index, last_index)
         if self.line.log is not None:
             self.line.log.apply_pending_settlements()

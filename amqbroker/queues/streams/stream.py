@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker import log
-from amqbroker.message import Message
+from amqbroker.message import Entry, Message
 from amqbroker.queues import reasons
 from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
@@ -26,6 +26,7 @@ from amqbroker.queues.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
 from amqbroker.queues.streams import retention
 from amqbroker.queues.streams.checkpoint import NAMES_MAX, Bookmark, Checkpoint
 from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
+from amqbroker.queues.streams.direct_writes import DirectWrites
 from amqbroker.queues.streams.peek import Peek
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
@@ -44,6 +45,7 @@ from amqbroker.queues.streams.subscription import (
 from amqbroker.queues.watermark import Watermark
 from amqbroker.store.features import STREAMS
 from amqbroker.store.journal import Journal
+from amqbroker.store.queue_log import QueueLog
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -93,6 +95,7 @@ class Stream(TimerTarget):
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self.storage = Storage(queue.line)
+        self.direct_writes = DirectWrites(self.storage)
         self.checkpoint = Checkpoint(self.storage)
         self.cursors = Cursors(self.storage, self.checkpoint)
         # The offset of the next message, and the earliest arrival time that it may have. Both are
@@ -204,6 +207,7 @@ class Stream(TimerTarget):
 
     def _stop(self) -> None:
         self.cursors.clear()
+        self.storage.recent.clear()
         if self._reissue is not None:
             self._reissue.reader.close()
             self._reissue = None
@@ -243,6 +247,12 @@ class Stream(TimerTarget):
         queue.traffic.published += 1
         queue.ledger.entered += 1
         return position
+
+    def write_segment(self, queue_log: QueueLog, entries: list[Entry], is_direct: bool) -> None:
+        """Write consecutive entries to a segment, before the replica releases their messages."""
+        self.storage.write_segment(queue_log, entries, is_direct)
+        if is_direct and self.cursors.has_any():
+            self.storage.recent.add(entries)
 
     def _follow_clock_back(self, arrival_ms: i64) -> None:
         """Let the stamps decrease, because the clock is far behind the previous one."""
@@ -374,6 +384,9 @@ class Stream(TimerTarget):
         if count > 0:
             queue.turn.delivery_sequence += 1
             queue.last_served_sequence = queue.turn.delivery_sequence
+        recent = self.storage.recent
+        if recent.messages:
+            recent.drop_before(self.cursors.lowest_offset(recent.first_offset, end))
         self._share_buffers(count < MESSAGES_PER_TURN)
         queue.turn.work += 1 + count
         queue.is_delivering = False
@@ -504,6 +517,8 @@ class Stream(TimerTarget):
         # all messages.
         self._save_checkpoint()
         self._apply_retention()
+        # A consumer that has stopped must not keep the cache in memory.
+        self.storage.recent.drop_before(self.end_offset())
         # A stream that is too busy to serve all its consumers in one pass must share too.
         self._share_buffers(True)
         if self._renew_reservation() or self.checkpoint.apply_transactional_acks():

@@ -176,6 +176,8 @@ def check_accounts(cluster):
             entries += [] if queue.deduplication is None else queue.deduplication.entries()
         loaded = [entry.message for entry in entries if not entry.message.is_evicted()]
         cost = sum({id(message): message.cost for message in loaded}.values())
+        streams = [queue.stream for queue in broker.all_queues() if queue.stream is not None]
+        cost += sum(int(stream.storage.recent.bytes) for stream in streams)
         expected = (cost + len(loaded) * ENTRY_OVERHEAD_BYTES, len(entries) - len(loaded))
         known = (broker.memory.bytes, broker.memory.evicted_unacked_count)
         assert known == expected, f"{node.name}: {known} instead of {expected}"
