@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING
 
 from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.unroutable import record_unroutable
-from amqbroker.core.vhost import VirtualHost
+from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.exchanges.base import Exchange
+from amqbroker.exchanges.delayed import DelayedExchange
 from amqbroker.message import Message
 from amqbroker.queues import reasons
 from amqbroker.queues.dead_letters import DeadLetter
@@ -20,7 +21,7 @@ from amqbroker.wire.addresses import (
     split_address,
     without_bcc,
 )
-from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of
+from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of, may_contain_field
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -44,19 +45,34 @@ def _route_delayed(
     broker: Broker, vhost: VirtualHost, exchange: Exchange, message: Message
 ) -> list[Queue]:
     header = message.header
-    bcc = extra_routing_keys(header, BCC_FIELD)
-    keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
-    header = without_bcc(header)
-    result = vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
-    queues = broker.target_queues(vhost, result)
+    # Both CC and BCC end in these letters.
+    is_cacheable = (
+        isinstance(exchange, DelayedExchange)
+        and exchange.routes_by_key
+        and not may_contain_field(header, b"CC")
+    )
+    queues = vhost.class_routes.find(exchange, message.address) if is_cacheable else None
+    if queues is None:
+        result = _find_due_queues(vhost, exchange, message)
+        queues = broker.target_queues(vhost, result)
+        if is_cacheable and not result.is_indirect:
+            vhost.class_routes.add(exchange, message.address, queues)
     if not queues:
         record_unroutable(broker.turn, vhost, message, reasons.UNROUTABLE)
     for queue in queues:
-        if bcc or may_have_hidden_headers(header):
+        if not queue.has_hidden_headers and may_have_hidden_headers(header):
             queue.enable_header_hiding()
         if flags_of(header) & EXPIRATION != 0:
             queue.enable_expiry_checks()
     return queues
+
+
+def _find_due_queues(vhost: VirtualHost, exchange: Exchange, message: Message) -> RoutingResult:
+    header = message.header
+    bcc = extra_routing_keys(header, BCC_FIELD)
+    keys = [split_address(message.address)[1], *extra_routing_keys(header, CC_FIELD), *bcc]
+    header = without_bcc(header)
+    return vhost.find_queues(exchange, keys, dict(headers_of(header) or {}), header)
 
 
 def route_letter(broker: Broker, queue: Queue, letter: DeadLetter) -> list[Queue]:

@@ -8,6 +8,7 @@ through several of them in turn.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
@@ -40,16 +41,14 @@ INTERIM_TTL_MS: Final = 25
 
 
 def delay_queue_for(
-    broker: Broker, vhost: VirtualHost, exchange: Exchange, remaining_ms: int
+    broker: Broker, vhost: VirtualHost, exchange: Exchange, remaining_ms: i64
 ) -> Queue:
     """Return the delay queue for a message due in `remaining_ms`, creating the queue if needed."""
     if broker.cluster is None or not exchange.durable:
-        ttl_ms = round_delay(remaining_ms)
+        ttl_ms = int(round_delay(remaining_ms))
     else:
-        ttl_ms = max(
-            [ms for ms in SHARED_TTLS_MS if ms <= with_jitter_margin(remaining_ms)],
-            default=SHARED_TTLS_MS[0],
-        )
+        position = bisect_right(SHARED_TTLS_MS, int(with_jitter_margin(remaining_ms)))
+        ttl_ms = SHARED_TTLS_MS[max(position - 1, 0)]
         if (exchange.name, ttl_ms) not in vhost.delay_queues:
             ttl_ms = INTERIM_TTL_MS
     queue = vhost.delay_queues.get((exchange.name, ttl_ms))

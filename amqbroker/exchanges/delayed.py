@@ -38,6 +38,8 @@ class DelayedExchange(Exchange):
         self._inner_exchange = inner
         self.delays = True
         self.needs_headers = True
+        # Whether the routing key alone selects the bindings of a message that is due.
+        self.routes_by_key = not inner.needs_headers
         self.needs_property = inner.needs_property
         self.type_arguments = (DELAYED_TYPE, *inner.type_arguments)
 
@@ -71,7 +73,11 @@ def delayed_type(arguments: Table) -> str:
 
 def delay_ms(headers: Table) -> int:
     """Return the delay in the `x-delay` header in milliseconds, or 0 if absent or invalid."""
-    value = headers.get(DELAY)
+    return delay_in(headers.get(DELAY))
+
+
+def delay_in(value: object) -> int:
+    """Return the delay that this value of `x-delay` asks for, or 0 if it is invalid."""
     delay = 0
     if isinstance(value, str):
         # The length check bounds the cost of int().

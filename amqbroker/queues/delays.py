@@ -15,34 +15,32 @@ message ahead of it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
-from amqbroker.exchanges.delayed import DELAY, delay_ms
+from amqbroker.exchanges.delayed import DELAY
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import has_dead_letter_marker
-from amqbroker.wire.properties import headers_of, with_edited_headers, with_last_entries
+from amqbroker.queues import delay_headers
+from amqbroker.queues.delay_headers import DEADLINE_HEADER as DEADLINE_HEADER
+from amqbroker.wire.properties import with_edited_headers
 
 if TYPE_CHECKING:
-    from pamqp.common import FieldTable
-
-    from amqbroker.exchanges.base import Table
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.turn import Turn
 
-# The internal header with the end of the delay, in Unix milliseconds. Clients never see it.
-DEADLINE_HEADER: Final = "x-delayed-until"
 
-
-def round_delay(remaining_ms: int) -> int:
+def round_delay(remaining_ms: i64) -> i64:
     """Return the TTL of the delay queue to use for a message with this remaining delay."""
-    upper_bound = with_jitter_margin(remaining_ms)
-    power = int("1" + "0" * (len(str(upper_bound)) - 1))
-    return upper_bound // power * power
+    digits = with_jitter_margin(remaining_ms)
+    power: i64 = 1
+    while digits >= 10:
+        digits //= 10
+        power *= 10
+    return digits * power
 
 
-def with_jitter_margin(remaining_ms: int) -> int:
+def with_jitter_margin(remaining_ms: i64) -> i64:
     """Add a small margin to a delay, so that timing jitter does not send a message through an extra
     delay queue.
     """
@@ -52,51 +50,39 @@ def with_jitter_margin(remaining_ms: int) -> int:
 def enqueue(queue: Queue, message: Message) -> i64:
     """Enqueue a delayed message."""
     wall_ms = queue.turn.wall_clock.stamp_ms(queue.turn.now)
-    headers: Table = dict(headers_of(message.header) or {})
-    delay = delay_ms(headers)
+    delay = delay_headers.requested_delay_ms(message.header)
     if delay > 0:
         # The message is newly published, so any deadline header in it is untrusted.
-        until = int(wall_ms) + delay
-        changes: FieldTable = {DELAY: -delay, DEADLINE_HEADER: until}
-        header = with_edited_headers(message.header, changes, [])
-        if has_dead_letter_marker(message.header):
-            # The dead-letter marker must remain the first header.
-            header = with_last_entries(header, [DELAY, DEADLINE_HEADER])
-        message = _with_header(message, header)
+        until = wall_ms + delay
+        message = _with_header(message, delay_headers.with_deadline(message.header, delay, until))
     else:
-        until = _due_ms(headers, queue.turn)
+        until = _due_ms(message.header, queue.turn)
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
-def remaining_delay_ms(message: Message, turn: Turn) -> int:
+def remaining_delay_ms(message: Message, turn: Turn) -> i64:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
-    headers: Table = dict(headers_of(message.header) or {})
-    return _due_ms(headers, turn) - int(turn.wall_ms())
+    return _due_ms(message.header, turn) - turn.wall_ms()
 
 
-def _due_ms(headers: Table, turn: Turn) -> int:
+def _due_ms(header: bytes, turn: Turn) -> i64:
     """Return the end of a waiting message's delay, allowing for a clock that was set back."""
-    until, delay = _int_or_zero(headers.get(DEADLINE_HEADER)), -_int_or_zero(headers.get(DELAY))
+    until = delay_headers.deadline_ms(header)
     history = turn.wall_clock.history
-    if history.set_back_from_ms == 0 or delay <= 0:
-        return until
-    return int(history.deadline_ms(until, delay, turn.wall_ms(), turn.now))
+    delay: i64 = 0 if history.set_back_from_ms == 0 else delay_headers.original_delay_ms(header)
+    return until if delay <= 0 else history.deadline_ms(until, delay, turn.wall_ms(), turn.now)
 
 
 def without_deadline_header(message: Message) -> Message:
     """Return the message without its internal deadline header, ready for routing."""
-    return _with_header(message, with_edited_headers(message.header, {}, [DEADLINE_HEADER]))
+    return _with_header(message, delay_headers.without_deadline(message.header))
 
 
 def with_remaining_delay(header: bytes, wall_ms: int) -> bytes:
     """Return the header with which another delayed exchange keeps the message's deadline."""
-    remaining_ms = _int_or_zero((headers_of(header) or {}).get(DEADLINE_HEADER)) - wall_ms
+    remaining_ms = int(delay_headers.deadline_ms(header)) - wall_ms
     return with_edited_headers(header, {DELAY: max(remaining_ms, 1)}, [DEADLINE_HEADER])
 
 
 def _with_header(message: Message, header: bytes) -> Message:
     return Message(message.channel, message.address, 0, header, message.body, message.persistent)
-
-
-def _int_or_zero(value: object) -> int:
-    return value if isinstance(value, int) else 0

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast
 from mypy_extensions import i64
 from pamqp.base import Frame
 
+from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.names import REPLY_QUEUE, decode_name, exchange_resource
 from amqbroker.core.unroutable import record_unroutable
 from amqbroker.core.vhost import Route
@@ -31,6 +32,7 @@ from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues import reasons
 from amqbroker.queues.admission import FROM_LINK
 from amqbroker.queues.dead_letters import demote_marker, has_dead_letter_marker
+from amqbroker.queues.delay_headers import requested_delay_ms
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import may_have_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
@@ -211,6 +213,8 @@ def _process_properties(
         and not channel.client.target_queue
     ):
         queues = _route_by_headers(channel, message, route, keys)
+    elif route.exchange.delays and (delay_ms := requested_delay_ms(message.header)) > 0:
+        queues = [delay_queue_for(channel.client.broker, channel.vhost, route.exchange, delay_ms)]
     elif route.needs_per_message_routing:
         found = channel.vhost.route_by_headers_class(route.exchange, message.header)
         queues = _route_by_headers(channel, message, route, keys) if found is None else found

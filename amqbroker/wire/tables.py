@@ -228,6 +228,11 @@ def decode_checked_table(data: bytes, offset: i64) -> FieldTable:
     return _TableReader(data, offset + 4).table(end)
 
 
+def decode_checked_value(data: bytes, offset: i64) -> FieldValue:
+    """Decode the already validated value whose type code is at `offset`."""
+    return _TableReader(data, offset).value()
+
+
 class _TableReader:
     """A sequential decoder of validated table data."""
 
