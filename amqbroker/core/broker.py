@@ -365,7 +365,7 @@ class Broker:
         """Delete a queue on this node immediately, without asking the controller."""
         if queue.is_delay_queue:
             self.cleanup.queue_deleted(queue)
-            return int(queue.ready_count()), vhost.drop_delay_queue(queue)
+            return int(queue.waiting_count()), vhost.drop_delay_queue(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
             self.cluster.queue_deleted(queue)
         self.turn.work += QUEUE_DELETION_COST + vhost.binding_count_of(queue)

@@ -246,7 +246,7 @@ EXCHANGES: Final[ListingSpec[ExchangeItem]] = ListingSpec(
         Column(
             "messages_delayed",
             lambda item: sum(
-                queue.ready_count() for queue in item.vhost.delay_queues_of(item.exchange)
+                queue.waiting_count() for queue in item.vhost.delay_queues_of(item.exchange)
             ),
         ),
         Column(

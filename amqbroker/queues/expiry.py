@@ -27,6 +27,7 @@ from mypy_extensions import i64
 
 from amqbroker.queues import reasons
 from amqbroker.queues.discard import EXPIRED
+from amqbroker.queues.final_waits import start_final_waits
 from amqbroker.queues.rules import NO_LIMIT, Rules
 from amqbroker.wire import properties
 
@@ -142,6 +143,8 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
         else:
             expired.append(ready.take())
         drops += 1
+    if expired and queue.is_delay_queue:
+        expired = start_final_waits(queue, expired)
     if expired:
         queue.discard(expired, EXPIRED)
     return drops

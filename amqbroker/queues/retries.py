@@ -131,7 +131,6 @@ def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
     retries.update_timer()
 
 
-@final
 class Retries(WaitingMessages):
     """The delayed messages of one queue. `queue.retries` is None while there are none."""
 
@@ -164,7 +163,11 @@ class Retries(WaitingMessages):
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
         """Delay a message until this monotonic time. The caller must then update the timer."""
-        entry.delivery_tag = int((due_at + self._clock_offset_s) * MICROSECONDS_PER_SECOND)
+        self.add_with_tag(entry, int((due_at + self._clock_offset_s) * MICROSECONDS_PER_SECOND))
+
+    def add_with_tag(self, entry: QueueEntry, tag: i64) -> None:
+        """Delay a message until the time that `due_at` derives from this tag."""
+        entry.delivery_tag = tag
         self.add_entry(entry)
         self._by_due_time.add(entry)
         self._queue.turn.delayed_quota.count += 1

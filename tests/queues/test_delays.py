@@ -35,7 +35,7 @@ def _ready(ch: Channel) -> int | None:
 def _waiting(node: MemoryNode) -> dict[int, int]:
     """Return the number of delayed messages by the TTL of their delay queue."""
     queues = node.broker.vhosts["/"].delay_queues
-    return {ttl: int(queue.ready_count()) for (_, ttl), queue in queues.items()}
+    return {ttl: int(queue.waiting_count()) for (_, ttl), queue in queues.items()}
 
 
 @given(delay=st.integers(1, DELAY_MS_MAX))
