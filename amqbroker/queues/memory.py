@@ -305,7 +305,7 @@ class Memory:
             if line.queue.stream is None:
                 line.write_tail()
             else:
-                line.queue.stream.direct_writes.write()
+                line.queue.stream.direct_writes.finish_batch()
         while self.spilling_lines and budget > 0 and writes > 0 and count > 0:
             line = self.spilling_lines[0]
             extra: i64 = NOTHING_TO_SPILL

@@ -5,7 +5,7 @@ from pamqp.commands import Exchange
 from amqbroker.exchanges.registry import make_exchange
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.replicas import declared
-from tests.support.queues.delays import delayed
+from tests.support.queues.delays import declare_later, delayed
 
 
 def delay_queue_names(cluster, node):
@@ -108,3 +108,17 @@ def test_a_delayed_exchange_from_a_standalone_node_gets_delay_queues(cluster):
     cluster.nodes["c"].start()
     cluster.advance(15.0)
     assert channel(cluster, "b").get_bodies("q") == [b"1"]
+
+
+def test_a_message_in_its_last_second_survives_a_failover(cluster):
+    ch = declare_later(channel(cluster, "b"))
+    ch.confirm()
+    delayed(ch, b"1", 5_900)
+    ch.expect_confirms(1)
+    cluster.advance(5.2)
+    (leader,) = [name for name in "abc" if broker(cluster, name).turn.retries]
+    cluster.nodes[leader].stop()
+    cluster.advance(4.0)
+    cluster.nodes[leader].start()
+    cluster.advance(4.0)
+    assert channel(cluster, "c").get_bodies("q") == [b"1"]

@@ -13,7 +13,7 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.versions import run_version
 from tests.support.end_checks import check_accounts
 from tests.support.node import items
-from tests.support.queues.streams import BILLING, Reader, declare, publish
+from tests.support.queues.streams import BILLING, Reader, declare, publish, write_directly
 
 FAILOVER_S = 4.0
 
@@ -428,3 +428,23 @@ def test_a_mirror_keeps_the_stream_messages_that_follow_one_its_leader_cannot_re
     kill(cluster, "b")
     publish(channel(cluster, "a"), [2])
     assert contents(cluster, "a") == [(0, 0), (2, 98), (3, 2)]
+
+
+def test_all_replicas_write_a_busy_stream_directly_and_a_mirror_catches_up_from_it(cluster):
+    for name in "abc":
+        write_directly(broker(cluster, name).memory, 1000)
+    publisher = channel(cluster, "a")
+    reader = Reader(channel(cluster, "a"))
+    for first in range(0, 120, 4):
+        if first == 40:
+            assert not any(stream(cluster, name).storage.entries() for name in "abc")
+            cluster.nodes["c"].stop()
+        if first == 80:
+            cluster.nodes["c"].start()
+            write_directly(broker(cluster, "c").memory, 1000)
+        publish(publisher, range(first, first + 4), 1000)
+        cluster.advance(0.1 if first < 40 else 0.4)
+    cluster.advance(2.0)
+    hand_over(cluster, "c")
+    assert reader.numbers() == list(range(120))
+    assert contents(cluster, "c") == numbered(range(120))

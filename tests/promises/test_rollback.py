@@ -7,6 +7,7 @@ import os
 import shutil
 import subprocess
 import sys
+import zlib
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,14 @@ from tests.promises.data import contents, settings_for
 
 with amqbroker.testing.broker(data_dir="data", **settings_for(sys.argv[1])) as running:
     print(json.dumps([amqbroker.__version__, contents(running)]))
+"""
+PRINT_STREAM = """
+import json, zlib
+import amqbroker.testing
+
+with amqbroker.testing.broker(data_dir="data") as running:
+    checksums = [zlib.crc32(message.body) for message in running.messages("log")]
+    print(json.dumps([amqbroker.__version__, checksums]))
 """
 
 
@@ -90,3 +99,18 @@ def test_release_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> Non
     assert found["messages"].keys() == current["messages"].keys()
     for section, entries in current["definitions"].items():
         assert found["definitions"][section].keys() == entries.keys()
+
+
+def test_release_0_4_reads_a_stream_that_was_written_directly(tmp_path: Path) -> None:
+    release = extract("0.4.0", tmp_path)
+    # Each message is a large batch of its own.
+    bodies = [bytes([number]) * 300_000 for number in range(60)]
+    with broker(data_dir=release / "data") as running:
+        with connected(running) as channel:
+            channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
+            for body in bodies:
+                channel.basic_publish("", "log", body)
+        assert running.queues() == {"log": len(bodies)}
+        running.kill()
+    output = subprocess.check_output([sys.executable, "-c", PRINT_STREAM], cwd=release, timeout=15)
+    assert json.loads(output) == ["0.4.0", [zlib.crc32(body) for body in bodies]]

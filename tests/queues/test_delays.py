@@ -12,6 +12,7 @@ from amqbroker.queues.delays import round_delay
 from tests.support.census import recount
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
+from tests.support.queues.delays import declare_later
 from tests.support.queues.paging import PagingNode
 
 
@@ -125,3 +126,35 @@ def test_deleting_a_delayed_exchange_deletes_its_delayed_messages() -> None:
     node.restart(clean=True)
     assert _waiting(node) == {}
     assert node.broker.memory_bytes == 0
+
+
+def test_each_due_message_is_routed_with_the_current_bindings() -> None:
+    node = MemoryNode()
+    ch = declare_later(node.channel())
+    ch.declare_queue("other")
+
+    def targets(**headers: list[str]) -> list[str]:
+        ch.publish(exchange="later", key="q", headers={"x-delay": 10, **headers})
+        node.advance(0.1)
+        return [name for name in ("q", "other") if ch.get_bodies(name)]
+
+    ch.bind("other", "later", "copy")
+    assert targets() == ["q"]
+    assert targets(CC=["copy"]) == targets(BCC=["copy"]) == ["q", "other"]
+    assert targets() == ["q"]
+    ch.bind("other", "later", "q")
+    assert targets() == ["q", "other"]
+    ch.delete_queue("other")
+    ch.declare_queue("other")
+    assert targets() == ["q"]
+
+
+def test_due_messages_with_one_key_are_routed_by_their_own_headers() -> None:
+    node = MemoryNode()
+    ch = declare_later(node.channel(), "headers")
+    ch.declare_queue("red")
+    ch.bind("red", "later", "", arguments={"colour": "red"})
+    for colour in ("red", "blue", "red"):
+        ch.publish(colour.encode(), exchange="later", headers={"x-delay": 10, "colour": colour})
+    node.advance(0.1)
+    assert ch.get_bodies("red") == [b"red", b"red"]

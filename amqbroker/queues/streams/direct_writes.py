@@ -52,16 +52,18 @@ class DirectWrites:
             memory.is_backlog_growing = True
             self._unwritten_bytes += message.cost + ENTRY_OVERHEAD_BYTES
             if self._unwritten_bytes > memory.eager_spill_bytes:
-                self.write()
+                self._write()
 
-    def write(self) -> None:
-        """Move all messages of a busy stream to its open segment, with the next batch."""
-        storage = self._storage
-        log = storage.line.log
-        if self._is_busy and log is not None and log.pending_count() > 0:
-            self._unwritten_bytes = 0
-            replica = storage.replica()
-            # A mirror that is catching up receives two ranges in turn, and would start a segment
-            # for each piece.
-            if replica.missing_until == 0:
-                replica.move_to_segments(0, is_direct=True)
+    def finish_batch(self) -> None:
+        """Add the remaining messages to a direct write, because its batch is about to be taken."""
+        log = self._storage.line.log
+        if log is not None and log.pending_count() > 0 and log.backlog.open_segment() is not None:
+            self._write()
+
+    def _write(self) -> None:
+        self._unwritten_bytes = 0
+        replica = self._storage.replica()
+        # A mirror that is catching up receives two ranges in turn, and would start a segment for
+        # each piece.
+        if replica.missing_until == 0:
+            replica.move_to_segments(0, is_direct=True)

@@ -71,3 +71,12 @@ class Reader:
     def offsets(self):
         self.receive()
         return [message.headers[OFFSET] for message in self.messages]
+
+
+def write_directly(memory, size):
+    """Scale the limits down for messages of `size` bytes. A stream then becomes busy after about 20
+    messages, and a batch of three or more bypasses the journal.
+    """
+    cost = size + 420
+    memory.replica_journal_bytes_max = 20 * cost
+    memory.eager_spill_bytes = 5 * cost // 2
