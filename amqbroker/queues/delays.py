@@ -4,9 +4,9 @@ Delayed messages wait in hidden queues, so they are paged out and stored as safe
 message. Messages expire only from the head of a queue, so each queue has a single TTL, which is a
 digit times a power of ten in milliseconds. A message enters the queue with the largest TTL that
 does not exceed its remaining delay, and moves on when that expires. A delay of 5 s takes one hop;
-90 min takes two (5,000 s and 400 s). Each hop uses dead-lettering (core/dead_lettering.py) and
-cannot lose the message. Finally the exchange routes it with `x-delay` negated, so that no other
-exchange delays it again.
+90 min takes two (5,000 s and 400 s). The last second needs none (final_waits.py). Each hop uses
+dead-lettering (core/dead_lettering.py) and cannot lose the message. Finally the exchange routes it
+with `x-delay` negated, so that no other exchange delays it again.
 
 To choose a queue, the remaining delay is rounded up by about 1/64, so that a few milliseconds of
 jitter do not cause extra hops. The message keeps its exact deadline, but may have to wait for the
