@@ -8,7 +8,9 @@ from hypothesis import strategies as st
 from pamqp.commands import Basic, Queue
 
 from amqbroker.exchanges.delayed import DELAY_MS_MAX
+from amqbroker.message import Message
 from amqbroker.queues.delays import round_delay
+from amqbroker.wire.properties import encode_header
 from tests.support.census import recount
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
@@ -158,3 +160,18 @@ def test_due_messages_with_one_key_are_routed_by_their_own_headers() -> None:
         ch.publish(colour.encode(), exchange="later", headers={"x-delay": 10, "colour": colour})
     node.advance(0.1)
     assert ch.get_bodies("red") == [b"red", b"red"]
+
+
+def test_a_stored_message_without_a_deadline_does_not_change_the_route_of_others() -> None:
+    node = MemoryNode()
+    ch = declare_later(node.channel())
+    ch.publish(b"2", exchange="later", key="q", headers={"x-delay": 100})
+    (queue,) = node.vhost().delay_queues.values()
+    header = encode_header(1, {"headers": {"x-delay": 500}})
+    stored = queue.line.ready.head().message
+    queue.line.append(Message(0, stored.address, 0, header, b"1", False), node.broker.wall_ms())
+    ch.publish(b"3", exchange="later", key="q", headers={"x-delay": 200})
+    node.advance(0.3)
+    assert ch.get_bodies("q") == [b"2", b"3"]
+    node.advance(0.4)
+    assert ch.get_bodies("q") == [b"1"]
