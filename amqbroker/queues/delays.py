@@ -60,9 +60,9 @@ def enqueue(queue: Queue, message: Message) -> i64:
     return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
 
 
-def remaining_delay_ms(message: Message, turn: Turn) -> i64:
+def remaining_delay_ms(message: Message, turn: Turn) -> int:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
-    return _due_ms(message.header, turn) - turn.wall_ms()
+    return int(_due_ms(message.header, turn) - turn.wall_ms())
 
 
 def _due_ms(header: bytes, turn: Turn) -> i64:
