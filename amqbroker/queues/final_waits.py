@@ -90,6 +90,9 @@ class FinalWaits(Retries):
         first = self._by_due_time.first()
         return first is not None and first.delivery_tag <= time_ms
 
+    def make_all_due(self) -> None:
+        """Do nothing, because a message is never routed before its deadline."""
+
     def update_suspension(self) -> None:
         """Do nothing, because messages move on to other queues if too many are waiting."""
 
