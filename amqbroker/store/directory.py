@@ -78,6 +78,8 @@ DAMAGED_SUFFIX: Final = ".damaged"
 # file in such a copy that gives the reason.
 SET_ASIDE_PREFIX: Final = "set-aside-"
 REASON_NAME: Final = "set-aside.txt"
+# The number of segment files that a batch keeps open in order to sync them together.
+SEGMENT_GROUP_SIZE: Final = 16
 
 
 @final
@@ -125,6 +127,7 @@ class JournalFiles:
         self._reserves: list[Reserve] = []
         # Whether the file `needs-repair` exists (see salvage.py).
         self._needs_repair = needs_repair
+        self.segment_group_size = SEGMENT_GROUP_SIZE
 
     def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
@@ -318,24 +321,37 @@ class JournalFiles:
 
     def _write_segments(self, writes: list[SegmentWrite]) -> None:
         """Write the segment data, which must be durable before the journal references it."""
+        for start in range(0, len(writes), self.segment_group_size):
+            self._write_segment_group(writes[start : start + self.segment_group_size])
+        if any(write.offset == 0 for write in writes):
+            self._disk.sync_directory(SEGMENTS_DIRECTORY)
+
+    def _write_segment_group(self, writes: list[SegmentWrite]) -> None:
+        """Write several segments, and only then sync each of them.
+
+        The first sync then commits the file system's metadata for the whole group, and the others
+        find little left to wait for. Each file stays open until it is synced, because a descriptor
+        that is opened later may not report a failed writeback.
+        """
         disk = self._disk
-        has_new_file = False
-        for write in writes:
-            is_new = write.offset == 0
-            file = disk.create(write.name) if is_new else disk.open_append(write.name)
-            self._undo_log.append((write.name, write.offset))
-            try:
+        files: list[DiskFile] = []
+        try:
+            for write in writes:
+                is_new = write.offset == 0
+                file = disk.create(write.name) if is_new else disk.open_append(write.name)
+                files.append(file)
+                self._undo_log.append((write.name, write.offset))
                 if not is_new and file.offset() < write.offset:
                     # The new messages would be confirmed, but could not be found again.
                     raise DiskError(f"{write.name} is truncated: expected {write.offset} bytes")
                 file.write(write.chunks)
+                if write.sync and len(writes) > 1:
+                    file.start_writeback()
+            for index, write in enumerate(writes):
                 if write.sync:
-                    file.sync()
-            finally:
-                file.close()
-            has_new_file = has_new_file or is_new
-        if has_new_file:
-            disk.sync_directory(SEGMENTS_DIRECTORY)
+                    files[index].sync()
+        finally:
+            _close_all(files)
 
     def _write_snapshot(self, snapshot: bytes) -> bytes | None:
         """Replace the snapshot and its copy. Return the snapshot if the copy did not fit."""
@@ -414,6 +430,18 @@ class JournalFiles:
             self._file_name = journal_name(number)
         self._file_size = size
         self._synced_size = size
+
+
+def _close_all(files: list[DiskFile]) -> None:
+    """Close every file, even if closing one of them raises DiskError."""
+    failure: DiskError | None = None
+    for file in files:
+        try:
+            file.close()
+        except DiskError as error:
+            failure = failure or error
+    if failure is not None:
+        raise failure
 
 
 def write_mark(disk: Disk, mark: Mark) -> None:

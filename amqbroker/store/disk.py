@@ -36,6 +36,9 @@ class DiskFile(Protocol):
     def truncate_padding(self) -> None:
         """Truncate the unused padding."""
 
+    def start_writeback(self) -> None:
+        """Hint that `sync` will follow. This makes nothing durable, and never fails."""
+
     def sync(self) -> None:
         """Block until all written data is durable."""
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import resource
 import sys
 import time
 from collections.abc import Callable
@@ -47,9 +48,11 @@ NO_DESCRIPTOR_ERRNOS: Final = (errno.EMFILE, errno.ENFILE)
 OPEN_ATTEMPTS: Final = 50
 OPEN_RETRY_S: Final = 0.1
 SHORTAGE_RETRY_S: Final = 1.0
+# Below this limit on open files, too few are reserved to keep several segments open at once.
+GROUPING_FILE_LIMIT_MIN: Final = 256
 
 
-def _open(path: Path, flags: int) -> int:
+def _open(path: Path | str, flags: int) -> int:
     """Open a file, retrying for a while if no file descriptor is available."""
     for _ in range(OPEN_ATTEMPTS):
         try:
@@ -82,7 +85,7 @@ class CachedReads:
     """Non-blocking reads from the page cache. An instance is not thread-safe."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self._prefix = os.path.join(directory, "")
         self._buffer = memoryview(bytearray(READ_CACHED_BYTES_MAX))
 
     def read_cached(self, name: str, offset: int, length: int) -> bytes | None:
@@ -97,7 +100,7 @@ class CachedReads:
             return None
         data = self._buffer[:length]
         try:
-            descriptor = os.open(self._directory / name, os.O_RDONLY | os.O_CLOEXEC)
+            descriptor = os.open(self._prefix + name, os.O_RDONLY | os.O_CLOEXEC)
             try:
                 size = os.preadv(descriptor, [data], offset, nowait)
             finally:
@@ -113,6 +116,8 @@ class RealDisk:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        # Building a `Path` takes longer than opening the file, so frequent operations use strings.
+        self._prefix = os.path.join(directory, "")
         # The journal files that were deleted while they were being written, and were restored.
         self.restored_names: list[str] = []
 
@@ -148,7 +153,7 @@ class RealDisk:
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
         """Read up to `length` bytes at `offset`, and start read-ahead for the data after them."""
-        path = self._directory / name
+        path = self._prefix + name
         with OsErrors(path, "read"):
             descriptor = _open(path, os.O_RDONLY)
             try:
@@ -159,20 +164,21 @@ class RealDisk:
                 os.close(descriptor)
 
     def create(self, name: str) -> OpenFile:
-        path = self._directory / name
+        path = self._prefix + name
         with OsErrors(path, "create", is_write=True):
             try:
                 return self._appending(_open(path, CREATE_FLAGS), name)
             except FileNotFoundError:
-                if path.parent == self._directory:
+                parent = Path(path).parent
+                if parent == self._directory:
                     raise
             # Somebody has deleted the subdirectory while the broker was running.
-            path.parent.mkdir(mode=0o700, exist_ok=True)
+            parent.mkdir(mode=0o700, exist_ok=True)
             self.sync_directory()
             return self._appending(_open(path, CREATE_FLAGS), name)
 
     def open_append(self, name: str) -> OpenFile:
-        path = self._directory / name
+        path = self._prefix + name
         with OsErrors(path, "open"):
             descriptor = _open(path, os.O_RDWR)
             os.lseek(descriptor, 0, os.SEEK_END)
@@ -180,7 +186,7 @@ class RealDisk:
 
     def _appending(self, descriptor: int, name: str) -> OpenFile:
         restored_names = None if journal_number(name) is None else self.restored_names
-        return OpenFile(descriptor, self._directory / name, restored_names=restored_names)
+        return OpenFile(descriptor, self._prefix + name, restored_names=restored_names)
 
     def open_overwrite(self, name: str) -> OpenFile:
         path = self._directory / name
@@ -236,9 +242,9 @@ class RealDisk:
             os.replace(path, self._directory / new)
 
     def delete(self, name: str) -> None:
-        path = self._directory / name
+        path = self._prefix + name
         with OsErrors(path, "delete"):
-            path.unlink()
+            os.unlink(path)
 
     def sync_directory(self, directory: str = "") -> None:
         path = self._directory / directory
@@ -490,6 +496,8 @@ def open_data_directory(
         recovered, journal, files = open_directory(
             disk, seed, file_bytes_max, keyring, is_cluster_node
         )
+        if 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[0] < GROUPING_FILE_LIMIT_MIN:
+            files.segment_group_size = 1
         try:
             files.create_reserves()
         except DiskError:

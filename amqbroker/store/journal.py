@@ -476,8 +476,9 @@ class Journal:
         )
         had_pending = bool(self.appended or self._pending_definitions or self.moved_bytes)
         had_pending = had_pending or bool(self._dependent_definitions)
-        encode = self._encode_relief if is_relief else self._encode_all
-        sync = encode(number, had_pending, in_flight)
+        if is_relief:
+            self._encode_relief(number, in_flight)
+        sync = is_relief or self._encode_all(number, had_pending, in_flight)
         starts_file = starts_file and not writer.is_empty()
         if writer.is_empty() and not (outbox.can_unlink() if is_relief else outbox.has_work()):
             if is_relief:
@@ -755,7 +756,7 @@ class Journal:
             self._redelivered_entries = []
         return sync
 
-    def _encode_relief(self, number: i64, had_pending: bool, in_flight: InFlightBatch) -> bool:
+    def _encode_relief(self, number: i64, in_flight: InFlightBatch) -> None:
         """Encode the records that free space, except those that depend on unwritten data."""
         self._encode_definitions(in_flight)
         rewriting.encode_replaced(self._writer, self.replaced, number, in_flight)
@@ -775,7 +776,6 @@ class Journal:
         outbox.records = kept
         in_flight.publish_numbers = self.numbers.encode_resets(self._writer)
         self._encode_settled(in_flight, limits)
-        return True
 
     def _encode_segments(self, in_flight: InFlightBatch) -> None:
         for record in self.segments.records:
@@ -829,9 +829,8 @@ class Journal:
         queue_ranges = self._ranges_to_retry
         self._ranges_to_retry = []
         for log in self.dirty_logs:
-            ranges = log.take_ranges()
-            if ranges:
-                queue_ranges.append((log.queue_id, ranges))
+            if log.has_ranges():
+                queue_ranges.append((log.queue_id, log.take_ranges()))
         for queue_id, ranges in queue_ranges:
             # Skip the ranges of a queue that has been deleted since they were settled.
             if queue_id not in self.logs:

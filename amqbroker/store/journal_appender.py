@@ -17,6 +17,7 @@ from mypy_extensions import i64
 
 from amqbroker.store.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.disk import DiskFile
+from amqbroker.store.records import total_size
 
 # Number of consecutive small batches after which zero padding is appended to the journal file.
 BATCHES_BEFORE_PADDING: Final = 2
@@ -37,7 +38,7 @@ class JournalAppender:
 
     def write(self, batch: Batch) -> i64:
         """Write the batch's blocks, sync them if required, and return their size in bytes."""
-        size = sum(map(len, batch.chunks))
+        size = total_size(batch.chunks)
         if size > 0:
             if not self._is_small(batch, size):
                 self._small_batch_count = 0

@@ -5,15 +5,18 @@ This module is compiled because every journal batch calls into it several times.
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import fcntl
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
+from amqbroker.store.records import total_size
 
 # Maximum number of buffers per writev call (IOV_MAX) on all supported systems.
 CHUNKS_PER_WRITE_MAX: Final = 1024
@@ -27,6 +30,19 @@ CREATE_FLAGS: Final = os.O_RDWR | os.O_CREAT | os.O_EXCL
 COPY_BYTES: Final = 1024 * 1024
 # Errors from file systems that lack F_FULLFSYNC, such as network shares.
 NOT_SUPPORTED_ERRNOS: Final = (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL)
+# The flag of sync_file_range() that starts the writes without waiting for them.
+SYNC_FILE_RANGE_WRITE: Final = 2
+
+
+def _find_sync_file_range() -> Callable[[int, int, int, int], int] | None:
+    """Return Linux's sync_file_range(), which Python does not wrap, or None on other systems."""
+    function = getattr(ctypes.CDLL(None), "sync_file_range", None)
+    if function is not None:
+        function.argtypes = (ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint)
+    return function
+
+
+sync_file_range: Final = _find_sync_file_range()
 
 
 def sync_all(descriptor: int) -> None:
@@ -48,17 +64,25 @@ def sync_data(descriptor: int) -> None:
     getattr(os, "fdatasync", sync_all)(descriptor)
 
 
+def disk_error(error: OSError, path: Path | str, action: str, is_write: bool) -> DiskError:
+    """Convert an OSError into a DiskError that names the file."""
+    reason = os.strerror(error.errno) if error.errno else str(error)
+    failure = DiskFullError if is_write and error.errno in NO_SPACE_ERRNOS else DiskError
+    return failure(f"cannot {action} {path}: {reason}")
+
+
 @final
 class OsErrors:
     """A context manager that converts OSError into a DiskError naming the file.
 
     `contextlib.contextmanager` is avoided because its overhead would be as large as the cost of a
-    small write.
+    small write. Compiled code needs no calls at all for `try`, so the methods that every batch
+    uses call `disk_error` themselves.
     """
 
     __slots__ = ("_action", "_is_write", "_path")
 
-    def __init__(self, path: Path, action: str, *, is_write: bool = False) -> None:
+    def __init__(self, path: Path | str, action: str, *, is_write: bool = False) -> None:
         self._path = path
         self._action = action
         self._is_write = is_write
@@ -73,10 +97,7 @@ class OsErrors:
         trace: TracebackType | None,
     ) -> None:
         if isinstance(error, OSError):
-            reason = os.strerror(error.errno) if error.errno else str(error)
-            is_full = self._is_write and error.errno in NO_SPACE_ERRNOS
-            failure = DiskFullError if is_full else DiskError
-            raise failure(f"cannot {self._action} {self._path}: {reason}") from error
+            raise disk_error(error, self._path, self._action, self._is_write) from error
 
 
 @final
@@ -86,7 +107,7 @@ class OpenFile:
     def __init__(
         self,
         descriptor: int,
-        path: Path,
+        path: Path | str,
         *,
         overwrites: bool = False,
         restored_names: list[str] | None = None,
@@ -99,12 +120,14 @@ class OpenFile:
         self._next_link_check_at = time.monotonic() + LINK_CHECK_INTERVAL_S
 
     def write(self, chunks: list[bytes]) -> None:
-        with OsErrors(self._path, "write to", is_write=True):
+        try:
             if self._overwrites:
                 os.pwrite(self._descriptor, b"".join(chunks), 0)
                 return
             for start in range(0, len(chunks), CHUNKS_PER_WRITE_MAX):
                 _write_all(self._descriptor, chunks[start : start + CHUNKS_PER_WRITE_MAX])
+        except OSError as error:
+            raise disk_error(error, self._path, "write to", True) from error
 
     def write_with_padding(self, chunks: list[bytes], padding: int) -> int:
         """Write all chunks, followed by up to `padding` zero bytes for later writes to overwrite.
@@ -129,13 +152,18 @@ class OpenFile:
         with OsErrors(self._path, "truncate"):
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))
 
+    def start_writeback(self) -> None:
+        """Start writing the cached data to the device. The next `sync` reports any error."""
+        if sync_file_range is not None:
+            sync_file_range(self._descriptor, 0, 0, SYNC_FILE_RANGE_WRITE)
+
     def sync(self) -> None:
         """Block until all written data is durable.
 
         Periodically check that the file has not been deleted, since data written to an unlinked
         file is lost when the process exits.
         """
-        with OsErrors(self._path, "sync"):
+        try:
             sync_data(self._descriptor)
             now = time.monotonic()
             if now < self._next_link_check_at:
@@ -143,13 +171,15 @@ class OpenFile:
             self._next_link_check_at = now + LINK_CHECK_INTERVAL_S
             if os.fstat(self._descriptor).st_nlink > 0:
                 return
+        except OSError as error:
+            raise disk_error(error, self._path, "sync", False) from error
         # Some file systems do not maintain link counts, so check the path as well.
         if not os.path.lexists(self._path):
             if self._restored_names is None:
                 raise DiskError(f"{self._path} was deleted while in use")
             with OsErrors(self._path, "restore the deleted file"):
                 self._restore()
-            self._restored_names.append(self._path.name)
+            self._restored_names.append(Path(self._path).name)
 
     def _restore(self) -> None:
         """Copy the deleted file durably to its path, and continue with the copy."""
@@ -164,7 +194,7 @@ class OpenFile:
         finally:
             os.close(deleted)
         sync_all(self._descriptor)
-        directory = os.open(self._path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        directory = os.open(Path(self._path).parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             sync_all(directory)
         finally:
@@ -180,8 +210,7 @@ class OpenFile:
 
 def _write_all(descriptor: int, chunks: list[bytes]) -> None:
     written = os.writev(descriptor, chunks)
-    rest = sum(map(len, chunks)) - written
-    if rest == 0:
+    if written == total_size(chunks):
         return
     # Short write, caused by a full disk or a size limit. The next call raises the specific error.
     view = memoryview(b"".join(chunks))[written:]

@@ -7,6 +7,7 @@ the next startup removes any remains.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -160,7 +161,7 @@ class SegmentOutbox:
             for chunk in write.chunks:
                 budget += len(chunk)
         count: i64 = self._older_unlink_count if is_awaited else len(self.unlinks)
-        for name, size in list(self.unlinks.items())[:count]:
+        for name, size in list(islice(self.unlinks.items(), count)):
             if size > budget:
                 if budget > 0:
                     # The file exceeds the budget, so truncate it now and finish in later batches.

@@ -128,6 +128,9 @@ class FakeFile:
         self._disk.count_call(f"truncate {self._name}")
         inode.truncate(self._offset)
 
+    def start_writeback(self) -> None:
+        self._open()
+
     def sync(self) -> None:
         inode = self._open()
         self._disk.count_call(f"sync {self._name}")
