@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, final
 import anyio
 import anyio.to_thread
 from anyio.abc import TaskGroup
+from mypy_extensions import i64
 
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.core.broker import Broker
@@ -54,8 +55,12 @@ if TYPE_CHECKING:
 PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
 # The number of concurrent segment reads: enough to keep a disk busy.
 READ_THREADS: Final = 4
-# The maximum number of segment reads per turn that try the page cache before using a thread.
-CACHED_READS_PER_TURN: Final = 8
+# Segment reads try the page cache before they use a thread. A turn reads at most this much, and
+# leaves further reads to the next turn. Each read counts as at least READ_COST_BYTES.
+CACHED_READ_BYTES_PER_TURN: Final = 2 * 1024 * 1024
+READ_COST_BYTES: Final = 32 * 1024
+# After this many misses, all waiting reads use threads: opening an uncached file can block too.
+CACHE_MISSES_MAX: Final = 8
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -105,6 +110,7 @@ class Runner:
         self._read_at = read_at
         self._read_cached = read_cached
         self._read_uncached = read_uncached or read_at
+        self._waiting_reads: list[FileRead] = []
         self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
         self.loop = asyncio.get_running_loop()
         # The context in which every turn runs. A turn may be requested from a worker thread's
@@ -371,11 +377,8 @@ class Runner:
             self._link_sockets.serve()
         if self.after_turn_callback is not None:
             self.after_turn_callback()
-        for index, request in enumerate(node.take_reads()):
-            if isinstance(request, VerificationRead):
-                self.start(self._read_for_verification, request)
-            elif index >= CACHED_READS_PER_TURN or not self._try_cached_read(request):
-                self.start(self._read, request)
+        if self._waiting_reads or node.broker.memory.reads:
+            self._start_reads()
         for check in node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
             assert self._tasks is not None
             if check.request is None:
@@ -484,6 +487,27 @@ class Runner:
                     connection_id, seconds_since_activity(transport), self.now
                 )
         self.end_turn()
+
+    def _start_reads(self) -> None:
+        """Serve or start the oldest of the requested reads."""
+        waiting = self._waiting_reads
+        waiting.extend(self.node.take_reads())
+        budget: i64 = CACHED_READ_BYTES_PER_TURN
+        misses = 0
+        done = 0
+        for request in waiting:
+            if budget <= 0:
+                self.end_turn()
+                break
+            done += 1
+            if isinstance(request, VerificationRead):
+                self.start(self._read_for_verification, request)
+            elif misses < CACHE_MISSES_MAX and self._try_cached_read(request):
+                budget -= max(request.length, READ_COST_BYTES)
+            else:
+                misses += 1
+                self.start(self._read, request)
+        del waiting[:done]
 
     def _try_cached_read(self, request: FileRead) -> bool:
         """Try to serve a read from the page cache, without a thread. Return True on success."""
