@@ -135,6 +135,8 @@ class Node:
         if recovered is not None:
             record_startup_damage(self._broker, recovered)
         self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
+        # A copy of `relay.is_active`, which is slow to read because the relay is not compiled.
+        self.has_links = False
         self._link_definitions_version: i64 = -1
         self.verifier: Verifier | None = None
 
@@ -406,8 +408,10 @@ class Node:
         if self._link_definitions_version != broker.link_definitions_version:
             self._link_definitions_version = broker.link_definitions_version
             self.relay.on_definitions_changed()
-        if self.relay.is_active:
+            self.has_links = True
+        if self.has_links:
             self.relay.run_turn()
+            self.has_links = self.relay.is_active
         if broker.deferred_publishers and not broker.must_publishers_wait():
             broker.deferred_jobs.extend(broker.deferred_publishers)
             broker.deferred_publishers = []
@@ -492,7 +496,7 @@ class Node:
             done += 1
             if turn.work >= turn.work_max:
                 break
-        if self.relay.watchers:
+        if self.has_links and self.relay.watchers:
             self.relay.on_queues_served(queues)
         if done < len(queues):
             turn.scheduled_queues.extend(queues[done:])
@@ -522,7 +526,8 @@ class Node:
             for channel in channels:
                 channel.confirms_await_journal = False
                 channel.confirms_changed()
-        self._retry_closes()
+        if broker.closing_clients:
+            self._retry_closes()
         if broker.channels_awaiting_journal:
             waiting = broker.channels_awaiting_journal
             broker.channels_awaiting_journal = []
@@ -551,7 +556,7 @@ class Node:
             broker.channels_to_confirm
             or broker.deferred_jobs
             or (broker.turn.scheduled_queues and not self._is_cut_off())
-            or (self.relay.is_active and self.relay.has_work())
+            or (self.has_links and self.relay.has_work())
             or self._link_definitions_version != broker.link_definitions_version
             or (self._gateway is not None and self._gateway.nodes.pace.is_behind)
         ):
@@ -563,7 +568,7 @@ class Node:
     def next_deadline(self) -> float | None:
         """Return the time of the next timer or journal deadline, or None if there is none."""
         timer = self._broker.timers.next_deadline()
-        if self.relay.is_active and (timer is None or self.relay.deadline < timer):
+        if self.has_links and (timer is None or self.relay.deadline < timer):
             timer = self.relay.deadline
         held = None if self.cluster is None else self.cluster.deadline
         if held is not None and (timer is None or held < timer):
@@ -632,7 +637,7 @@ class Node:
         call.
         """
         clients = self._broker.clients_with_output
-        if self.relay.is_active:
+        if self.has_links:
             self.relay.on_client_output(clients)
         # Output for clients of other nodes is forwarded in the next turn.
         self._broker.clients_with_output = [client for client in clients if client.proxy_for]
@@ -702,9 +707,10 @@ class Node:
         if self._gateway is not None:
             self._gateway.publish_numbers.flush()
         if journal.is_idle():
-            caches, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
-            for cache in caches:
-                cache.write()
+            if self._broker.turn.dirty_caches:
+                caches, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
+                for cache in caches:
+                    cache.write()
             self._prepare_batch()
         if not journal.due(now):
             return None

@@ -87,9 +87,11 @@ class PendingChecks:
         self._requests: dict[str, LoginQueue] = {}
         # The number of running requests of each back end.
         self._running: dict[str, int] = {}
+        self.count = 0
 
     def add(self, host: str, user: str, check: PasswordCheck) -> None:
         """Enqueue a check for `user`, who connects from `host`."""
+        self.count += 1
         if check.request is None:
             self._hashes.add(host, user, check)
         else:
@@ -97,7 +99,10 @@ class PendingChecks:
 
     def take_hash(self) -> PasswordCheck | None:
         """Remove and return the next check that needs a hash, if there is one."""
-        return self._hashes.take()
+        check = self._hashes.take()
+        if check is not None:
+            self.count -= 1
+        return check
 
     def take_request(self) -> PasswordCheck | None:
         """Remove and return a request that may start. The caller must call `request_finished`."""
@@ -106,6 +111,7 @@ class PendingChecks:
             check = queue.take() if running < REQUESTS_MAX else None
             if check is not None:
                 self._running[source] = running + 1
+                self.count -= 1
                 return check
         return None
 

@@ -247,7 +247,8 @@ class DeadLettering(TimerTarget):
             if pending.copies_pending == 0 and pending.position == required_position:
                 self._settle_source(pending)
             done += 1
-        del self._unsynced_entries[:done]
+        if done > 0:
+            del self._unsynced_entries[:done]
 
     def entries(self) -> list[QueueEntry]:
         """Return the entries that are being dead-lettered. The list may contain duplicates."""

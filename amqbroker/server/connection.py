@@ -45,6 +45,8 @@ SLICE_BYTES: Final = 65_536
 # The size of one socket read. It equals libuv's read size, so that a fast publisher needs few
 # system calls.
 READ_BYTES: Final = 4 * SLICE_BYTES
+# A read up to this size may be a turn of its own (see runner.py).
+SHORT_READ_BYTES: Final = 4096
 # The longest time for which reading pauses after each full slice of input, if a publisher is faster
 # than its consumers. A publisher that sends less than SLICE_BYTES at a time is never paused.
 YIELD_S: Final = 0.001
@@ -121,6 +123,9 @@ class Connection:
     def buffer_updated(self, nbytes: int) -> None:
         """Split the received bytes into slices and pass the first slice to the node."""
         data = self._runner.read_buffer[:nbytes]
+        if nbytes <= SHORT_READ_BYTES:
+            self._runner.on_short_read(self, data.tobytes())
+            return
         if nbytes <= SLICE_BYTES or self._runner.node.awaits_large_frame(self.id):
             self._slices = [data.tobytes()]
         else:
@@ -129,9 +134,7 @@ class Connection:
         # Also pause after a large read. Otherwise libuv would read this socket up to 32 more times
         # before serving another one.
         if self._feed_slice() or nbytes > SLICE_BYTES:
-            self._runner.paused_connections[self.id] = self
-            if self._transport is not None:
-                self._transport.pause_reading()
+            self.pause_reading()
 
     def eof_received(self) -> bool:
         """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
@@ -214,6 +217,12 @@ class Connection:
         self.flush()
 
     # Methods called by the runner.
+
+    def pause_reading(self) -> None:
+        """Stop reading from the socket until the runner calls `continue_reading`."""
+        self._runner.paused_connections[self.id] = self
+        if self._transport is not None:
+            self._transport.pause_reading()
 
     def continue_reading(self) -> None:
         """Pass the next pending slice to the node, or resume reading if there is none."""

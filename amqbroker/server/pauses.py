@@ -100,6 +100,13 @@ class Pauses:
         if now - self._cpu_read_at > CPU_READ_INTERVAL_S:
             self._start_cpu_period(now)
 
+    def preceding_idle_s(self) -> float:
+        """Return the time between the last turn and the current activity, or 0 unless that activity
+        is the first of its turn.
+        """
+        is_first = self._activity_started_at == self._started_at
+        return self._started_at - self._turn_ended_at if is_first else 0.0
+
     def tick(self) -> None:
         """Record a pause if this call is late. Call it again `TICK_S` later."""
         now = self._clock()

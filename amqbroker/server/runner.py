@@ -5,6 +5,9 @@ its deferred work, and the runner starts the next journal batch, writes the outp
 checks and emits log lines. Only one batch is written at a time; records that arrive during its
 fsync form the next batch.
 
+A short read that wakes an idle event loop is rarely followed by another in the same iteration. Its
+turn therefore ends at once, which saves the trip through the event loop's list of callbacks.
+
 This is the only place that catches arbitrary exceptions from the core. An exception while handling
 a client's input is a bug that closes only that connection (with 541, as RabbitMQ does when a
 channel crashes). An exception elsewhere in a turn stops the node, because a node in an unknown
@@ -61,6 +64,8 @@ CACHED_READ_BYTES_PER_TURN: Final = 2 * 1024 * 1024
 READ_COST_BYTES: Final = 32 * 1024
 # After this many misses, all waiting reads use threads: opening an uncached file can block too.
 CACHE_MISSES_MAX: Final = 8
+# A busy event loop gets from one turn to the next read in less than this time.
+IDLE_MIN_S: Final = 0.000_015
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -134,6 +139,9 @@ class Runner:
         # True once shutdown has begun to write the last journal records.
         self.is_stopping = False
         self._is_turn_scheduled = False
+        # Compiled code would otherwise look up and bind these methods in every turn.
+        self._call_soon = self.loop.call_soon
+        self._turn_callback = self._run_turn
         self._yield_timer: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_deadline = 0.0
@@ -197,6 +205,20 @@ class Runner:
 
     def on_data_received(self, connection_id: int, data: bytes) -> None:
         """Pass a client's input to the node."""
+        self._pass_input(connection_id, data)
+        self.end_turn()
+
+    def on_short_read(self, connection: Connection, data: bytes) -> None:
+        """Pass a short read to the node, and end the turn at once if the event loop was idle."""
+        self._pass_input(connection.id, data)
+        if self.node.must_pause(connection.id):
+            connection.pause_reading()
+        if self._is_turn_scheduled or self.pauses.preceding_idle_s() < IDLE_MIN_S:
+            self.end_turn()
+        else:
+            self._context.run(self._turn_callback)
+
+    def _pass_input(self, connection_id: int, data: bytes) -> None:
         self.pauses.switch_to(CLIENT_INPUT, connection_id)
         self._bursts.record_traffic(connection_id, len(data))
         try:
@@ -204,7 +226,6 @@ class Runner:
         except Exception:
             logger.exception("an internal error closed a connection: please report this as a bug")
             self.node.client_failed(connection_id, self.now)
-        self.end_turn()
 
     def eof_received(self, connection_id: int) -> bool:
         """Report the peer's EOF to the node, and return whether output for the peer remains."""
@@ -340,7 +361,7 @@ class Runner:
         """Schedule the end of the turn, which runs once all readable sockets have been read."""
         if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
-            self.loop.call_soon(self._run_turn, context=self._context)
+            self._call_soon(self._turn_callback, context=self._context)
 
     def _run_turn(self) -> None:
         self._is_turn_scheduled = False
@@ -365,27 +386,19 @@ class Runner:
             self.disk_check_requested.set()
         self._start_batch(now)
         self._bursts.end_turn()
-        for index, connection_id in enumerate(node.outputs()):
-            connection = self.connections.get(connection_id)
-            if connection is None:
-                continue
-            if index < CALLS_PER_ROUND:
-                connection.flush()
-            else:
-                self._flushes.defer(connection.flush)
-        if node.relay.is_active:
+        if node.broker.clients_with_output:
+            self._flush_outputs()
+        if node.has_links:
             self._link_sockets.serve()
         if self.after_turn_callback is not None:
             self.after_turn_callback()
         if self._waiting_reads or node.broker.memory.reads:
             self._start_reads()
-        for check in node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
-            assert self._tasks is not None
-            if check.request is None:
-                self._running_hashes += 1
-            start(self._tasks, self._check_password, check)
-        for line in node.take_log_lines():
-            write_line(line)
+        if node.broker.authenticators.pending_checks.count > 0:
+            self._start_password_checks()
+        if node.broker.turn.log_lines:
+            for line in node.take_log_lines():
+                write_line(line)
         if self.paused_connections:
             self._resume_readers(now)
         if node.has_work():
@@ -397,6 +410,16 @@ class Runner:
         deadline = node.next_deadline()
         if deadline is not None and (self._timer is None or deadline < self._timer_deadline):
             self._set_timer(deadline)
+
+    def _flush_outputs(self) -> None:
+        for index, connection_id in enumerate(self.node.outputs()):
+            connection = self.connections.get(connection_id)
+            if connection is None:
+                continue
+            if index < CALLS_PER_ROUND:
+                connection.flush()
+            else:
+                self._flushes.defer(connection.flush)
 
     def _resume_readers(self, now: float) -> None:
         node = self.node
@@ -426,7 +449,7 @@ class Runner:
         if batch is None:
             return
         # Peers and links are not counted as clients, but would wait for the event loop too.
-        if extends_backlog and is_sole_burst and node.cluster is None and not node.relay.is_active:
+        if extends_backlog and is_sole_burst and node.cluster is None and not node.has_links:
             batch.may_block = True
         self._write(batch, self._batch_written)
 
@@ -539,6 +562,13 @@ class Runner:
         else:
             self.node.messages_read(request, data, "", self.now)
         self.end_turn()
+
+    def _start_password_checks(self) -> None:
+        for check in self.node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
+            assert self._tasks is not None
+            if check.request is None:
+                self._running_hashes += 1
+            start(self._tasks, self._check_password, check)
 
     async def _check_password(self, check: PasswordCheck) -> None:
         is_valid = await run_check(check, self._password_limiter)
