@@ -36,6 +36,7 @@ from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import FileRead
+from amqbroker.server.ack_wait import AckWait
 from amqbroker.server.authentication import repeat_until_authorized, run_check
 from amqbroker.server.bursts import Bursts
 from amqbroker.server.connection import READ_BYTES, YIELD_S
@@ -66,6 +67,8 @@ READ_COST_BYTES: Final = 32 * 1024
 CACHE_MISSES_MAX: Final = 8
 # A busy event loop gets from one turn to the next read in less than this time.
 IDLE_MIN_S: Final = 0.000_015
+# uvloop rounds a shorter delay to zero, which would make the event loop spin.
+TIMER_RESOLUTION_S: Final = 0.001
 
 T = TypeVar("T")
 Work = TypeVar("Work")
@@ -147,6 +150,8 @@ class Runner:
         self._timer_deadline = 0.0
         self._batch: Batch | None = None
         self._bursts = Bursts()
+        self._ack_wait = AckWait(node.broker)
+        self._ack_timer: asyncio.TimerHandle | None = None
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
         self._running_hashes = 0
         self._tasks: TaskGroup | None = None
@@ -435,7 +440,11 @@ class Runner:
     # The journal.
 
     def _start_batch(self, now: float) -> None:
+        self._ack_wait.observe(now, self._batch is not None)
         if self._batch is not None:
+            return
+        was_waiting = self._ack_wait.is_waiting
+        if self._waits_for_acks(now):
             return
         node = self.node
         extends_backlog = node.broker.memory.is_backlog_growing and not self.is_stopping
@@ -447,11 +456,29 @@ class Runner:
         is_sole_burst = self._bursts.start_batch()
         batch = self._batch = node.take_batch(now)
         if batch is None:
+            if was_waiting:
+                # The messages were acknowledged. Confirm them now instead of in another turn.
+                node.end_turn(now)
             return
         # Peers and links are not counted as clients, but would wait for the event loop too.
         if extends_backlog and is_sole_burst and node.cluster is None and not node.has_links:
             batch.may_block = True
         self._write(batch, self._batch_written)
+
+    def _waits_for_acks(self, now: float) -> bool:
+        """Return whether the next batch waits for acknowledgements, and time that wait."""
+        is_waiting = not self.is_stopping and self._ack_wait.postpones(now)
+        if is_waiting and self._ack_timer is None:
+            delay_s = max(self._ack_wait.deadline - now, TIMER_RESOLUTION_S)
+            self._ack_timer = self.loop.call_later(delay_s, self._on_ack_timeout)
+        elif not is_waiting and self._ack_timer is not None:
+            self._ack_timer.cancel()
+            self._ack_timer = None
+        return is_waiting
+
+    def _on_ack_timeout(self) -> None:
+        self._ack_timer = None
+        self.end_turn()
 
     def _batch_written(self, error: Exception | None) -> None:
         batch = self._batch
