@@ -315,3 +315,36 @@ def test_a_control_command_reports_a_failed_journal_write(
     text = "the change was made, but will not survive a restart: the disk is full"
     assert answer["error"] == {"code": "failed", "text": text}
     assert again["error"] == {"code": "not-found", "text": "there is no queue 'q' in vhost '/'"}
+
+
+def test_cached_segments_are_read_without_threads():
+    per_turn = runner.CACHED_READ_BYTES_PER_TURN // runner.READ_COST_BYTES
+    node = MemoryNode()
+    ch = node.channel()
+    names = [f"q{number}" for number in range(per_turn + 10)]
+    node.broker.memory.bytes_max = 0
+    for name in names:
+        ch.declare_queue(name)
+        ch.publish(bytes(1000), key=name)
+    lines = [node.queue(name).line for name in names]
+    assert all(line.ready.on_disk_count == 1 for line in lines)
+    node.is_unfinished = True
+    node.broker.memory.bytes_max = 1 << 30
+    for line in lines:
+        line.read_ahead(True, False)
+    loaded = []
+
+    async def no_thread(*_):
+        raise AssertionError
+
+    async def run():
+        edge = runner.Runner(node.node, lambda *_: None, no_thread, node._disk.read_at)
+        edge.end_turn()
+        for _ in range(2):
+            await edge.wait_turn()
+            loaded.append(sum(line.is_head_loaded() for line in lines))
+        edge.halt()
+
+    anyio.run(run)
+    assert loaded[0] >= per_turn
+    assert loaded[1] == len(names)
