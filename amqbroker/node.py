@@ -277,6 +277,7 @@ class Node:
             f"the journal cannot be written: {reason}. Publishers are blocked, and the broker "
             "confirms no more messages; all confirmed ones are on disk. Repair the disk"
             f"{remedy}",
+            event="disk_failed",
         )
         for channel in broker.channels_with_pending_confirms:
             channel.confirms_await_journal = False

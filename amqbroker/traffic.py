@@ -69,6 +69,10 @@ class History:
             del rows[:expired]
         return is_new
 
+    def first_known(self) -> int:
+        """Return the number of the oldest retained sample, or 0 if none has been discarded."""
+        return 0 if self._started_at_zero or not self._rows else self._sample_numbers[0]
+
     def value_at(self, sample_number: i64, index: i64) -> i64:
         """Return the value of counter `index` in the given sample.
 

@@ -363,6 +363,18 @@ tracing:
   # The number of messages that this node traces per second.
   messages_per_second_max: 200
 
+# The charts and the event log, which each node keeps in its data directory.
+history:
+  # Number of days for which charts are kept.
+  chart_days: 7
+  # Maximum disk space for charts. If it is too small for one value per busy queue and minute, the values cover longer intervals.
+  # 0 stores no charts.
+  chart_bytes_max: 128MiB
+  # Number of days for which events are kept.
+  event_days: 30
+  # Maximum disk space for events. Half of it is for routine events, such as declarations. 0 turns the event log off.
+  event_bytes_max: 32MiB
+
 # Logs go to standard error.
 log:
   # debug, info, warning or error.

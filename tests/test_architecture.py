@@ -43,6 +43,7 @@ LAYERS = (
     ("amqbroker.node",),
     (
         *("amqbroker.admin", "amqbroker.api", "amqbroker.server"),
+        "amqbroker.history",
         *("amqbroker.store.backup", "amqbroker.store.files", "amqbroker.store.uncached_reads"),
         *("amqbroker.store.open_file", "amqbroker.store.writer"),
         *("amqbroker.cli", "amqbroker.__main__"),
@@ -81,6 +82,7 @@ THIRD_PARTY = {
     ],
     "msgspec": [
         *("amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"),
+        "amqbroker.history.event_search",
         # For immutable records: defining a frozen dataclass adds a millisecond to every start.
         *("amqbroker.transfer", "amqbroker.management.links"),
     ],
@@ -100,7 +102,7 @@ THIRD_PARTY = {
     "yaml": ["amqbroker.config"],
     "anyio": [
         *("amqbroker.admin", "amqbroker.api", "amqbroker.server", "amqbroker.testing"),
-        *("amqbroker.store.files", "amqbroker.store.writer"),
+        *("amqbroker.store.files", "amqbroker.store.writer", "amqbroker.history"),
     ],
     "kazoo": [
         "amqbroker.cluster.membership.zookeeper",

@@ -29,10 +29,14 @@ import asyncio
 import json
 import logging
 import os
+import pwd
 import re
 import socket
+import struct
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final, final
 
@@ -40,13 +44,17 @@ import anyio
 import anyio.lowlevel
 
 from amqbroker.admin.address import CONTROL_VERSION, socket_address
+from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.registry import Commands, Result, Rows, next_rows
+from amqbroker.core.audit import Actor
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.store.disk import SOCKET_NAME
 
 # Large enough to import the definitions of 100,000 queues in one request.
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
 CLIENTS_MAX: Final = 64
+# The process, user and group ids that SO_PEERCRED returns.
+UCRED: Final = struct.Struct("iII")
 
 BAD_REQUEST: Final = "bad-request"
 UNKNOWN_VERSION: Final = "unknown-version"
@@ -165,6 +173,7 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
         assert task is not None
+        ACTOR.set(_actor_of(writer.get_extra_info("socket")))
         with anyio.CancelScope() as scope:
             self._clients[task] = scope
             try:
@@ -206,6 +215,24 @@ class ControlServer:
                 await _send(writer, encode_error_response(request.id, error))
             else:
                 await _send(writer, encode_response(request.id, result=result))
+
+
+def _actor_of(client: socket.socket) -> Actor:
+    """Identify a client by its system user and its process, where the system reports them."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            credentials = client.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size)
+            pid, uid, _ = UCRED.unpack(credentials)
+            return Actor("ctl", _system_user(uid), f"local process {pid}")
+    return Actor("ctl", "", "local process")
+
+
+@cache
+def _system_user(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
 
 
 async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: Rows) -> Result:

@@ -9,7 +9,8 @@ arguments against the annotations, fills in the defaults, and calls it with keyw
 
 Parameter names, types and defaults are therefore part of the control protocol (tests/promises).
 An optional parameter that a later release added is annotated with `Since`, so that the dispatcher
-can hide it from older nodes.
+can hide it from older nodes. Running a command is an event in the event log, unless audit.py
+declares otherwise.
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ from enum import Enum
 from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
 
+from amqbroker.admin import audit
+from amqbroker.core.audit import Actor, Event
 from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 
@@ -190,6 +193,8 @@ class Commands:
         self._commands: dict[str, Command] = {}
         # Forwards commands to other nodes of the cluster. None on a standalone broker.
         self.forwarder: Forwarder | None = None
+        # Adds an event to the event log.
+        self.recorder: Callable[[Event], None] | None = None
         # Called with the name of each command that starts on this node.
         self.on_start: Callable[[str], None] | None = None
 
@@ -224,6 +229,42 @@ class Commands:
 
         `node` selects the node for a command that is declared with On.NAMED_NODE.
         """
+        command, actor = self._commands.get(name), audit.ACTOR.get()
+        if command is None or actor is None:
+            return await self._run_anywhere(name, given, node)
+        arguments = command.check(given)
+        # The commands that this one runs are not events of their own.
+        token = audit.ACTOR.set(None)
+        outcome: Result = {"error": CANCELLED}
+        try:
+            response = await self._run_anywhere(name, arguments, node)
+            outcome = {} if isinstance(response, Rows) else response
+            return response
+        except Exception as error:
+            outcome = {"error": error.code if isinstance(error, ManagementError) else FAILED}
+            raise
+        finally:
+            audit.ACTOR.reset(token)
+            self._record(command, actor, arguments, outcome, node)
+
+    def _record(
+        self, command: Command, actor: Actor, arguments: Arguments, outcome: Result, node: str
+    ) -> None:
+        is_event = audit.is_recorded(command.name, arguments)
+        if self.recorder is None or not is_event or outcome.get("error") in audit.UNRECORDED_ERRORS:
+            return
+        specs = command.parameters
+        given = {name: value for name, value in arguments.items() if value != specs[name].default}
+        if node and command.on is On.NAMED_NODE:
+            given["node"] = node
+        runs_on_queue = command.on is On.LEADER
+        self.recorder(
+            audit.command_event(command.name, actor, given, outcome, runs_on_queue=runs_on_queue)
+        )
+
+    async def _run_anywhere(
+        self, name: str, given: Mapping[str, object], node: str
+    ) -> Result | Rows:
         command = self._commands.get(name)
         if self.forwarder is not None and command is not None:
             given = command.check(given)

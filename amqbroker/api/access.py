@@ -20,13 +20,14 @@ import anyio
 from amqbroker.api.http import ApiError, not_authorised
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import ADMINISTRATOR, User
+from amqbroker.core import audit
 from amqbroker.core.broker import Broker
 from amqbroker.core.requesters import login_refusal
 from amqbroker.server.authentication import authenticate
 
-MANAGEMENT: Final = "management"
-POLICYMAKER: Final = "policymaker"
-MONITORING: Final = "monitoring"
+MANAGEMENT: Final = audit.MANAGEMENT
+POLICYMAKER: Final = audit.POLICYMAKER
+MONITORING: Final = audit.MONITORING
 TAGS: Final = (MANAGEMENT, POLICYMAKER, MONITORING, ADMINISTRATOR)
 
 # The maximum number of pending password checks per back end.

@@ -15,6 +15,7 @@ from amqbroker.api import (
     administration,
     attention,
     connections,
+    history,
     links,
     messages,
     nodes,
@@ -93,6 +94,9 @@ _BINDINGS_PATH: Final = "bindings/{vhost}/e/{source}/{kind}/{destination}"
 ROUTES: Final[list[Route]] = [
     Route("overview", MANAGEMENT, GET=nodes.overview),
     Route("attention", MANAGEMENT, GET=attention.attention),
+    Route("events", MANAGEMENT, GET=history.events),
+    *_list_routes("history", MANAGEMENT, history.history),
+    Route("history/{vhost}/{name}", MANAGEMENT, GET=history.history),
     Route("cluster-name", MANAGEMENT, GET=nodes.get_cluster_name),
     Route("cluster-name", ADMINISTRATOR, PUT=nodes.put_cluster_name),
     Route("nodes", MONITORING, GET=nodes.nodes),

@@ -16,6 +16,7 @@ from urllib.parse import parse_qsl, unquote
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.registry import Commands
 from amqbroker.api import nodes, routes, single_sign_on
@@ -32,6 +33,7 @@ from amqbroker.api.sockets import HttpConnections, WrongPortWarner
 from amqbroker.api.static_files import static_file, static_file_headers
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
 from amqbroker.auth.users import INTERNAL
+from amqbroker.core.audit import Actor
 from amqbroker.server.runner import Runner
 
 # The maximum number of requests handled concurrently for the users of one back end. Further
@@ -206,6 +208,10 @@ class HttpServer:
     async def _run_handler(
         self, handler: Handler, api_request: Request, audit_text: str, host: str
     ) -> Response | DeferredResponse:
+        if api_request.method != GET:
+            via = "ui" if WEB_UI_HEADER in api_request.headers else "http"
+            ACTOR.set(Actor(via, api_request.user.name, host))
+
         async def handle() -> Response | DeferredResponse:
             async with self._request_slots[api_request.user.source]:
                 # The request may have waited for its body or for this slot.

@@ -151,6 +151,7 @@ def _convert_in_place(path: Path, keyring: Keyring | None, new: Keyring | None) 
         with _progress_bar(conversion) as progress:
             convert_in_place(disk, conversion, progress)
         lines = [f"{path}: {format_size(conversion.total_bytes)}, {_form(new)}"]
+    lines += _convert_history(path, path, keyring, new)
     if foreign := _foreign_files(disk):
         lines.append(f"Not converted, so possibly in plaintext: {', '.join(foreign)}")
     if new is None:
@@ -176,7 +177,8 @@ def _convert_to(
         with _progress_bar(conversion) as progress:
             for size in conversion.write_to(copy):
                 progress(size)
-    lines = [f"{target}: {format_size(conversion.total_bytes)}, {_form(new)}"]
+        notes = _convert_history(source, staging, keyring, new)
+    lines = [f"{target}: {format_size(conversion.total_bytes)}, {_form(new)}", *notes]
     if omitted := _foreign_files(disk):
         lines.append(f"Not copied: {', '.join(omitted)}")
     lines += [
@@ -185,6 +187,19 @@ def _convert_to(
         if name.startswith(SET_ASIDE_PREFIX)
     ]
     return [*lines, f"Start the broker on the copy, and then delete {source}."]
+
+
+def _convert_history(
+    source: Path, target: Path, keyring: Keyring | None, new: Keyring | None
+) -> list[str]:
+    """Convert the charts and events, and report the files that are unreadable."""
+    from amqbroker.history.files import convert_history
+    from amqbroker.store.disk import HISTORY_DIRECTORY
+    from amqbroker.store.open_file import OsErrors
+
+    with OsErrors(target / HISTORY_DIRECTORY, "convert"):
+        unreadable = convert_history(source, target, keyring, new)
+    return [f"Unreadable history, not converted: {', '.join(unreadable)}"] if unreadable else []
 
 
 def _conversion(disk: Disk, keyring: Keyring | None, new: Keyring | None) -> Conversion:

@@ -65,13 +65,13 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
         keyring = _keyring_for(path, config_file)
         report = inspect_directory(RealDisk(path), keyring)
         if as_json:
-            _print_report_as_json(path, report)
+            _print_report_as_json(path, report, keyring)
         elif report.refusal and _lacks_key(path, keyring):
             # The rest of the report would describe the unreadable files as empty.
             _echo(f"The node would refuse to start: {report.refusal}")
             _echo("If that key was retired, it is in the .retired file beside the key file.")
         else:
-            _print_report_as_text(path, report)
+            _print_report_as_text(path, report, keyring)
     if report.problems or report.refusal:
         raise SystemExit(EXIT_FAILED)
 
@@ -330,7 +330,8 @@ def _shutdown_state(report: DirectoryReport) -> str:
     return "clean" if report.recovered.clean or not report.files else "unclean"
 
 
-def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
+def _print_report_as_json(path: Path, report: DirectoryReport, keyring: Keyring | None) -> None:
+    from amqbroker.history.files import describe_files
     from amqbroker.store.features import feature_names
     from amqbroker.store.records import format_version
 
@@ -371,6 +372,8 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
     queues = _queue_totals(report)
     for queue in queues:
         print_json("queue", **_queue_fields(queue, names))
+    for each, blocks in describe_files(path, keyring):
+        print_json("history", file=each.path.name, size=each.size, key=each.key_id, blocks=blocks)
     for name in report.unknown_files:
         print_json("other", file=name)
     for kind, problems in (("note", report.notes), ("problem", report.problems)):
@@ -389,7 +392,7 @@ def _print_report_as_json(path: Path, report: DirectoryReport) -> None:
     )
 
 
-def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
+def _print_report_as_text(path: Path, report: DirectoryReport, keyring: Keyring | None) -> None:
     from amqbroker.store.features import feature_names
     from amqbroker.store.records import SNAPSHOT_NAME, SNAPSHOT_NEW_NAME, format_version
 
@@ -414,6 +417,7 @@ def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
         _echo(f"  {file.name:<22} {format_size(file.size):>11}  {contents}")
     _print_segments(report)
     _print_queues(report)
+    _print_history(path, keyring)
     if report.unknown_files:
         _echo("\nUnrecognized files (ignored): " + ", ".join(report.unknown_files))
     for title, problems in (
@@ -432,6 +436,19 @@ def _print_report_as_text(path: Path, report: DirectoryReport) -> None:
         _echo(f"\nFound {format_count(len(report.problems), 'error')}.")
     else:
         _echo("\nNo damage found.")
+
+
+def _print_history(path: Path, keyring: Keyring | None) -> None:
+    """Summarize the charts and events. Their damage does not make a directory unsound."""
+    from amqbroker.history.files import describe_files
+
+    files = list(describe_files(path, keyring))
+    if files:
+        size = format_size(sum(file.size for file, _ in files))
+        readable = format_count(sum(blocks for _, blocks in files), "readable block")
+        _echo(f"\nHistory: {format_count(len(files), 'file')}, {size}, {readable}")
+    if unreadable := [file.path.name for file, blocks in files if not blocks]:
+        _echo(f"  unreadable, and ignored: {', '.join(unreadable)}")
 
 
 def _print_segments(report: DirectoryReport) -> None:

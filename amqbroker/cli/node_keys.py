@@ -20,6 +20,7 @@ from amqbroker.cli.common import (
 from amqbroker.cli.convert import load_keyring_or_exit, refuse_half_converted
 from amqbroker.cli.key_file import KeyFile
 from amqbroker.cli.output import printable
+from amqbroker.history.files import history_bytes_by_key
 from amqbroker.server.keys import key_file_warning
 from amqbroker.store.directory import DAMAGED_SUFFIX, SET_ASIDE_PREFIX, read_directory
 from amqbroker.store.features import ENCRYPTION
@@ -77,6 +78,7 @@ class NodeKeys:
         places = {"the data directory": self.stored_keys()}
         if places["the data directory"]:
             places["damaged files"] = bytes_by_key(RealDisk(self.path), DAMAGED_SUFFIX)
+        places["the history"] = history_bytes_by_key(self.path)
         for path in sorted(self.path.glob(f"{SET_ASIDE_PREFIX}*/")):
             places[path.name] = _encrypted_bytes(path)
         needs: dict[str, list[str]] = {}

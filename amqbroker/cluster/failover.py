@@ -28,6 +28,7 @@ from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.cluster.replication.replacements import has_replica
 from amqbroker.core import definitions
+from amqbroker.core.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.broker import Broker
 from amqbroker.core.orphans import adopt_orphans
 from amqbroker.queues.entry import QueueEntry
@@ -103,6 +104,7 @@ class Failover:
             if self.is_leader(placement) and self._repairs.may_lead(queue):
                 is_source = self._nodes.own_id in before.sources()
                 self._take_over(queue, placement, not is_source or self._repairs.is_damaged(queue))
+                self._record_takeover(queue, before)
         elif led is not None:
             led.update_placement(placement)
         if queue.role == REMOTE_LEADER:
@@ -117,6 +119,12 @@ class Failover:
         self._queue_leaders.lead(queue, placement)
         self._new_leader.begin(queue, placement.term, is_forced=is_forced)
         self._repairs.began_leading(queue)
+
+    def _record_takeover(self, queue: Queue, before: Placement) -> None:
+        if queue.vhost is not None and before.leader != self._nodes.own_id:
+            details: dict[str, object] = {"from": self._nodes.name_of(before.leader)}
+            event = queue_event(LEADER_CHANGED, BROKER, queue.vhost.name, queue.name, details, True)
+            self._broker.events.record(event)
 
     def definitions_applied(self, version: Version) -> None:
         """Send buffered publishes and client state to each new queue leader, now that all

@@ -29,6 +29,7 @@ SETTINGS_NEEDING_RESTART: Final = (
     *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",
     "definitions.file",
+    "history.chart_bytes_max",
     "listeners",
     "store.journal_file_size_bytes",
     "store.settle_delay_ms",

@@ -458,6 +458,15 @@ class Tracing(Struct, frozen=True, forbid_unknown_fields=True):
     messages_per_second_max: Annotated[int, Meta(ge=1, le=5000)] = 200
 
 
+class History(Struct, frozen=True, forbid_unknown_fields=True):
+    """The retention periods and disk budgets of the charts and the event log. 0 bytes is off."""
+
+    chart_days: Annotated[int, Meta(ge=1, le=366)] = 7
+    chart_bytes_max: Annotated[int, Meta(ge=0, le=4_294_967_296, extra=SIZE)] = 134_217_728
+    event_days: Annotated[int, Meta(ge=1, le=366)] = 30
+    event_bytes_max: Annotated[int, Meta(ge=0, le=4_294_967_296, extra=SIZE)] = 33_554_432
+
+
 class Log(Struct, frozen=True, forbid_unknown_fields=True):
     """The level and format of the log, which is written to standard error."""
 
@@ -494,6 +503,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     management: Management = field(default_factory=Management)
     links: Links = field(default_factory=Links)
     tracing: Tracing = field(default_factory=Tracing)
+    history: History = field(default_factory=History)
     log: Log = field(default_factory=Log)
 
     def https(self) -> Tls:

@@ -19,6 +19,7 @@ from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
 from amqbroker.core.alarms import Alarms, format_megabytes
+from amqbroker.core.audit import BROKER, DELETE_QUEUE, node_event
 from amqbroker.core.cleanup import Cleanup
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
@@ -163,6 +164,8 @@ class Broker:
         self.alarms.needs_notification = True
         event = "alarm.set" if self.alarm_reason else "alarm.cleared"
         self.events.emit(event, {"reason": self.alarm_reason or before})
+        cause: dict[str, object] = {"reason": self.alarm_reason or before}
+        self.events.record(node_event(event.replace(".", "_"), cause))
         if self.alarm_reason:
             self.alarms.remote_cause_text = self.alarms.describe_other_nodes()
             self.alarms.failure_text = self.alarms.describe_failure(self.journal.broken)
@@ -395,9 +398,14 @@ class Broker:
             return
         self.mark_queue_used(vhost, queue)
         if queue.auto_delete and queue.consumers.had_consumer and not queue.consumers.all:
-            self.delete_queue(vhost, queue)
+            self.delete_unused_queue(vhost, queue, "its last consumer left")
         else:
             queue.wake()
+
+    def delete_unused_queue(self, vhost: VirtualHost, queue: Queue, reason: str) -> None:
+        """Delete a queue although nobody has asked for it, and record the reason."""
+        count, _ = self.delete_queue(vhost, queue)
+        self.events.record_removal(DELETE_QUEUE, BROKER, vhost.name, queue, count, reason)
 
     def mark_queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
         """Reset the queue's idle timeout, for example after queue.declare or basic.get."""
@@ -444,4 +452,4 @@ class QueueExpiry(IdleTimeout):
         self._vhost = vhost
 
     def expire(self) -> None:
-        self._broker.delete_queue(self._vhost, self.queue)
+        self._broker.delete_unused_queue(self._vhost, self.queue, "it expired")

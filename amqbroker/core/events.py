@@ -5,13 +5,17 @@ This is a topic exchange in the virtual host `/`. The routing key names the even
 empty. No message is built while the exchange has no bindings. Connection events are in
 sessions/events.py.
 
+`Events` also passes the entries of the event log (audit.py) to the I/O layer.
+
 Source: the rabbitmq_event_exchange plugin.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast, final
 
+from amqbroker.core.audit import BROKER, Actor, Event, is_permanent, is_removal_notable, queue_event
 from amqbroker.core.definitions import encode_short_string
 from amqbroker.core.vhost import EVENT_VHOST
 from amqbroker.exchanges.base import QUEUE, Binding, Exchange, Table
@@ -34,6 +38,26 @@ class Events:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        self.recorder: Callable[[Event], None] | None = None
+
+    # The event log.
+
+    def record(self, event: Event) -> None:
+        """Add an event to the event log, if the node has one."""
+        recorder = self.recorder
+        if recorder is not None:
+            recorder(event)
+
+    def record_removal(
+        self, action: str, actor: Actor, vhost: str, queue: Queue, messages: int, reason: str = ""
+    ) -> None:
+        """Record the deletion or purge of a queue, unless it is temporary."""
+        if is_removal_notable(queue, actor, messages):
+            details: dict[str, object] = {"messages": messages}
+            if reason:
+                details["reason"] = reason
+            is_routine = actor is BROKER or not is_permanent(queue)
+            self.record(queue_event(action, actor, vhost, queue.name, details, is_routine))
 
     # Topology events.
 

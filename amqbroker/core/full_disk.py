@@ -53,6 +53,7 @@ def on_disk_full(broker: Broker, reason: str) -> None:
         log.ERROR,
         f"the disk is full: {reason}. Free some space. Until then publishers are blocked; their "
         "messages are not lost, and are confirmed once space is available",
+        event="disk_full",
     )
     broker.alarms.disk_full = True
     broker.alarms_changed()

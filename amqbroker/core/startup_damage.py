@@ -64,6 +64,7 @@ def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool
             "the journal was damaged, so these queues without another replica may have lost "
             f"messages: {', '.join(names[:NAMES_MAX])}{more}. Segments whose records are lost are "
             f"kept in {SEGMENTS_DIRECTORY}/ with the suffix .damaged",
+            event="messages_lost",
         )
 
 

@@ -94,19 +94,23 @@ def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem:
         return
     remedy = REPAIR_ADVICE if is_repairable else ""
     text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
-    turn.log(log.ERROR, text, queue=queue.name)
+    turn.log(log.ERROR, text, queue=queue.name, event="damage_found")
 
 
 def report_damaged_file(turn: Turn, name: str, problem: str) -> None:
     """Log and count a damaged file whose contents are also in memory."""
     turn.damage.found_count += 1
-    turn.log(log.ERROR, f"{name}, {problem}. The broker repairs it from memory. Check the disk")
+    turn.log(
+        log.ERROR,
+        f"{name}, {problem}. The broker repairs it from memory. Check the disk",
+        event="damage_found",
+    )
 
 
 def report_repaired_file(turn: Turn, name: str) -> None:
     """Log and count a file that has been written again or is no longer needed."""
     turn.damage.repair_count += 1
-    turn.log(log.WARNING, f"the damaged file {name} has been replaced")
+    turn.log(log.WARNING, f"the damaged file {name} has been replaced", event="repaired")
 
 
 def report_repaired_journal(turn: Turn) -> None:

@@ -34,7 +34,7 @@ def import_file(broker: Broker, file: str) -> None:
     errors = importer.problems + importer.failures
     if errors:
         raise DefinitionsError("\n".join(f"{file}: {line}" for line in truncate_lines(errors)))
-    log_import(broker, importer)
+    log_import(broker, importer, event="import_definitions")
     warn_if_no_users(broker)
 
 
@@ -71,9 +71,10 @@ def read_definitions(file: str) -> dict[str, object]:
         raise DefinitionsError(f"{file}: {error}") from None
 
 
-def log_import(broker: Broker, importer: DefinitionsImport) -> None:
-    """Log what was imported, and warn about ignored settings."""
-    broker.log(log.INFO, f"definitions imported: {format_counts(importer.counts) or 'nothing new'}")
+def log_import(broker: Broker, importer: DefinitionsImport, **fields: object) -> None:
+    """Log what was imported, with these fields, and warn about ignored settings."""
+    imported = format_counts(importer.counts) or "nothing new"
+    broker.log(log.INFO, f"definitions imported: {imported}", **fields)
     for note in truncate_lines(importer.notes) + truncate_lines(importer.losses):
         broker.log(log.WARNING, f"definitions: {note}")
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from contextlib import suppress
 from typing import final
 
 import anyio
 
 from amqbroker.admin.registry import BAD_DATA
+from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
     SETTINGS_NEEDING_RESTART,
@@ -22,6 +22,7 @@ from amqbroker.config.changes import (
     reloaded_config,
 )
 from amqbroker.config.encryption import key_sources
+from amqbroker.core.audit import Actor, Event
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server import logs
 from amqbroker.server.guest import warn_about_guest
@@ -56,12 +57,18 @@ class ConfigReloader:
         self._sighup.set()
 
     async def run(self) -> None:
-        """Reload after each SIGHUP until cancelled. The outcome is reported only in the log."""
+        """Reload after each SIGHUP until cancelled. The outcome is logged and is an event."""
         while True:
             await self._sighup.wait()
             self._sighup = anyio.Event()
-            with suppress(ManagementError):
-                await self.reload()
+            details: dict[str, object]
+            try:
+                changed, restart, _ = await self.reload()
+                details = {"changed": changed, "needs_restart": restart}
+            except ManagementError as error:
+                details = {"error": error.code}
+            event = Event("reload", Actor("signal"), ADMINISTRATOR, details)
+            self._runner.node.broker.events.record(event)
 
     async def reload(self) -> tuple[list[str], list[str], int]:
         """Reload the configuration. Return (applied settings, settings that need a restart,

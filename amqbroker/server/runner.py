@@ -34,6 +34,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.verification import VerificationRead
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
+from amqbroker.log import LogLine
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import FileRead
 from amqbroker.server.ack_wait import AckWait
@@ -135,6 +136,8 @@ class Runner:
         self._link_sockets = OutgoingSockets(self)
         # A callback that a cluster node runs at the end of each turn.
         self.after_turn_callback: Callable[[], None] | None = None
+        # A callback that finds the log lines that belong in the event log.
+        self.on_log_line: Callable[[LogLine], None] | None = None
         # True while the node is cut off from its cluster.
         self.refuses_clients = False
         # An event that requests an immediate measurement of the free disk space.
@@ -404,6 +407,8 @@ class Runner:
         if node.broker.turn.log_lines:
             for line in node.take_log_lines():
                 write_line(line)
+                if self.on_log_line is not None:
+                    self.on_log_line(line)
         if self.paused_connections:
             self._resume_readers(now)
         if node.has_work():

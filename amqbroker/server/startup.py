@@ -36,6 +36,7 @@ from amqbroker.admin.commands.application import add_application_commands
 from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
 from amqbroker.admin.commands.health import HealthCommands
+from amqbroker.admin.commands.history import HistoryCommands
 from amqbroker.admin.commands.leases import LeaseCommands
 from amqbroker.admin.commands.ledgers import LedgerCommands
 from amqbroker.admin.commands.links import LinkCommands
@@ -52,6 +53,7 @@ from amqbroker.admin.control import ControlServer
 from amqbroker.api.listeners import HttpListeners
 from amqbroker.config import Config
 from amqbroker.errors import DiskError
+from amqbroker.history.service import HistoryService
 from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
@@ -208,8 +210,8 @@ async def serve(
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         add_commands(runner, listeners, admin)
         reloader = _add_reloader(runner, listeners, directory, admin, application)
+        history, statistics = _add_history(runner, admin, directory)
         environment.on_start(runner, admin.commands)
-        statistics = Statistics(runner, admin)
         monitor = ResourceMonitor(runner, directory, application.collector if application else None)
         http = HttpListeners(runner, admin.commands)
         await monitor.measure_disk()
@@ -220,9 +222,8 @@ async def serve(
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
-                stalls = StallDetector(runner)
-                for task in (runner.run, monitor.run, stalls.run, reloader.run, *optional_tasks):
-                    start(tasks, task)
+                services = (runner, monitor, StallDetector(runner), reloader, history)
+                _start_all(tasks, [each.run for each in services], optional_tasks)
                 listeners.http_listeners = await http.open(config)
                 if cluster_service is not None:
                     tasks.start_soon(cluster_service.run)
@@ -239,6 +240,7 @@ async def serve(
                     on_ready(listeners)
                 await stop.wait()
                 await close_admin_interfaces(http, control)
+                await history.close()
                 await stop_serving(runner, listeners, close_timeout_s)
                 tasks.cancel_scope.cancel()
         finally:
@@ -250,6 +252,12 @@ async def serve(
     finally:
         directory.close()
     logger.info("amqbroker stopped")
+
+
+def _start_all(tasks: TaskGroup, *groups: list[Callable[[], Awaitable[None]]]) -> None:
+    for group in groups:
+        for task in group:
+            start(tasks, task)
 
 
 def _watch_disk(
@@ -344,6 +352,15 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     LeaseCommands(runner, admin.commands)
     StreamCommands(runner, admin.commands)
     LinkCommands(runner, admin.commands)
+
+
+def _add_history(
+    runner: Runner, admin: NodeCommands, directory: DataDirectory
+) -> tuple[HistoryService, Statistics]:
+    """Create the history and the sampling that feeds it, and register their commands."""
+    history = HistoryService(runner, admin.commands, directory)
+    HistoryCommands(runner.node.broker, admin.commands, history)
+    return history, Statistics(runner, admin, history.note_sample)
 
 
 def _add_reloader(

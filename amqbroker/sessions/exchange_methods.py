@@ -27,7 +27,7 @@ from amqbroker.exchanges.base import EXCHANGE, Binding, Destination, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, check_type, make_exchange
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queues.arguments import check_equivalent_arguments, check_equivalent_flag
-from amqbroker.sessions import access
+from amqbroker.sessions import access, audit
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -66,6 +66,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         check_exchange_type(channel.client.broker.cluster, exchange)
         check_partitions(channel.client.broker.cluster, channel.client.user, vhost, exchange)
         position = vhost.add_exchange(exchange)
+        audit.exchange_changed(channel, "declare_exchange", exchange, {"type": exchange.type_name})
         position = max(position, make_partitions(channel.client.broker, vhost, exchange))
         position = max(
             position,
@@ -137,6 +138,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     client.cancel_notifier.defer()
     try:
         position = delete_exchange(client.broker, vhost, exchange)
+        audit.exchange_changed(channel, "delete_exchange", exchange, {})
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
     finally:
         client.cancel_notifier.flush()
@@ -152,9 +154,15 @@ def bind(channel: Channel, frame: Frame) -> None:
         Destination(EXCHANGE, destination), method.routing_key, dict(method.arguments or {})
     )
     exchange = channel.vhost.exchange(source)
-    channel.vhost.exchange(destination)
+    target = channel.vhost.exchange(destination)
     require_controller(channel.client.broker.cluster)
-    _reply(channel, method.nowait, m.ExchangeBindOk(), channel.vhost.bind(exchange, binding))
+    is_new = exchange.find(binding.destination, binding.key, binding.arguments) is None
+    position = channel.vhost.bind(exchange, binding)
+    if is_new:
+        audit.exchange_changed(
+            channel, "bind", target, {"source": source, "routing_key": binding.key}
+        )
+    _reply(channel, method.nowait, m.ExchangeBindOk(), position)
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
@@ -168,7 +176,14 @@ def unbind(channel: Channel, frame: Frame) -> None:
     )
     exchange = channel.vhost.exchanges.get(source)
     require_controller(channel.client.broker.cluster)
-    position = 0 if exchange is None else channel.vhost.unbind(exchange, binding)
+    position = 0
+    if exchange is not None:
+        exists = exchange.find(binding.destination, binding.key, binding.arguments) is not None
+        target = channel.vhost.exchanges.get(destination)
+        position = channel.vhost.unbind(exchange, binding)
+        if exists and target is not None:
+            details: dict[str, object] = {"source": source, "routing_key": binding.key}
+            audit.exchange_changed(channel, "unbind", target, details)
     _reply(channel, method.nowait, m.ExchangeUnbindOk(), position)
 
 

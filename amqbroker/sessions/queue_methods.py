@@ -11,6 +11,7 @@ from pamqp.base import Frame
 
 from amqbroker import log
 from amqbroker.auth.decisions import AuthorizationPending
+from amqbroker.core.audit import DELETE_QUEUE, PURGE_QUEUE
 from amqbroker.core.cluster_api import (
     Redirect,
     require_controller,
@@ -40,7 +41,7 @@ from amqbroker.queues.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
-from amqbroker.sessions import access
+from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
@@ -130,6 +131,7 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: s
     queue, position = client.broker.create_queue(
         channel.vhost, name, durable, method.auto_delete, owner, arguments, client_node
     )
+    audit.queue_changed(channel, "declare_queue", queue, {})
     _warn_misspelled_arguments(channel, name, arguments)
     _finish_declare(channel, queue, method.nowait, position)
 
@@ -205,11 +207,14 @@ def bind(channel: Channel, frame: Frame) -> None:
         return
     vhost = channel.vhost
     exchange = vhost.exchange(source)
-    access.check_owner(channel.client, channel.find_queue(name), vhost.name)
+    queue = channel.find_queue(name)
+    access.check_owner(channel.client, queue, vhost.name)
     require_controller(channel.client.broker.cluster)
-    position = vhost.bind(
-        exchange, Binding(Destination(QUEUE, name), key, dict(method.arguments or {}))
-    )
+    binding = Binding(Destination(QUEUE, name), key, dict(method.arguments or {}))
+    is_new = exchange.find(binding.destination, key, binding.arguments) is None
+    position = vhost.bind(exchange, binding)
+    if is_new:
+        audit.queue_changed(channel, "bind", queue, {"source": source, "routing_key": key})
     if not method.nowait:
         channel.reply_when_durable(position, m.QueueBindOk())
 
@@ -232,6 +237,7 @@ def unbind(channel: Channel, frame: Frame) -> None:
             access.check_owner(channel.client, queue, vhost.name)
             require_controller(channel.client.broker.cluster)
             position = vhost.unbind(exchange, binding)
+            audit.queue_changed(channel, "unbind", queue, {"source": source, "routing_key": key})
         else:
             position = vhost.last_change_position(binding_key(vhost.name, source, binding))
     channel.reply_when_durable(position, m.QueueUnbindOk())
@@ -273,6 +279,7 @@ def purge(channel: Channel, frame: Frame) -> None:
     cleanup = client.broker.cleanup
     dropped_before = len(cleanup.dropped)
     count = client.broker.purge_queue(queue)
+    audit.queue_removed(channel, PURGE_QUEUE, queue, count)
     cluster = client.broker.cluster
     if cluster is not None:
         cluster.flush_changes()
@@ -318,6 +325,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)
+        audit.queue_removed(channel, DELETE_QUEUE, queue, count)
         if method.nowait:
             channel.wait_until_replicated(position)
         else:

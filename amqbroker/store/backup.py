@@ -17,7 +17,10 @@ from pathlib import Path
 from typing import Final, final
 
 from amqbroker.errors import DiskError
+from amqbroker.history.files import HistoryFile
+from amqbroker.history.files import list_files as list_history_files
 from amqbroker.store.directory import DAMAGED_SUFFIX, REASON_NAME
+from amqbroker.store.disk import HISTORY_DIRECTORY
 from amqbroker.store.mark import MARK_NAME
 from amqbroker.store.open_file import sync_all
 from amqbroker.store.records import SNAPSHOT_NAMES, journal_number
@@ -53,7 +56,8 @@ class Backup:
     """A backup in progress.
 
     Call `begin`, record the file list between two batches, call `copy_step` until it returns False,
-    and then call `finish`. Each step may raise DiskError, after which the caller must call
+    do the same with `copy_history_step`, and then call `finish`.
+    Each step may raise DiskError, after which the caller must call
     `discard`.
     """
 
@@ -75,6 +79,8 @@ class Backup:
         self._planned_files: list[_PlannedFile] = []
         # Number of bytes copied so far from the current file.
         self._copied_bytes = 0
+        # The history files still to be copied, once they are listed. A set-aside copy has none.
+        self._history_files: list[HistoryFile] | None = [] if set_aside_reason else None
 
     def begin(self) -> None:
         """Validate the destination and create the partial directory."""
@@ -140,6 +146,31 @@ class Backup:
             self.bytes += planned.size
             self._copied_bytes = 0
             del self._planned_files[0]
+        return True
+
+    def copy_history_step(self) -> bool:
+        """Copy the next history file, unless it is unreadable. Return False if none remain.
+
+        The history needs no consistent moment, because its readers ignore a torn block.
+        """
+        if self._history_files is None:
+            self._history_files = list_history_files(self._source)
+        if not self._history_files:
+            return False
+        source = self._history_files.pop().path
+        try:
+            data = source.read_bytes()
+        except OSError:
+            return True
+        directory = self._partial_path / HISTORY_DIRECTORY
+        try:
+            directory.mkdir(mode=0o700, exist_ok=True)
+            _write_synced(directory / source.name, data)
+            _sync_directory(directory)
+        except OSError as error:
+            raise _disk_error("write", directory, error) from error
+        self.files += 1
+        self.bytes += len(data)
         return True
 
     def finish(self) -> None:

@@ -13,6 +13,7 @@ import os
 import resource
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +24,7 @@ import anyio
 from anyio import to_thread
 
 from amqbroker.errors import DiskError
+from amqbroker.history.files import history_bytes_by_key
 from amqbroker.store.backup import Backup, GrowingFiles
 from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
 from amqbroker.store.in_place import settle
@@ -413,7 +415,9 @@ class DataDirectory:
 
     async def bytes_by_key(self) -> dict[str, int]:
         """Return the total size of the files that each key encrypts, by key id."""
-        return await to_thread.run_sync(bytes_by_key, RealDisk(self.path))
+        sizes = Counter(await to_thread.run_sync(bytes_by_key, RealDisk(self.path)))
+        sizes.update(await to_thread.run_sync(history_bytes_by_key, self.path))
+        return dict(sizes)
 
     async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
         """Back up the data directory to `destination`, and return the finished `Backup`.
@@ -435,6 +439,8 @@ class DataDirectory:
             await to_thread.run_sync(backup.begin)
             try:
                 await self._copy_with_deletions_deferred(backup, growing)
+                while await to_thread.run_sync(backup.copy_history_step):
+                    pass
                 await to_thread.run_sync(backup.finish)
             except BaseException:
                 with anyio.CancelScope(shield=True):

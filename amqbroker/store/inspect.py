@@ -28,7 +28,7 @@ from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
 from amqbroker.store.blocks import INCOMPLETE_BLOCK, BlockReader, guess_header_crc
 from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME, REASON_NAME, SET_ASIDE_PREFIX
-from amqbroker.store.disk import SOCKET_NAME, Disk
+from amqbroker.store.disk import HISTORY_DIRECTORY, SOCKET_NAME, Disk
 from amqbroker.store.features import ENCRYPTION
 from amqbroker.store.key_usage import stored_features
 from amqbroker.store.keyring import TAMPERED_BLOCK, FileCipher, Keyring, key_id_in
@@ -74,7 +74,10 @@ from amqbroker.store.snapshot_copies import SnapshotCopies
 SECTOR_BYTES: Final = 512
 UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
-KNOWN_NAMES: Final = (*SNAPSHOT_NAMES, MARK_NAME, SEGMENTS_DIRECTORY, SOCKET_NAME, *RESERVE_NAMES)
+KNOWN_NAMES: Final = (
+    *(*SNAPSHOT_NAMES, MARK_NAME, SOCKET_NAME, *RESERVE_NAMES),
+    *(SEGMENTS_DIRECTORY, HISTORY_DIRECTORY),
+)
 
 
 @final

@@ -98,6 +98,10 @@ class Keyring:
         self._data_keys = {}
         self._blocks_left = 0
 
+    def copy(self) -> Keyring:
+        """Return an independent keyring with the same keys."""
+        return Keyring(self._keys, self._primitives)
+
     def seed_from(self, seed: bytes) -> bytes:
         """Return a random seed with its end replaced by the id of the first key."""
         return seed[:-KEY_ID_BYTES] + bytes.fromhex(self.key_ids[0])

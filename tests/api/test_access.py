@@ -92,7 +92,7 @@ def test_overview_totals_cover_only_the_users_virtual_hosts(api):
     path = "overview?lengths_age=60&lengths_incr=5&msg_rates_age=60&msg_rates_incr=5"
     ours = api.as_user("management").get(path)
     assert ours["queue_totals"]["messages"] == ours["message_stats"]["publish"] == 0
-    assert len(ours["queue_totals"]["messages_details"]["samples"]) == 13
+    assert 2 <= len(ours["queue_totals"]["messages_details"]["samples"]) <= 13
     api.put("users/nobody", {"password": "nobody", "tags": "management"})
     assert not any(api.as_user("nobody").get("overview")["object_totals"].values())
 

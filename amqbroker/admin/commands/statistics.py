@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import resource
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Final, final
 
 import anyio
@@ -27,7 +27,12 @@ from amqbroker.management.statistics import (
 )
 from amqbroker.queues.discard import REASONS
 from amqbroker.server.runner import Runner
-from amqbroker.sessions.sampling import MINUTE_SAMPLES_MAX, SAMPLES_PER_HOUR, SamplingPass
+from amqbroker.sessions.sampling import (
+    MINUTE_SAMPLES_MAX,
+    SAMPLES_PER_HOUR,
+    SAMPLES_PER_MINUTE,
+    SamplingPass,
+)
 from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
 
 # The columns of `list_nodes`, which returns one row per node.
@@ -51,7 +56,11 @@ TIMER_MARGIN_S: Final = 0.01
 class Statistics:
     """The sampling task and the commands that report statistics."""
 
-    def __init__(self, runner: Runner, admin: NodeCommands) -> None:
+    def __init__(
+        self, runner: Runner, admin: NodeCommands, on_sampled: Callable[[], None] = lambda: None
+    ) -> None:
+        self._on_sampled = on_sampled
+        self._first_sample = int(runner.node.broker.wall_ms()) // (SAMPLE_INTERVAL_S * 1000)
         self._runner = runner
         self._admin = admin
         admin.commands.add(On.ALL_NODES, self.list_nodes)
@@ -63,6 +72,7 @@ class Statistics:
             sampling = SamplingPass(self._runner.node.broker)
             while sampling.step():
                 await anyio.lowlevel.checkpoint()
+            self._on_sampled()
             await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
 
     async def list_nodes(
@@ -80,6 +90,8 @@ class Statistics:
         await anyio.lowlevel.checkpoint()
         files = _count_open_files()
         sampled = set(vhosts)
+        samples = _available(broker, broker.history, samples, self._first_sample)
+        minutes = min(minutes, max(1, self._sampled_minutes()))
         cluster = broker.cluster
         facts: Result = {
             "version": __version__,
@@ -120,6 +132,9 @@ class Statistics:
         }
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
 
+    def _sampled_minutes(self) -> int:
+        return int(self._runner.node.broker.turn.minute) - self._first_sample // SAMPLES_PER_MINUTE
+
     async def _reachability(self) -> Result:
         """Report whether ZooKeeper is unreachable, and the number of unreachable nodes."""
         status = await self._admin.commands.run_locally("cluster_status", {})
@@ -135,7 +150,15 @@ class Statistics:
         """Return the most recent samples of a queue's counters and message counts."""
         broker = self._runner.node.broker
         queue = find_queue(broker, vhost, name)
+        # The ledger starts when this node begins to serve the queue.
+        first = int(queue.ledger.since_ms) // (SAMPLE_INTERVAL_S * 1000)
+        samples = _available(broker, queue.traffic.history, samples, first)
         return _recent_series(queue.traffic.history, broker, samples)
+
+
+def _available(broker: Broker, history: History, count: int, first: int) -> int:
+    """Limit a number of intervals to those that were sampled from the sample `first` on."""
+    return min(count, int(broker.turn.sample_number) - max(first, history.first_known()))
 
 
 def _recent_series(

@@ -8,6 +8,7 @@
 import { channels, connection, connections } from "./views/connections.js";
 import { consumers } from "./views/consumers.js";
 import { definitions } from "./views/definitions.js";
+import { events } from "./views/events.js";
 import { exchange, exchanges } from "./views/exchanges.js";
 import { featureFlags } from "./views/feature-flags.js";
 import { limits } from "./views/limits.js";
@@ -22,6 +23,7 @@ import { vhosts } from "./views/vhosts.js";
 
 export const ROUTES = [
   { id: "overview", group: "", label: "Overview", icon: "overview", index: overview },
+  { id: "events", group: "", label: "Events", icon: "clock", index: events },
   { id: "queues", group: "Messaging", label: "Queues", icon: "queue", index: queues, detail: queue },
   { id: "search", group: "Messaging", label: "Search", icon: "search", index: search },
   { id: "exchanges", group: "Messaging", label: "Exchanges", icon: "exchange", index: exchanges, detail: exchange },

@@ -17,6 +17,7 @@ from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their comman
     cluster,
     definitions,
     health,
+    history,
     ledgers,
     links,
     lists,

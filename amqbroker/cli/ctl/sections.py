@@ -30,6 +30,7 @@ SECTIONS: Final = {
         "trace_on",
         "trace_off",
     ),
+    "History": ("list_events", "list_history"),
     "Streams": ("list_stream_offsets", "set_stream_offset", "delete_stream_offset"),
     "Connections": (
         "list_connections",

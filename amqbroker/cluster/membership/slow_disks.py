@@ -163,9 +163,10 @@ class SlowDisks:
                 f"{disk} is slow: its writes take more than {SLOW_WRITE_S:.0f} s. Its mirrors "
                 "leave the in-sync set of each queue that has enough other replicas. The queues "
                 "that it leads, and changes to definitions, are delayed",
+                event="disk_slow",
             )
         elif speed != SLOW and was_slow:
-            self._broker.log(log.INFO, f"{disk} is fast again")
+            self._broker.log(log.INFO, f"{disk} is fast again", event="disk_fast")
 
     def connection_lost(self, node: str) -> None:
         """Forget the speed of a disconnected peer's disk."""

@@ -297,6 +297,7 @@ class CatchUp(Transfer):
                 f"queue '{queue.name}' has lost {self._unreadable_count} messages that cannot be "
                 "read for a mirror, and no intact replica can take over. Check the disk",
                 queue=queue.name,
+                event="messages_lost",
             )
         queue.turn.damage.lost_message_count += self._unreadable_count
         self.mirror.send_catch_up_limit(self._replica.line, 0)

@@ -84,4 +84,5 @@ class LostWrites:
             "lost writes, or the data directory was reverted. Unreplicated queues have lost their "
             "latest changes. Replicated queues are repaired from the other nodes, unless this node "
             "has continued alone: in that case the other nodes set their newer data aside",
+            event="damage_found",
         )

@@ -169,6 +169,7 @@ class Repairs:
                 f"queue '{queue.name}' continues from a damaged replica, because no other replica "
                 "has all its messages. The messages in the damaged data are lost",
                 queue=queue.name,
+                event="messages_lost",
             )
         if queue.id in self.by_queue_id:
             # The record's deletion must reach the disk together with the messages after its gaps.
@@ -289,7 +290,9 @@ class Repairs:
         if self._repaired_count > 0 and not self._damage.damaged_replicas:
             count, self._repaired_count = self._repaired_count, 0
             replicas = "1 replica" if count == 1 else f"{count} replicas"
-            self._broker.log(log.WARNING, f"repaired {replicas} with data from other nodes")
+            self._broker.log(
+                log.WARNING, f"repaired {replicas} with data from other nodes", event="repaired"
+            )
         return damaged
 
     def _check_damaged(self, queue: Queue) -> None:

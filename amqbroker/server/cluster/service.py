@@ -31,6 +31,7 @@ from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config, NodeTls, Tls
 from amqbroker.config.clusters import advertised_address
 from amqbroker.core.apply_config import config_differences
+from amqbroker.core.audit import node_event
 from amqbroker.core.definitions import KeyReader
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
@@ -245,6 +246,11 @@ class ClusterService:
         if summary != self._logged_members:
             self._logged_members = summary
             logger.info("nodes of the cluster: %s", summary)
+            if register.controller == cluster.nodes.own_id:
+                self._record("members_changed", {"text": f"running nodes: {summary}"})
+
+    def _record(self, action: str, details: dict[str, object]) -> None:
+        self._runner.node.broker.events.record(node_event(action, details))
 
     def _on_turn_end(self) -> None:
         self._dispatcher.flush()
@@ -289,6 +295,7 @@ class ClusterService:
         if must_close == runner.refuses_clients:
             return
         runner.refuses_clients = must_close
+        self._record("node_cut_off" if must_close else "node_rejoined", {})
         if must_close:
             logger.error(
                 "this node is cut off from the cluster and refuses clients until it rejoins: "

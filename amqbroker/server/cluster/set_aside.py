@@ -16,6 +16,7 @@ from typing import Final, final
 import anyio
 from anyio import to_thread
 
+from amqbroker.core.audit import node_event
 from amqbroker.core.broker import Broker
 from amqbroker.errors import DiskError
 from amqbroker.management.parameters import set_paused
@@ -84,6 +85,7 @@ class SetAside:
             reason,
             path,
         )
+        self._runner.node.broker.events.record(node_event("data_set_aside", {"text": reason}))
         self._damage.set_aside_reason = ""
         self._runner.end_turn()
 

@@ -7,6 +7,7 @@ const RING = circle(12, 12, 9);
 
 const PATHS = {
   overview: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
+  clock: `${RING}M12 7v5l3 2`,
   queue: "M3 7h18v10H3zM8 7v10M12.5 7v10M17 7v10",
   exchange: `${circle(5, 12, 2)}${circle(19, 5, 2)}${circle(19, 12, 2)}${circle(19, 19, 2)}M7 12h10M7 12c5 0 4-7 10-7M7 12c5 0 4 7 10 7`,
   connection: "M9 3v5M15 3v5M6 8h12v3a6 6 0 0 1-12 0zM12 17v4",

@@ -1,8 +1,9 @@
 // The overview: totals, findings, charts and nodes.
 
-import { sampleParameters, trafficCharts } from "../components/charts.js";
+import { trafficCharts } from "../components/charts.js";
 import { card, link, muted, stats, status } from "../components/elements.js";
 import { table } from "../components/table.js";
+import { fetchHistory, sampleParameters } from "../components/time-range.js";
 import { get, hasRole, isAdmin } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, plural, rate } from "../lib/format.js";
@@ -10,10 +11,11 @@ import { findingsCard } from "./findings.js";
 import { stateStats } from "./message-states.js";
 
 export async function overview(_names, query) {
-  const [data, findings, nodes] = await Promise.all([
+  const [data, findings, nodes, history] = await Promise.all([
     get(`overview?${sampleParameters(query)}`),
     get("attention"),
     hasRole("monitoring") ? get("nodes") : null,
+    fetchHistory(query),
   ]);
   const { object_totals: totals, queue_totals: lengths, message_stats: counters } = data;
   return {
@@ -27,7 +29,7 @@ export async function overview(_names, query) {
         ["Connections", number(totals.connections), plural(totals.channels, "channel")],
       ]),
       totals.queues ? findingsCard(findings) : gettingStarted(data.listeners),
-      trafficCharts(counters, lengths, query),
+      trafficCharts(counters, lengths, query, history),
       nodes && card("Nodes", table("Nodes", NODE_COLUMNS, nodes)),
     ],
   };

@@ -1,16 +1,19 @@
 // The page of one queue: actions, statistics and tabs.
 
-import { sampleParameters, trafficCharts } from "../components/charts.js";
+import { trafficCharts } from "../components/charts.js";
 import { confirmAction } from "../components/dialogs.js";
 import { badge, badges, button, notice, stats, tabs } from "../components/elements.js";
+import { fetchHistory, sampleParameters } from "../components/time-range.js";
 import { perform } from "../components/toasts.js";
 import { get, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { bytes, capitalize, number, plural } from "../lib/format.js";
+import { originOf } from "../lib/events.js";
+import { bytes, capitalize, dateTime, number, plural } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 import { navigate, url } from "../lib/router.js";
 import { queueBindings } from "./bindings.js";
 import { consumersTab } from "./consumers.js";
+import { queueEvents, queueFilter } from "./events.js";
 import { ledgerCard } from "./ledger.js";
 import { inFlightCount, inFlightWarning, purgeableCount, stateStats } from "./message-states.js";
 import { moveButton, movesCard } from "./moves.js";
@@ -28,8 +31,8 @@ const TABS = [
     id: "overview",
     label: "Overview",
     // A queue has no ledger while it is down, or while its leader runs an older version.
-    render: (data, _resource, query) => [
-      trafficCharts(data.message_stats, data, query, { isQueue: true }),
+    render: async (data, _resource, query) => [
+      trafficCharts(data.message_stats, data, query, await fetchHistory(query, data.vhost, data.name)),
       data.ledger && ledgerCard(data),
     ],
     showsNames: true,
@@ -38,10 +41,41 @@ const TABS = [
   { id: "consumers", label: "Consumers", render: consumersTab, total: (data) => data.consumers, showsNames: true },
   { id: "bindings", label: "Bindings", render: queueBindings },
   { id: "replicas", label: "Replicas", render: replicasTab },
+  { id: "events", label: "Events", render: queueEvents },
   { id: "settings", label: "Settings", render: settingsTab },
 ];
 
 export async function queue([vhost, name], query) {
+  try {
+    return await existingQueue(vhost, name, query);
+  } catch (error) {
+    const events = error.status === 404 && name ? await get(`events?${queueFilter(vhost, name)}`) : [];
+    if (!events.some(({ queues }) => queues.length)) throw error;
+    return deletedQueue({ vhost, name }, events, query);
+  }
+}
+
+// What is left of a deleted queue: its charts and its events.
+async function deletedQueue({ vhost, name }, events, query) {
+  const deletion = events.find(({ action, details }) => ["delete_queue", "delete_vhost"].includes(action) && !details.error);
+  const [history, timeline] = await Promise.all([fetchHistory(query, vhost, name), queueEvents({ vhost, name }, "", query)]);
+  return {
+    title: name,
+    badges: badges(badge("Deleted", "critical")),
+    description: `Virtual host: ${vhost}`,
+    body: [
+      notice(
+        "info",
+        `"${name}" does not exist. `,
+        deletion && `It was deleted on ${dateTime(deletion.timestamp)}. ${originOf(deletion)}.`,
+      ),
+      trafficCharts(null, null, query, history),
+      timeline,
+    ],
+  };
+}
+
+async function existingQueue(vhost, name, query) {
   const resource = `queues/${path(vhost, name)}`;
   const tab = TABS.find(({ id }) => id === query.get("tab")) ?? TABS[0];
   const [data, moves] = await Promise.all([

@@ -1,0 +1,127 @@
+"""Derives an event for the event log from each command that a user runs.
+
+A command is recorded unless it is declared here as changing nothing, so a new command needs no
+declaration. It is recorded on the node that received it, which knows the user.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextvars import ContextVar
+from typing import Final
+
+from amqbroker.auth.users import ADMINISTRATOR
+from amqbroker.core.audit import MANAGEMENT, POLICYMAKER, Actor, Event
+from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, NOT_FOUND
+from amqbroker.redaction import HIDDEN, without_secrets
+
+# The user on whose behalf the current task runs commands. Without one, nothing is recorded.
+ACTOR: Final[ContextVar[Actor | None]] = ContextVar("actor", default=None)
+
+# The commands that change nothing, besides `list_*`, and those that are ordinary message traffic.
+UNRECORDED: Final = frozenset(
+    (
+        *("authenticate_user", "cluster_status", "enable_feature_flag", "endangered_queues"),
+        *("environment", "health", "peek", "ping", "queue_ledger", "queue_samples", "start_app"),
+        *("status", "lease_messages", "publish", "settle_messages", "copy_history"),
+        *("count_messages", "search_delay_queue", "search_messages", "search_queue"),
+        "take_from_delay_queue",
+    )
+)
+# The commands that applications run often.
+ROUTINE: Final = frozenset(
+    ("bind", "declare_exchange", "declare_queue", "delete_scheduled", "get", "unbind")
+)
+# The errors after which nothing has changed.
+UNRECORDED_ERRORS: Final = (BAD_ARGUMENT, NO_SUCH_USER, NOT_FOUND)
+
+# The words in a command's name that identify the kind of its object. The kind decides who may see
+# the event. Only administrators see the events of all other commands.
+QUEUE_WORDS: Final = frozenset(("queue", "message", "messages"))
+TAG_BY_WORD: Final = {
+    **dict.fromkeys(("exchange", "bind", "unbind", "policy", "scheduled"), MANAGEMENT),
+    **dict.fromkeys(("parameter", "link", "shovel"), POLICYMAKER),
+}
+
+# Arguments that the event has elsewhere, and documents that may contain any kind of secret.
+OMITTED: Final = ("vhost", "name", "author", "expires_at_ms", "changes", "definitions", "value")
+SECRET_NAME: Final = re.compile("password|secret|token|credential", re.IGNORECASE)
+# The results that are kept although they are not numbers.
+KEPT_RESULTS: Final = ("changed", "imported", "needs_restart")
+DETAIL_CHARACTERS_MAX: Final = 500
+
+
+def is_recorded(command: str, arguments: Mapping[str, object]) -> bool:
+    """Return whether running a command with these arguments is an event."""
+    if command == "get":
+        return bool(arguments["ack"] or arguments["reject"])
+    return not (command.startswith("list_") or command in UNRECORDED or arguments.get("dry_run"))
+
+
+def command_event(
+    command: str,
+    actor: Actor,
+    arguments: Mapping[str, object],
+    result: Mapping[str, object],
+    *,
+    runs_on_queue: bool,
+) -> Event:
+    """Return the event for a command. `arguments` omits those that have their default values."""
+    words = command.split("_")
+    vhost, name = str(arguments.get("vhost") or ""), str(arguments.get("name") or "")
+    tag = next((TAG_BY_WORD[word] for word in words if word in TAG_BY_WORD), ADMINISTRATOR)
+    queues: list[str] = []
+    if runs_on_queue or not QUEUE_WORDS.isdisjoint(words):
+        tag = MANAGEMENT
+        queues = [each for each in (name, str(arguments.get("destination") or "")) if each]
+    elif "destination_kind" in arguments:
+        name = str(arguments["destination"])
+        queues = [name] if arguments["destination_kind"] == "queue" else []
+    elif "vhost" in words:
+        vhost = name
+    details = {
+        key: value
+        for key, value in arguments.items()
+        # The HTTP API passes the user whose permissions apply.
+        if key not in OMITTED and (key, value) != ("user", actor.user)
+    }
+    details |= {
+        key: value
+        for key, value in result.items()
+        if isinstance(value, int) or key in (*KEPT_RESULTS, "error")
+    }
+    return Event(
+        command,
+        actor,
+        tag if vhost else ADMINISTRATOR,
+        {key: _shortened(_redacted(key, value)) for key, value in details.items()},
+        vhost=vhost[:DETAIL_CHARACTERS_MAX],
+        name=name[:DETAIL_CHARACTERS_MAX],
+        queues=[each[:DETAIL_CHARACTERS_MAX] for each in queues],
+        is_routine=command in ROUTINE,
+    )
+
+
+def _redacted(key: str, value: object, depth: int = 4) -> object:
+    if SECRET_NAME.search(key) and not isinstance(value, bool):
+        return HIDDEN
+    if isinstance(value, str):
+        # Cutting a URI could hide the end of its password from the redaction.
+        return without_secrets(value) if len(value) <= DETAIL_CHARACTERS_MAX else "..."
+    if not isinstance(value, dict | list):
+        return value
+    if depth == 0 or len(value) > DETAIL_CHARACTERS_MAX:
+        return "..."
+    if isinstance(value, list):
+        return [_redacted("", item, depth - 1) for item in value]
+    return {name: _redacted(name, item, depth - 1) for name, item in value.items()}
+
+
+def _shortened(value: object) -> object:
+    try:
+        text = json.dumps(value, allow_nan=False)
+    except ValueError:
+        return "..."
+    return value if len(text) <= DETAIL_CHARACTERS_MAX else f"{text[:DETAIL_CHARACTERS_MAX]}..."

@@ -1,0 +1,82 @@
+// The wording and the tone of the events in the event log. Unknown actions are shown by their names.
+
+import { capitalize, plural } from "./format.js";
+
+// Each entry is [title, tone, icon].
+const ACTIONS = {
+  add_user: ["User added", "info", "user"],
+  add_vhost: ["Virtual host added", "info", "vhost"],
+  alarm_cleared: ["Alarm cleared", "ok", "ok"],
+  alarm_set: ["Alarm raised", "critical", "critical"],
+  bind: ["Binding added", "", "link"],
+  change_password: ["Password changed", "info", "user"],
+  change_queue: ["Queue settings changed", "info", "edit"],
+  clear_permissions: ["Permissions removed", "info", "user"],
+  clear_policy: ["Policy deleted", "info", "policy"],
+  close_connection: ["Connection closed", "warning", "connection"],
+  damage_found: ["Disk damage found", "critical", "critical"],
+  declare_exchange: ["Exchange declared", "", "add"],
+  declare_queue: ["Queue declared", "", "add"],
+  delete_exchange: ["Exchange deleted", "critical", "trash"],
+  delete_messages: ["Messages deleted", "critical", "trash"],
+  delete_queue: ["Queue deleted", "critical", "trash"],
+  delete_user: ["User deleted", "warning", "user"],
+  delete_vhost: ["Virtual host deleted", "critical", "trash"],
+  disk_failed: ["Disk failed", "critical", "critical"],
+  disk_fast: ["Disk is fast again", "ok", "ok"],
+  disk_full: ["Disk full", "critical", "critical"],
+  disk_slow: ["Disk is slow", "warning", "warning"],
+  events_dropped: ["Too many routine events to record", "warning", "warning"],
+  failover: ["Failover", "warning", "server"],
+  get: ["Messages taken", "warning", "consumer"],
+  import_definitions: ["Definitions imported", "info", "upload"],
+  leader_changed: ["Leader changed", "warning", "server"],
+  members_changed: ["Cluster changed", "warning", "server"],
+  messages_lost: ["Messages lost", "critical", "critical"],
+  move_messages: ["Messages moved", "info", "move"],
+  node_cut_off: ["Node cut off from the cluster", "critical", "server"],
+  node_rejoined: ["Node rejoined the cluster", "ok", "server"],
+  node_started: ["Node started", "ok", "server"],
+  node_stopped: ["Node stopped", "warning", "server"],
+  pause_queue: ["Queue paused", "warning", "pause"],
+  purge_queue: ["Queue purged", "critical", "purge"],
+  reload: ["Configuration reloaded", "info", "refresh"],
+  repaired: ["Damage repaired", "ok", "ok"],
+  resume_queue: ["Queue resumed", "ok", "play"],
+  set_permissions: ["Permissions set", "info", "user"],
+  set_policy: ["Policy set", "info", "policy"],
+  set_user_tags: ["User tags set", "info", "user"],
+  unbind: ["Binding removed", "", "link"],
+};
+
+export function styleOf({ action, details }) {
+  const [title, tone, icon] = ACTIONS[action] ?? [capitalize(action.replace(/[_-]/g, " ")), "info", "edit"];
+  if (details.after_crash) return { title: "Node started after a crash", tone: "warning", icon };
+  return { title, tone, icon };
+}
+
+// Return the details that are worth reading without opening the event.
+export function gistOf({ action, details }) {
+  const { messages, destination, reason, text, from, queues, source, changed } = details;
+  // A move that runs in the background has moved nothing when its event is recorded.
+  const hasCount = typeof messages === "number" && details.wait !== false;
+  return [
+    hasCount && plural(messages, "message"),
+    action === "move_messages" && `to ${destination ?? "their original queues"}`,
+    action === "failover" && `took over ${plural(queues, "queue")}`,
+    (from ?? source) && `from ${from ?? source}`,
+    Array.isArray(changed) && (changed.join(", ") || "nothing changed"),
+    reason,
+    text,
+  ]
+    .filter(Boolean)
+    .join(" · ");
+}
+
+const INTERFACES = { amqp: "AMQP", ctl: "ctl", http: "the HTTP API", ui: "the web UI" };
+
+export function originOf({ user, via, address, node }) {
+  if (via === "signal") return `By SIGHUP on ${node}`;
+  if (via === "broker") return `On ${node}`;
+  return `By ${user || "an unknown user"} through ${INTERFACES[via] ?? via}${address && ` from ${address}`}`;
+}

@@ -1,0 +1,1 @@
+"""Tests of the stored charts and the event log."""
