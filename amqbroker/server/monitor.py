@@ -214,8 +214,7 @@ class ResourceMonitor:
     async def _watch_for_pauses(self) -> None:
         """Report garbage collections and the ticks of a timer to the account of pauses."""
         loop, pauses = self._runner.loop, self._runner.pauses
-
-        timer: asyncio.TimerHandle
+        timer: asyncio.Handle | None = None
 
         # A plain timer costs an idle broker less than a task that sleeps.
         def tick() -> None:
