@@ -49,6 +49,12 @@ def with_jitter_margin(remaining_ms: i64) -> i64:
 
 def enqueue(queue: Queue, message: Message) -> i64:
     """Enqueue a delayed message."""
+    message, deadline_ms = stamped(queue, message)
+    return queue.line.append(message, deadline_ms)
+
+
+def stamped(queue: Queue, message: Message) -> tuple[Message, i64]:
+    """Return the message as a delay queue stores it, and the time at which it leaves that queue."""
     wall_ms = queue.turn.wall_clock.stamp_ms(queue.turn.now)
     delay = delay_headers.requested_delay_ms(message.header)
     if delay > 0:
@@ -57,7 +63,7 @@ def enqueue(queue: Queue, message: Message) -> i64:
         message = _with_header(message, delay_headers.with_deadline(message.header, delay, until))
     else:
         until = _due_ms(message.header, queue.turn)
-    return queue.line.append(message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1))
+    return message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1)
 
 
 def remaining_delay_ms(message: Message, turn: Turn) -> int:

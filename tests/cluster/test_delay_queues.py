@@ -122,3 +122,19 @@ def test_a_message_in_its_last_second_survives_a_failover(cluster):
     cluster.nodes[leader].start()
     cluster.advance(4.0)
     assert channel(cluster, "c").get_bodies("q") == [b"1"]
+
+
+def test_a_message_that_is_published_during_a_failover_keeps_its_delay(cluster):
+    declare_later(channel(cluster, "a"))
+    declared(cluster, "c", "replicated")
+    ch = channel(cluster, "c")
+    ch.bind("replicated", "later", "q")
+    ch.unbind("q", "later", "q")
+    ch.confirm()
+    cluster.nodes["a"].stop()
+    delayed(ch, b"1", 41_000)
+    cluster.advance(40.0)
+    ch.expect_confirms(1)
+    assert ch.get("replicated") is None
+    cluster.advance(6.0)
+    assert ch.get_bodies("replicated") == [b"1"]

@@ -41,6 +41,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers,
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
+from amqbroker.queues import delays
 from amqbroker.queues.dead_letter_checkpoint import stored_record
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.expiry import deadline_of
@@ -710,7 +711,11 @@ class QueueLeader(Replicator):
             queue.deduplication.record(message, line.id - queue.id, line.next_index)
         if queue.stream is not None:
             return queue.stream.append(message)
-        return replica.put(message, line.next_index, deadline_of(queue, message), 0)
+        if queue.is_delay_queue:
+            message, deadline_ms = delays.stamped(queue, message)
+        else:
+            deadline_ms = deadline_of(queue, message)
+        return replica.put(message, line.next_index, deadline_ms, 0)
 
 
 @final
