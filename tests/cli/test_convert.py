@@ -84,8 +84,8 @@ def test_an_interrupted_conversion_leaves_only_the_original(
 ) -> None:
     before, open_file = files_in(plain), os.open
 
-    def fail_at_journal(path: Path, *args: int, **options: int) -> int:
-        if path == tmp_path / "copy.converting" / journal_name(1):
+    def fail_at_journal(path: Path | str, *args: int, **options: int) -> int:
+        if Path(path) == tmp_path / "copy.converting" / journal_name(1):
             raise error
         return open_file(path, *args, **options)
 

@@ -10,9 +10,9 @@ from amqbroker import cli
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
 
-# Enough to move the oldest messages from the journal to a segment.
-COUNT = 10
-BODY_BYTES = 1024 * 1024
+# The large messages are enough to fill a segment. The small ones after them stay in the journal.
+SIZES = [1024 * 1024] * 8 + [1024] * 2
+COUNT = len(SIZES)
 
 
 @pytest.fixture
@@ -22,8 +22,8 @@ def running(running):
         channel = connection.channel()
         channel.queue_declare("log", durable=True, arguments={"x-queue-type": "stream"})
         channel.confirm_delivery()
-        for number in range(COUNT):
-            channel.basic_publish("", "log", str(number).encode().ljust(BODY_BYTES))
+        for number, size in enumerate(SIZES):
+            channel.basic_publish("", "log", str(number).encode().ljust(size))
     return running
 
 
@@ -58,7 +58,7 @@ def test_peek_and_columns_cover_segments_and_the_journal(running):
     [stream] = rows(running, "list_queues", *columns, "memory")
     assert (stream["segments"], stream["last_offset"]) == (1, COUNT - 1)
     assert 0 < stream["messages_ram"] == COUNT - stream["messages_paged_out"] < COUNT
-    assert stream["message_bytes_ram"] == stream["messages_ram"] * BODY_BYTES < stream["memory"]
+    assert stream["message_bytes_ram"] == sum(SIZES[-stream["messages_ram"] :]) < stream["memory"]
 
 
 def test_a_backup_has_the_messages_and_the_offsets(running, tmp_path):

@@ -482,7 +482,8 @@ def watched(pair):
     yield node
     node.channel().declare_queue("q", durable=True)
     other.channel().delete_queue("q")
-    lines = [line for line in node.lines[start:] if not re.search(r" connection \S+ -> ", line)]
+    caused_by_check = re.compile(r" connection \S+ -> | deleted queue 'q' ")
+    lines = [line for line in node.lines[start:] if not caused_by_check.search(line)]
     assert len(lines) <= 1, lines
 
 
