@@ -93,10 +93,14 @@ class Republisher(Mover):
     async def run(self) -> None:
         await asyncio.gather(super().run(), *(self._keep_working(node) for node in BROKERS))
 
-    async def use(self, connection: Any) -> None:
-        channel = await connection.channel()
+    async def declare(self, channel: Any) -> None:
+        """Declare its queues."""
         for name, arguments in self.queues().items():
             await channel.declare_queue(name, durable=True, arguments=arguments, timeout=ANSWER_S)
+
+    async def use(self, connection: Any) -> None:
+        channel = await connection.channel()
+        await self.declare(channel)
         self._is_declared.set()
         while True:
             number = self.number + 1

@@ -111,11 +111,12 @@ class Linked(Republisher):
         """Return the link's definitions, as the body to put to each path of the HTTP API."""
         raise NotImplementedError
 
-    async def work(self, node: str) -> None:
+    async def declare(self, channel: Any) -> None:
+        # The queues come first, because a link would declare a missing one with other arguments.
+        await super().declare(channel)
         if self.number == 0:
             for path, body in self.definitions().items():
-                await asyncio.to_thread(self.machines.request, node, "PUT", path, body)
-        await super().work(node)
+                await asyncio.to_thread(self.machines.request, BROKERS[0], "PUT", path, body)
 
     async def process(self, channel: Any, node: str, message: Any) -> None:
         await self.finish(message)
