@@ -6,6 +6,8 @@ import json
 import signal
 from pathlib import Path
 
+from pamqp.commands import Basic
+
 from amqbroker.cli.control import status_rows
 from amqbroker.store.keyring import key_id
 from amqbroker.store.records import journal_name
@@ -43,6 +45,16 @@ def test_no_encrypted_file_reveals_a_body_a_name_or_a_password_hash(tmp_path: Pa
         for body in bodies:
             channel.publish(body, key="secret queue", properties=PERSISTENT)
         channel.expect_confirms(len(bodies))
+        channel.declare_queue("secret work", durable=True)
+
+        def has_snapshot() -> bool:
+            # The snapshot is written when a journal file is deleted, so keep the journal rolling.
+            channel.publish(bodies[0], key="secret work", properties=PERSISTENT)
+            channel.expect(Basic.Ack)
+            channel.must_get("secret work", no_ack=True)
+            return (tmp_path / "data" / "definitions").exists()
+
+        wait_until(has_snapshot, "the definitions have a snapshot")
         assert "result" in ask(process, "backup", destination=str(tmp_path / "backup"))
         assert ONE.hex() not in json.dumps(ask(process, "environment")) + "".join(process.lines)
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
