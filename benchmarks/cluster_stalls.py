@@ -134,6 +134,7 @@ class Scenario:
 
     def freeze(self, node: BrokerProcess) -> None:
         node.send_signal(signal.SIGSTOP)
+        # The duration of the fault.
         time.sleep(FREEZE_S)
         node.send_signal(signal.SIGCONT)
 
@@ -149,6 +150,7 @@ class Scenario:
 
         def is_quiet() -> bool:
             before = sum(map(loop_cpu_s, nodes))
+            # The interval over which CPU time is measured.
             time.sleep(1.0)
             return sum(map(loop_cpu_s, nodes)) - before < 0.07 * len(nodes)
 

@@ -107,6 +107,7 @@ class Run:
         before = cpu_seconds(self._broker.pid)
         for action in actions:
             action()
+        # Include the work that the broker defers, such as writing acknowledgements.
         time.sleep(self._options.settle)
         return cpu_seconds(self._broker.pid) - before
 

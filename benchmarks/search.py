@@ -52,6 +52,7 @@ def measure(installed: Installed, folder: Path, count: int) -> dict[str, float]:
                 asked = time.perf_counter()
                 channel.declare_queue("q", passive=True)
                 delay = max(delay, time.perf_counter() - asked)
+                # Space the probes, so that they do not slow the search.
                 time.sleep(0.002)
         seconds = time.perf_counter() - started
         assert len(search.result()["result"]["messages"]) == 1, search.result()

@@ -111,6 +111,7 @@ class Run:
     def _settle(self) -> None:
         for _ in range(SETTLE_ROUNDS_MAX):
             before = cpu_seconds(self.broker.pid)
+            # The interval over which CPU time is measured.
             time.sleep(QUIET_S)
             if cpu_seconds(self.broker.pid) - before < QUIET_CPU_S:
                 return

@@ -241,6 +241,7 @@ class Commands:
             outcome = {} if isinstance(response, Rows) else response
             return response
         except Exception as error:
+            # The event log records every kind of failure. The caller handles it.
             outcome = {"error": error.code if isinstance(error, ManagementError) else FAILED}
             raise
         finally:

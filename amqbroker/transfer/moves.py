@@ -440,8 +440,8 @@ class Move(ExternalHolder):
         return refused
 
     def store_removals(self) -> int:
-        """Have this node and the mirrors sync the removals of earlier turns, which they would
-        otherwise write lazily. Return the journal position to wait for.
+        """Sync the removals of earlier turns on this node and its mirrors, which would
+        otherwise write them lazily. Return the journal position to wait for.
         """
         broker = self._broker
         if self.queue.durable:

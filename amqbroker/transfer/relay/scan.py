@@ -1,4 +1,4 @@
-"""Derives the links from the definitions, over as many turns as that takes."""
+"""Derives the links from the definitions, incrementally over several turns."""
 
 from __future__ import annotations
 
