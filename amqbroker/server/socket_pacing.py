@@ -14,15 +14,34 @@ from typing import Final, final
 CALLS_PER_ROUND: Final = 256
 
 
-@final
-class PacedCalls:
-    """A FIFO queue of calls, of which each iteration of the event loop runs a limited number."""
+class Rounds:
+    """The base class for work that runs at most one round in each iteration of the event loop."""
 
     def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
         self._call_soon = call_soon
+        self._is_scheduled = False
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._call_soon(self._start_round)
+
+    def _start_round(self) -> None:
+        self._is_scheduled = False
+        self._run_round()
+
+    def _run_round(self) -> None:
+        raise NotImplementedError
+
+
+@final
+class PacedCalls(Rounds):
+    """A FIFO queue of calls, of which each iteration of the event loop runs a limited number."""
+
+    def __init__(self, call_soon: Callable[[Callable[[], None]], object]) -> None:
+        super().__init__(call_soon)
         self._waiting: deque[Callable[[], None]] = deque()
         self._used = 0
-        self._is_scheduled = False
 
     def admit(self) -> bool:
         """Return whether the caller may do its work now. If not, it must call `defer`."""
@@ -35,13 +54,7 @@ class PacedCalls:
         self._waiting.append(call)
         self._schedule()
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._call_soon(self._run_round)
-
     def _run_round(self) -> None:
-        self._is_scheduled = False
         self._used = 0
         try:
             for _ in range(min(len(self._waiting), CALLS_PER_ROUND)):
@@ -52,7 +65,7 @@ class PacedCalls:
 
 
 @final
-class PacedScan:
+class PacedScan(Rounds):
     """Visits a changing set of connections, a limited number in each iteration of the event loop.
 
     Every request is followed by a complete pass. Requests during a pass share the next one.
@@ -65,25 +78,18 @@ class PacedScan:
         visit: Callable[[list[int]], None],
     ) -> None:
         """`connection_ids` is read when a pass begins, so `visit` must ignore outdated ids."""
-        self._call_soon = call_soon
+        super().__init__(call_soon)
         self._connection_ids = connection_ids
         self._visit = visit
         self._remaining: list[int] = []
         self._is_requested = False
-        self._is_scheduled = False
 
     def request(self) -> None:
         """Have all connections visited in the following iterations."""
         self._is_requested = True
         self._schedule()
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._call_soon(self._run_round)
-
     def _run_round(self) -> None:
-        self._is_scheduled = False
         if not self._remaining:
             self._is_requested = False
             self._remaining = list(self._connection_ids)
