@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, final
 
-from amqbroker.wire import methods as m
+from amqbroker.wire.writer import encode_cancel
 
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
@@ -49,7 +49,7 @@ class CancelNotifier:
         if self._deferred_cancels is not None:
             self._deferred_cancels.append((channel, tag))
         elif supports_cancel(channel.client):
-            data = channel.client.encode(int(channel.number), m.BasicCancel(tag, True))
+            data = encode_cancel(channel.number, tag)
             if channel.waiting_position > 0:
                 channel.waiting_reply += data
             else:

@@ -38,6 +38,7 @@ CONNECTION_CLOSE: Final = 10 << 16 | 50
 CONNECTION_CLOSE_OK: Final = 10 << 16 | 51
 
 CLASS_BASIC: Final = 60
+BASIC_CANCEL: Final = 60 << 16 | 30
 BASIC_PUBLISH: Final = 60 << 16 | 40
 BASIC_RETURN: Final = 60 << 16 | 50
 BASIC_DELIVER: Final = 60 << 16 | 60

@@ -31,6 +31,8 @@ END_AND_BODY: Final = (frames.END - 0x100) << 56 | frames.BODY << 48
 # The class id without its first byte, the method id and the unused ticket.
 PUBLISH_PREFIX: Final = b"\x3c\x00\x28\x00\x00"
 
+# The size of the payload of basic.cancel, excluding the consumer tag.
+CANCEL_FIXED_SIZE: Final = 6
 ACK_PAYLOAD_SIZE: Final = 13
 ACK_FRAME_SIZE: Final = ACK_PAYLOAD_SIZE + frames.OVERHEAD
 
@@ -201,6 +203,21 @@ def append_ack(out: BytesWriter, channel: i64, delivery_tag: i64, multiple: bool
     write_i64_be(out, delivery_tag)
     out.append(1 if multiple else 0)
     out.append(frames.END)
+
+
+def encode_cancel(channel: i64, consumer_tag: str) -> bytes:
+    """Encode the basic.cancel that the broker sends, to thousands of consumers at a time."""
+    tag = consumer_tag.encode()
+    out = BytesWriter()
+    out.append(frames.METHOD)
+    write_i16_be(out, as_i16(channel))
+    write_i32_be(out, i32(CANCEL_FIXED_SIZE + len(tag)))
+    write_i32_be(out, frames.BASIC_CANCEL)
+    out.append(len(tag))
+    out.write(tag)
+    out.append(1)  # no-wait
+    out.append(frames.END)
+    return out.getvalue()
 
 
 def write_nack(outbox: Outbox, channel: i64, delivery_tag: i64, multiple: bool) -> None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import Message
+from amqbroker.wire.methods import BasicCancel, encode_method
 from amqbroker.wire.outbox import LARGE_BODY_BYTES, Outbox
 from amqbroker.wire.writer import (
     deliver_prefix,
+    encode_cancel,
     write_ack,
     write_content,
     write_deliver,
@@ -72,3 +74,9 @@ def test_ack_and_nack_frames_have_the_expected_bytes() -> None:
         b"\x01\x00\x01\x00\x00\x00\x0d\x00\x3c\x00\x50\x00\x00\x00\x00\x00\x00\x00\x02\x01\xce"
         b"\x01\x00\x01\x00\x00\x00\x0d\x00\x3c\x00\x78\x00\x00\x00\x00\x00\x00\x00\x03\x00\xce"
     )
+
+
+@pytest.mark.parametrize(("channel", "tag"), [(1, ""), (40_000, "é"), (65_535, "t" * 255)])
+def test_cancel_is_encoded_like_other_methods(channel, tag):
+    expected = encode_method(channel, BasicCancel(tag, True))
+    assert encode_cancel(channel, tag) == expected
