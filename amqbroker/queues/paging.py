@@ -153,7 +153,7 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
     reader = backlog.begin_read(data, has_other_source(queue))
     redelivered = backlog.redelivered
     counts = line.log.counts if line.log is not None else None
-    if counts is not None and not counts.in_segments:
+    if counts is not None and not counts.pages:
         counts = None
     requeue_counts = line.requeue_counts
     has_requeue_counts = counts is not None or bool(requeue_counts)

@@ -180,7 +180,7 @@ class Replica(LogObserver):
         log = self.line.log
         assert log is not None, self.line.id
         requeued = [index for index, entry in self.entries.items() if entry.deliveries > 0]
-        requeued.extend(log.counts.in_segments)
+        requeued.extend(log.counts.indexes_in_segments())
         if not requeued:
             return requeued
         wanted = Ranges()

@@ -692,12 +692,13 @@ class Backlog:
             return []
         return self.redelivered.items_from(self.next_index)
 
-    def has_unsettled(self, index: i64) -> bool:
-        """Return whether `index` lies in a segment and is not known to be settled."""
-        position = bisect_segments(self.segments, index)
-        if position == len(self.segments) or self.segments[position].first > index:
-            return False
-        return not self.segments[position].settled.contains(index)
+    def unsettled_ranges(self, first: i64, last: i64) -> list[tuple[int, int]]:
+        """Return the subranges that lie in segments and are not known to be settled."""
+        found: list[tuple[int, int]] = []
+        for low, high in self.stored_ranges(first, last):
+            settled = self.segments[bisect_segments(self.segments, low)].settled
+            found.extend(difference([(low, high)], settled.intersection(low, high)))
+        return found
 
     def _remove_if_unneeded(self, segment: Segment) -> bool:
         """Remove the segment if none of its messages is needed. Return True if it was removed."""

@@ -52,6 +52,7 @@ from amqbroker.message import IN_SEGMENT, PENDING, WRITTEN, Entry
 from amqbroker.store import encoding, replacing, rewriting
 from amqbroker.store.batch import Batch as Batch
 from amqbroker.store.compaction_policy import CompactionPolicy
+from amqbroker.store.delivery_counts import DeliveryCounts
 from amqbroker.store.file_format import FileFormat
 from amqbroker.store.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.journal_health import JournalHealth
@@ -222,7 +223,7 @@ class Journal:
             log = QueueLog(self, queue_id, 0, {})
         else:
             log = QueueLog(self, queue_id, state.next_index, state.live)
-            log.counts.in_segments = state.deliveries
+            log.counts = DeliveryCounts(state.deliveries)
             log.backlog.recover(state.segments, state.redelivered, state.next_segment)
         self.logs[queue_id] = log
         self.next_queue_id = max(self.next_queue_id, base_id(queue_id) + 1)

@@ -335,6 +335,15 @@ class BlockWriter:
                 write_i64_be(writer, first)
                 write_i64_be(writer, last)
 
+    def encoded_pairs(self, kind: int, queue_id: i64, pairs: bytes) -> None:
+        """Add a record like those of `ranges`, without copying its encoded pairs."""
+        self._begin_record(kind)
+        write_i64_be(self._records, queue_id)
+        write_i32_be(self._records, i32(len(pairs) // RANGE_BYTES))
+        self._close_part()
+        self._parts.append(pairs)
+        self._part_bytes += len(pairs)
+
     def define(self, key: bytes, value: bytes) -> None:
         """Add a record that creates or replaces a definition."""
         self._begin_record(DEFINE)

@@ -37,9 +37,9 @@ def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -
     for log in journal.logs.values():
         writer.next_index(log.queue_id, log.next_index)
         _encode_segments(writer, log.backlog.segments)
-        if log.counts.in_segments:
-            for counts in log.counts.for_snapshot(log.backlog):
-                writer.ranges(DELIVERIES, log.queue_id, counts)
+        if log.counts.pages:
+            for page in log.counts.for_snapshot(log.backlog):
+                writer.encoded_pairs(DELIVERIES, log.queue_id, page)
     encode(writer, in_segments(in_flight.replaced_entries), journal.logs)
     newer = {each.key: value for each, value in in_flight.dependent_definitions.items()}
     for key, value in journal.definitions.items():

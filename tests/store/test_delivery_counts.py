@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import random
+import struct
+
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
 from amqbroker.store.backlog import Backlog
-from amqbroker.store.delivery_counts import SNAPSHOT_PAIRS_MAX, DeliveryCounts
+from amqbroker.store.delivery_counts import PAGE_INDEXES, DeliveryCounts
 from amqbroker.store.journal import SETTLE_DELAY_S
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.store.segments import SegmentWriter
@@ -119,16 +122,39 @@ def test_a_snapshot_keeps_the_delivery_counts_of_messages_in_segments() -> None:
     assert recovered.deliveries[1] == {0: 4, 1: 4}
     log.settle(entries[0])
     store.commit()
-    assert list(log.counts.for_snapshot(log.backlog)) == [[(1, 4)]]
-    assert log.counts.in_segments == {1: 4}
+    assert log.counts.for_snapshot(log.backlog) == [struct.pack(">qq", 1, 4)]
+    assert log.counts.indexes_in_segments() == [1]
 
 
-def test_a_snapshot_takes_many_delivery_counts_in_short_lists() -> None:
+def test_a_snapshot_reuses_the_encoded_pages_of_unsettled_messages() -> None:
     backlog = Backlog(1, SegmentOutbox(bytes(8)))
-    total = 2 * SNAPSHOT_PAIRS_MAX + 1
+    total = 20 * PAGE_INDEXES
     backlog.append(SegmentWriter(), [written(index, 0) for index in range(total)])
     counts = DeliveryCounts(dict.fromkeys(range(3 * total), 2))
-    lists = list(counts.for_snapshot(backlog))
-    assert [len(pairs) for pairs in lists] == [SNAPSHOT_PAIRS_MAX, SNAPSHOT_PAIRS_MAX, 1]
-    kept = dict.fromkeys(range(total), 2)
-    assert dict(pair for pairs in lists for pair in pairs) == counts.in_segments == kept
+    before = list(counts.pages.values())
+    pages = counts.for_snapshot(backlog)
+    assert len(pages) == 20
+    assert all(page is earlier for page, earlier in zip(pages, before, strict=False))
+    assert counts.indexes_in_segments() == list(range(total))
+
+
+def test_a_snapshot_has_the_latest_count_of_exactly_the_unsettled_messages() -> None:
+    chance = random.Random(1)
+    backlog = Backlog(1, SegmentOutbox(bytes(8)))
+    stored = {*range(10, 200), *range(230, 600)}
+    for part in (range(10, 200), range(230, 300), range(300, 600)):
+        backlog.append(SegmentWriter(), [written(index, 0) for index in part])
+        backlog.seal()
+    counts, expected = DeliveryCounts({}), {}
+    for _ in range(20):
+        for index in chance.sample(range(700), 100):
+            expected[index] = chance.randrange(1, 50_000)
+            counts.record(written(index, expected[index], IN_SEGMENT))
+        first = chance.randrange(700)
+        last = first + chance.choice((0, 1, 40))
+        backlog.settle([(first, last)])
+        stored -= set(range(first, last + 1))
+        expected = {index: count for index, count in expected.items() if index in stored}
+        pairs = struct.iter_unpack(">qq", b"".join(counts.for_snapshot(backlog)))
+        assert sorted(pairs) == sorted(expected.items())
+        assert all(counts.current_count(i, 0) == expected.get(i, 0) for i in range(700))
