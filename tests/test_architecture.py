@@ -139,7 +139,7 @@ FILE_LINES_MAX = 900
 ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 40,
     "store/journal.py:Journal": 52,
-    "sessions/client.py:Client": 47,
+    "sessions/client.py:Client": 48,
     "core/broker.py:Broker": 46,
     "sessions/channel.py:Channel": 36,
     "queues/turn.py:Turn": 38,
@@ -152,7 +152,7 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
     "store/journal.py:Journal": 7,
     "sessions/client.py:Client": 20,
     "core/broker.py:Broker": 39,
-    "sessions/channel.py:Channel": 64,
+    "sessions/channel.py:Channel": 68,
     "queues/turn.py:Turn": 24,
 }
 

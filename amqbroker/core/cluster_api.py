@@ -88,6 +88,10 @@ class Committer:
         """Receive the queue leaders' decision on whether the commit may proceed."""
         raise NotImplementedError
 
+    def has_given_up(self) -> bool:
+        """Return whether the leaders' decision is no longer awaited."""
+        return False
+
 
 class ClusterApi(Forwarder):
     """The operations that a broker needs from the rest of its cluster."""

@@ -41,6 +41,7 @@ from amqbroker.errors import (
     reply_text,
 )
 from amqbroker.message import Message
+from amqbroker.queues.queue import Queue
 from amqbroker.queues.turn import METHOD_WORK
 from amqbroker.sessions import connection_methods, events, remote_sessions
 from amqbroker.sessions.authorization import Authorization, authorization_of
@@ -57,6 +58,7 @@ from amqbroker.sessions.publish_limits import throttle_if_needed
 from amqbroker.sessions.publishing import postpone_error, publish
 from amqbroker.sessions.read_ahead import ReadAhead, ensure_read_ahead
 from amqbroker.sessions.remote_sessions import RemoteSession
+from amqbroker.sessions.settled_jobs import SettledJobs
 from amqbroker.sessions.settling import ack
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.timers import Timer, TimerTarget
@@ -121,6 +123,8 @@ class Client(TimerTarget):
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
+        # None until the client settles a unique job from a queue on another node.
+        self.settled_jobs: SettledJobs | None = None
         self.name = name
         self.host = host
         self.tls = tls
@@ -471,7 +475,8 @@ class Client(TimerTarget):
             return
         if isinstance(frame, m.ChannelClose):
             self._remove_channel(channel)
-            self.send(number, m.ChannelCloseOk())
+            if self.settled_jobs is None or not self.settled_jobs.delay_channel_close(self, number):
+                self.send(number, m.ChannelCloseOk())
             return
         handler = HANDLERS.get(type(frame))
         if handler is not None:
@@ -490,6 +495,8 @@ class Client(TimerTarget):
             self._handle_connection_error(not_allowed(text), CLOSE_OK_TIMEOUT_S)
             return
         assert self.vhost is not None
+        if self.settled_jobs is not None:
+            self.settled_jobs.on_channel_open(number)
         self._closed_channels.pop(number, None)
         self.channels[number] = Channel(self, number, self.vhost)
         self._adjust_channel_count(1)
@@ -526,6 +533,12 @@ class Client(TimerTarget):
         channel.committing = False
         self.send_bytes(channel.waiting_reply)
         self.run(channel.take_deferred())
+
+    def record_settled_job(self, number: int, queue: Queue) -> None:
+        """Note that a channel has settled a unique job from a queue on another node."""
+        if self.settled_jobs is None:
+            self.settled_jobs = SettledJobs()
+        self.settled_jobs.record(self, number, queue)
 
     # Errors and shutdown.
 
@@ -684,9 +697,17 @@ class Client(TimerTarget):
         self.tear_down()
         if self._exclusive_cleanup is not None and not self._exclusive_cleanup.is_complete(self):
             return
+        if self.settled_jobs is not None and self.settled_jobs.delay_connection_close(self):
+            self.state = CLOSING
+            return
         self.send(0, m.ConnectionCloseOk())
         if self.state == RUNNING:
             self._await_disconnect(CLOSE_OK_TIMEOUT_S)
+
+    def send_delayed_close_ok(self) -> None:
+        """Send the connection.close-ok that has waited for other nodes (settled_jobs.py)."""
+        self.send(0, m.ConnectionCloseOk())
+        self._await_disconnect(CLOSE_OK_TIMEOUT_S)
 
     def _await_disconnect(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` seconds for the client to disconnect, then close the socket."""

@@ -665,6 +665,8 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         progress = None if entry.consumer is None else entry.consumer.progress
         if progress is not None and outcome in (ACK, REJECT):
             progress.settled(entry.index)
+        if queue.rules.holds_ids_until_finished:
+            channel.client.record_settled_job(number, queue)
         if supports_claims(queue) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome

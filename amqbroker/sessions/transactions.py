@@ -12,7 +12,8 @@ is written as several batches, in order, and is not atomic.
 In a cluster, the settlements are applied only after the publishes have reached all required nodes.
 If a node fails between the two steps, the input is redelivered and the output may be duplicated,
 but nothing is lost. Only a failure can make one queue reject a message after others have accepted
-theirs, and in that case nothing is settled.
+theirs, and in that case nothing is settled. The reply waits until the leaders have applied the
+settlements of unique jobs (settled_jobs.py).
 
 Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) differs: it applies the
 settlements even if a queue rejects a message.
@@ -20,7 +21,7 @@ settlements even if a queue rejects a message.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 from pamqp.base import Frame
@@ -34,6 +35,8 @@ from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.unacked import delivery_tag_of
 from amqbroker.sessions.commit_checks import check, current_targets
 from amqbroker.sessions.publishing import deliver, expect_expiry
+from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE
+from amqbroker.sessions.settled_jobs import LeaderWait, SettledJobs
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, BufferedPublish, Transaction
 from amqbroker.wire import methods as m
@@ -79,10 +82,41 @@ def commit(channel: Channel, frame: Frame) -> None:
         channel.defer(Method(channel.number, frame))
         channel.wait(transaction.position)
         return
+    jobs = channel.client.settled_jobs
+    if jobs is not None and SettlingCommit(channel, jobs).ask_leaders():
+        channel.committing = True
+        channel.waiting_position = WAITING_FOR_OTHER_NODE
+        channel.defer(Method(channel.number, frame))
+        return
     channel.transaction = Transaction()
     position = transaction.position
     channel.committing = not channel.client.broker.is_durable(position)
     channel.reply_when_durable(position, m.TxCommitOk())
+
+
+@final
+class SettlingCommit(LeaderWait):
+    """An applied commit whose reply waits for the leaders of the unique jobs that it settled."""
+
+    def __init__(self, channel: Channel, jobs: SettledJobs) -> None:
+        number = int(channel.number)
+        super().__init__(channel.client, number, jobs.queue_ids(number))
+        self._channel = channel
+        self._jobs = jobs
+
+    def has_given_up(self) -> bool:
+        """Return whether the channel has closed."""
+        return self._channel.waiting_position != WAITING_FOR_OTHER_NODE
+
+    def finish(self) -> None:
+        """Execute tx.commit again, which now has nothing left to apply."""
+        if self.has_given_up():
+            return
+        channel = self._channel
+        self._jobs.forget(self.channel_number)
+        channel.committing = False
+        channel.waiting_position = 0
+        channel.client.run(channel.take_deferred())
 
 
 def _begin_commit(channel: Channel, transaction: Transaction) -> None:

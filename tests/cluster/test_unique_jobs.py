@@ -3,13 +3,20 @@
 import pytest
 from pamqp import commands
 
-from tests.support.cluster.access import channel, queue
+from amqbroker.sessions.settled_jobs import CLOSE_WAIT_S
+from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.deduplication import ONCE, confirmed, publish
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import kill_leader
 from tests.support.cluster.versions import run_version
 
 UNIQUE = {**ONCE, "x-deduplication-mode": "until-finished"}
+# The commands whose reply follows an acknowledgement: the method, its channel and the reply.
+ENDINGS = {
+    "commit": (commands.Tx.Commit(), 1, commands.Tx.CommitOk),
+    "channel": (commands.Channel.Close(200, "", 0, 0), 1, commands.Channel.CloseOk),
+    "connection": (commands.Connection.Close(200, "", 0, 0), 0, commands.Connection.CloseOk),
+}
 
 
 def declare(cluster):
@@ -139,3 +146,121 @@ def test_an_ack_during_a_failover_counts_if_all_nodes_were_present_at_the_duplic
     worker.peer.send_raw(b"")
     cluster.advance(8.0)
     assert worker.get_bodies("q") == []
+
+
+def finish_with_a_late_ack(cluster, ending):
+    """Make a worker on `a` acknowledge a job, and hold the acknowledgement up on its way to `b`.
+
+    Return the worker's channel, and the channel number and type of the reply that it waits for.
+    """
+    confirmed(cluster, "b", 1)
+    worker = channel(cluster, "a")
+    method, number, reply = ENDINGS[ending]
+    tag = worker.must_get("q").tag
+    if ending == "commit":
+        worker.call(commands.Tx.Select(), commands.Tx.SelectOk)
+    cluster.late = {("a", "b")}
+    worker.ack(tag)
+    worker.peer.send(number, method)
+    worker.peer.send_raw(b"")
+    cluster.advance(0.3)
+    assert queue(cluster, "b").unacked_count == 1
+    return worker, number, reply
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.parametrize("fault", ["none", "reset", "handover", "crash"])
+def test_a_job_can_be_published_again_after_the_reply_that_follows_its_ack(cluster, ending, fault):
+    declare(cluster)
+    worker, number, reply = finish_with_a_late_ack(cluster, ending)
+    assert not worker.peer.waiting()
+    if fault == "reset":
+        cluster.cuts = {frozenset("ab")}
+        cluster.advance(0.2)
+        assert not worker.peer.waiting()
+    elif fault == "handover":
+        controller = cluster.administered
+        controller.cluster.handovers.move(controller.vhosts["/"].queues["q"], "a")
+        cluster.advance(0.2)
+    elif fault == "crash":
+        cluster.nodes["b"].stop()
+    cluster.late, cluster.cuts = set(), set()
+    cluster.advance(0.5 if fault == "none" else 8.0)
+    worker.peer.expect(reply, number)
+    other = channel(cluster, "c")
+    assert other.get_bodies("q") == []
+    assert confirmed(cluster, "c", 1).get_bodies("q") == [b"1"]
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_the_reply_that_follows_an_ack_does_not_wait_for_a_queue_without_a_leader(cluster, ending):
+    arguments = {**UNIQUE, "x-queue-type": "classic"}
+    channel(cluster, "b").declare_queue("q", arguments=arguments)
+    worker, number, reply = finish_with_a_late_ack(cluster, ending)
+    cluster.nodes["b"].stop()
+    cluster.advance(8.0)
+    worker.peer.expect(reply, number)
+
+
+@pytest.mark.parametrize("ending", ["channel", "connection"])
+def test_a_close_waits_only_briefly_for_an_unreachable_leader(cluster, ending):
+    declare(cluster)
+    worker, number, reply = finish_with_a_late_ack(cluster, ending)
+    cluster.register_is_away = True
+    cluster.cuts = {frozenset("ab")}
+    cluster.advance(CLOSE_WAIT_S - 1.0)
+    assert not worker.peer.waiting()
+    cluster.advance(1.5)
+    worker.peer.expect(reply, number)
+
+
+@pytest.mark.parametrize("ending", ENDINGS)
+def test_the_reply_that_follows_an_ack_does_not_wait_for_other_queues(cluster, ending):
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
+    cluster.advance(1.0)
+    worker, number, reply = finish_with_a_late_ack(cluster, ending)
+    worker.peer.expect(reply, number)
+
+
+def test_a_delayed_close_ok_precedes_the_replies_to_later_commands(cluster):
+    declare(cluster)
+    worker, number, reply = finish_with_a_late_ack(cluster, "channel")
+    worker.send(commands.Channel.Open())
+    worker.expect(reply)
+    worker.expect(commands.Channel.OpenOk)
+    cluster.late = set()
+    cluster.advance(1.0)
+    assert not worker.peer.waiting()
+
+    worker, number, reply = finish_with_a_late_ack(cluster, "channel")
+    for _ in range(2):
+        worker.peer.send(0, ENDINGS["connection"][0])
+    assert not worker.peer.waiting()
+    cluster.late = set()
+    cluster.advance(1.0)
+    worker.peer.expect(reply, number)
+    for _ in range(2):
+        worker.peer.expect(commands.Connection.CloseOk)
+
+
+def test_a_commit_waits_for_acks_that_the_leader_executes_over_several_turns(cluster):
+    declare(cluster)
+    confirmed(cluster, "b", *range(200))
+    worker = channel(cluster, "a")
+    worker.call(commands.Tx.Select(), commands.Tx.SelectOk)
+    for _ in range(200):
+        worker.ack(worker.must_get("q").tag)
+    cluster.late = {("a", "b")}
+    worker.send(commands.Tx.Commit())
+    worker.peer.send_raw(b"")
+    (committing,) = [
+        each
+        for client in broker(cluster, "a").clients.values()
+        for each in client.channels.values()
+        if each.committing
+    ]
+    broker(cluster, "b").turn.work_max = 16
+    cluster.late = set()
+    cluster.until(lambda: not committing.committing)
+    assert queue(cluster, "b").unacked_count == 0
+    worker.expect(commands.Tx.CommitOk)

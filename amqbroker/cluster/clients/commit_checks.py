@@ -8,6 +8,9 @@ header}. The header is empty unless the queue reads deduplication ids or groups 
 
 If a leader is unreachable or has been replaced, the commit is retried at the next tick.
 
+A request without deliveries and messages is a barrier (sessions/settled_jobs.py). The leader
+replies once the client's proxy has executed the commands that arrived before it.
+
 A request without a client is for dead letters (capacity_checks.py). If the queue has no room for
 even one of them, the leader replies a second time, with UNDECIDED, as soon as it has. Release 0.4
 never sends that reply, and ignores it.
@@ -29,6 +32,7 @@ from amqbroker.message import Message
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.client import Client
 from amqbroker.sessions.commit_checks import (
     check_capacity,
     exempt_from_timeout,
@@ -56,9 +60,35 @@ class PendingCheck:
         """Return whether the check must be repeated because a reply may never arrive, a queue was
         deleted or a leader changed.
         """
-        return self.must_retry or any(
-            queue.deleted or queue.leader != node for queue, node in self.leaders
-        )
+        if self.must_retry or self.committer.has_given_up():
+            return True
+        return any(queue.deleted or queue.leader != node for queue, node in self.leaders)
+
+
+@final
+class Barrier:
+    """A request whose reply waits for the commands that a proxy has received but not executed."""
+
+    def __init__(self, proxy: Client, channel_number: int, terms: dict[Queue, int]) -> None:
+        self._proxy = proxy
+        self._channel_number = channel_number
+        self._terms = terms
+        pending = proxy.pending_commands.commands
+        self._last_command: object = pending[-1] if pending else None
+
+    def is_reached(self) -> bool:
+        """Return whether the proxy has executed or discarded those commands."""
+        channel = self._proxy.channels.get(self._channel_number)
+        if channel is not None and channel.deferred_commands:
+            return False
+        return not any(each is self._last_command for each in self._proxy.pending_commands.commands)
+
+    def verdict(self) -> int:
+        """Return ACCEPTED, or UNDECIDED if a queue's term has ended in the meantime."""
+        for queue, term in self._terms.items():
+            if queue.role == REMOTE_LEADER or term_of(queue) != term:
+                return UNDECIDED
+        return ACCEPTED
 
 
 @final
@@ -75,6 +105,8 @@ class CommitChecks:
         self._last_request_number = 0
         # The refused requests for one dead letter: their number and message, by node and queue.
         self._awaiting_room: dict[tuple[str, Queue], tuple[int, Message]] = {}
+        # The barriers that have not been reached, by node and request number.
+        self._barriers: dict[tuple[str, int], Barrier] = {}
 
     # Commits of local clients.
 
@@ -125,6 +157,7 @@ class CommitChecks:
 
     def connection_lost(self, node: str) -> None:
         """Mark all checks that involve `node` for retry."""
+        self._barriers = {key: each for key, each in self._barriers.items() if key[0] != node}
         for check in self._pending_checks.values():
             if any(leader == node for _, leader in check.leaders):
                 check.must_retry = True
@@ -141,10 +174,19 @@ class CommitChecks:
     def on_check_request(self, node: str, unpacker: Unpacker) -> None:
         """Answer another node's commit check. Raises PacketError."""
         number = unpacker.number()
-        self._reply(node, number, self._decide_verdict(node, number, unpacker))
+        verdict = self._decide_verdict(node, number, unpacker)
+        if (node, number) not in self._barriers:
+            self._reply(node, number, verdict)
 
     def end_turn(self) -> None:
-        """Notify the nodes whose dead letters wait for a queue that now has room."""
+        """Answer the barriers that have been reached, and notify the nodes whose dead letters wait
+        for a queue that now has room.
+        """
+        if self._barriers:
+            for request_key, barrier in list(self._barriers.items()):
+                if barrier.is_reached():
+                    del self._barriers[request_key]
+                    self._reply(request_key[0], request_key[1], barrier.verdict())
         if not self._awaiting_room:
             return
         for key, request in list(self._awaiting_room.items()):
@@ -164,6 +206,8 @@ class CommitChecks:
         proxy = self._sessions.proxy(node, client_id)
         channel = None if proxy is None else proxy.channels.get(channel_number)
         tags: list[int] = []
+        terms: dict[Queue, int] = {}
+        has_messages = False
         while unpacker.has_more():
             queue = self._broker.queues_by_id.get(unpacker.number())
             term = unpacker.number()
@@ -171,6 +215,8 @@ class CommitChecks:
             messages = _read_messages(unpacker)
             if queue is None or queue.role == REMOTE_LEADER or term_of(queue) != term:
                 return UNDECIDED
+            terms[queue] = term
+            has_messages = has_messages or bool(messages)
             if client_id == NO_PUBLISHER:
                 # Dead letters wait for room, so the ledger does not count them as refused.
                 if not has_capacity_for_new(queue, messages, are_published=False):
@@ -179,6 +225,10 @@ class CommitChecks:
                     return QUEUE_FULL
             elif not check_capacity(queue, messages, channel):
                 return QUEUE_FULL
+        if proxy is not None and not tags and not has_messages:
+            barrier = Barrier(proxy, channel_number, terms)
+            if not barrier.is_reached():
+                self._barriers[(node, number)] = barrier
         is_held = not tags or (channel is not None and exempt_from_timeout(channel, tags))
         return ACCEPTED if is_held else DELIVERY_REVOKED
 
