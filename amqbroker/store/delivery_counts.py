@@ -117,7 +117,8 @@ def _without_settled(page: bytes, backlog: Backlog) -> bytes:
     """Return the pairs of a page whose messages are unsettled in `backlog`."""
     first, last = read_i64_be(page, 0), read_i64_be(page, len(page) - RANGE_BYTES)
     unsettled = backlog.unsettled_ranges(first, last)
-    # A slice of the whole page, and a join of one slice, make no copy.
+    if unsettled == [(int(first), int(last))]:
+        return page
     return b"".join(
         [page[_offset_of(page, low) : _offset_of(page, high + 1)] for low, high in unsettled]
     )
