@@ -55,8 +55,11 @@ logger = logging.getLogger("amqbroker")
 def resident_bytes() -> int | None:
     """Return the resident set size of the process, or None if it is unavailable."""
     try:
-        with STATM.open("rb", buffering=0) as file:
-            pages = int(file.read(STATM_BYTES_MAX).split()[1])
+        descriptor = os.open(STATM, os.O_RDONLY)
+        try:
+            pages = int(os.read(descriptor, STATM_BYTES_MAX).split()[1])
+        finally:
+            os.close(descriptor)
     except (OSError, ValueError, IndexError):
         return _resident_bytes_without_proc()
     return pages * os.sysconf("SC_PAGE_SIZE")
