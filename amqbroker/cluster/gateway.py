@@ -516,6 +516,10 @@ class ClusterGateway(ClusterApi):
         self._reports.tick(now)
         self._replaced_node_reports.tick()
         self.placements.tick(now)
+        self.broadcast_status()
+
+    def broadcast_status(self) -> None:
+        """Send this node's status to its peers if it has changed."""
         self.statuses.broadcast(
             is_draining=self.is_draining,
             under_replicated=len(self.queue_leaders.under_replicated_queues),

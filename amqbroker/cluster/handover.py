@@ -42,12 +42,14 @@ class Handover:
     an outdated placement.
     """
 
-    __slots__ = ("new_leader", "old_leader", "queue", "requested_at")
+    __slots__ = ("is_planned", "new_leader", "old_leader", "queue", "requested_at")
 
-    def __init__(self, queue: Queue, old_leader: str, leader: str) -> None:
+    def __init__(self, queue: Queue, old_leader: str, leader: str, is_planned: bool) -> None:
         self.queue = queue
         self.old_leader = old_leader
         self.new_leader = leader
+        # Whether a rebalance chose the new leader, which is then replaced if it begins to drain.
+        self.is_planned = is_planned
         self.requested_at = -RESEND_INTERVAL_S
 
 
@@ -114,9 +116,10 @@ class Handovers:
         self._planned_leaders = {}
         self._resigned_leaders = {}
 
-    def rebalance(self) -> int:
-        """Spread the leaders of replicated queues evenly, and return the number of queues to
-        move.
+    def rebalance(self, only_draining: bool = False) -> int:
+        """Spread the leaders of replicated queues evenly, and return the number of queues to move.
+
+        With `only_draining`, add the moves off all draining nodes to the current plan, and no more.
         """
         loads = dict.fromkeys(self._nodes.members(), 0)
         candidates = [node for node in loads if self._placements.may_lead(node)]
@@ -124,10 +127,15 @@ class Handovers:
             placement = self._placements.latest_placement(queue)
             if placement is not None and placement.leader in loads:
                 loads[placement.leader] += 1
-        self._planned_leaders = {}
+        sources = list(loads)
+        if only_draining:
+            sources = [node for node in loads if self._placements.is_draining(node)]
+        else:
+            self._planned_leaders = {}
+        count = 0
         for queue_id, queue in self._broker.queues_by_id.items():
             placement = self._placements.latest_placement(queue)
-            if placement is None or placement.leader not in loads:
+            if placement is None or placement.leader not in sources:
                 continue
             leader, best = placement.leader, ""
             for node in candidates:
@@ -137,7 +145,7 @@ class Handovers:
                 loads[leader] -= 1
                 loads[best] += 1
                 self._planned_leaders[queue_id] = best
-        count = len(self._planned_leaders)
+                count += 1
         self._start_planned_moves()
         return count
 
@@ -148,16 +156,16 @@ class Handovers:
             leader = self._planned_leaders.pop(queue_id)
             queue = self._broker.queues_by_id.get(queue_id)
             if queue is not None and self._placements.may_lead(leader):
-                self.move(queue, leader)
+                self.move(queue, leader, is_planned=True)
 
-    def move(self, queue: Queue, leader: str) -> None:
+    def move(self, queue: Queue, leader: str, is_planned: bool = False) -> None:
         """Start transferring a queue's leadership to node `leader`, which must have an in-sync
         replica.
         """
         placement = self._placements.latest_placement(queue)
         if placement is None or leader not in placement.in_sync or queue.id in self._handovers:
             return
-        handover = Handover(queue, placement.leader, leader)
+        handover = Handover(queue, placement.leader, leader, is_planned)
         self._handovers[queue.id] = handover
         self._request_resignation(handover, self._broker.now)
 
@@ -210,6 +218,11 @@ class Handovers:
             return None
         handover = self._handovers.pop(queue_id, None)
         successor = "" if handover is None else handover.new_leader
+        if handover is None or handover.is_planned:
+            # The queue stays on a draining node rather than moving to another one.
+            staying = [node] if node in eligible else eligible
+            is_draining = self._placements.is_draining
+            eligible = [each for each in eligible if not is_draining(each)] or staying
         if successor not in eligible:
             loads = self._leader_counts.counts_for(self._nodes.members())
             successor = self._placements.next_leader(eligible, node, loads)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from typing import Final, final
+from typing import Annotated, Final, final
 
 import anyio
 
-from amqbroker.admin.registry import FAILED, Commands, On, Result
+from amqbroker.admin.registry import FAILED, Commands, On, Result, Since
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
@@ -147,9 +147,13 @@ class ClusterCommands:
             ],
         }
 
-    async def rebalance(self) -> Result:
-        """Spread the leaders of replicated queues evenly over the nodes that are not draining."""
-        return {"moved": self._runner.administer(lambda _: self._gateway.handovers.rebalance())}
+    async def rebalance(self, only_draining: Annotated[bool, Since(5)] = False) -> Result:
+        """Spread the leaders of replicated queues evenly over the nodes that are not draining.
+
+        With `only_draining`, move only the leaders on draining nodes.
+        """
+        handovers = self._gateway.handovers
+        return {"moved": self._runner.administer(lambda _: handovers.rebalance(only_draining))}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
         """Make a node the leader of the replicated queues that have no running in-sync replica."""

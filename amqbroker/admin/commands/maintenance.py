@@ -8,6 +8,7 @@ they do survive when a node reopens its data directory after a disk error.
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import Final, final
 
 import anyio
@@ -30,6 +31,8 @@ HANDOVER_POLL_S: Final = 0.1
 # The time allowed for replicas on other nodes to catch up before leadership is handed over.
 CATCH_UP_TIMEOUT_S: Final = 240.0
 CATCH_UP_POLL_S: Final = 0.25
+# A controller older than this minor release can only rebalance the leaders of all nodes.
+ONLY_DRAINING_RELEASE: Final = 5
 
 logger = logging.getLogger("amqbroker")
 
@@ -121,14 +124,23 @@ class MaintenanceCommands:
     async def _hand_over_leadership(self) -> None:
         """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
         gateway = self._runner.node.broker.cluster
-        if not isinstance(gateway, ClusterGateway) or not gateway.queue_leaders.queues:
+        if not isinstance(gateway, ClusterGateway):
             return
+        # The status precedes the requests below on the connection to the controller.
+        self._runner.administer(lambda _: gateway.broadcast_status())
         leaders = gateway.queue_leaders
         fewest, has_progressed = len(leaders.queues), False
         with anyio.move_on_after(HANDOVER_TIMEOUT_S) as scope:
+            if not (
+                leaders.has_in_sync_mirrors() or gateway.why_unsupported(ONLY_DRAINING_RELEASE)
+            ):
+                # The controller may just have appointed this node. It must also know of this drain
+                # before the next one. A node that has nothing to hand over needs no controller.
+                with suppress(ManagementError):
+                    await self._commands.run("rebalance", {"only_draining": True})
             while leaders.has_in_sync_mirrors():
                 if not has_progressed:
-                    await self._commands.run("rebalance", {})
+                    await self._commands.run("rebalance", {"only_draining": True})
                 await anyio.sleep(HANDOVER_POLL_S)
                 has_progressed = len(leaders.queues) < fewest
                 if has_progressed:

@@ -465,9 +465,11 @@ class Placements:
 
     def may_lead(self, node: str) -> bool:
         """Return whether a node is reachable and not being drained."""
-        return (
-            self._nodes.incarnation_of(node) != 0 and not self._statuses.status_of(node).is_draining
-        )
+        return self._nodes.incarnation_of(node) != 0 and not self.is_draining(node)
+
+    def is_draining(self, node: str) -> bool:
+        """Return whether a node has reported that it is being drained."""
+        return self._statuses.status_of(node).is_draining
 
     def _next_placement(
         self, queue: Queue, members: list[str], loads: dict[str, int], now: float
