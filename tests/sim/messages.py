@@ -130,7 +130,7 @@ class SlowCluster(MemoryCluster):
     def deliver(self, wire):
         """Deliver the next packet of a (sender, receiver) pair. Return False if there is none."""
         sender, receiver = wire
-        if not self.wires[wire] or receiver in self.hung:
+        if not self.wires[wire] or receiver in self.hung or wire in self.late:
             self.wires.pop(wire, None) if not self.wires[wire] else None
             return False
         sent_by, packet = self.wires[wire].popleft()

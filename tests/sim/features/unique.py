@@ -7,7 +7,7 @@
 
 In the end, every message must hold its id, and an emptied queue must accept all ids again. Then an
 acknowledgement is held up during a change of leader, and must not end a job that was published
-again meanwhile.
+again meanwhile. Nor may a job be dropped after its worker has committed the acknowledgement.
 """
 
 from collections import Counter
@@ -247,6 +247,34 @@ class UniqueJobs:
         assert len(self._take_all(self.chains)) == len(JOBS), "finished jobs still hold their ids"
         if self.chains.arguments.get("x-queue-type") == "quorum":
             self._check_late_ack()
+            self._check_committed_ack()
+
+    def _check_committed_ack(self):
+        """Delay a worker's acknowledgement, and publish its job as soon as its commit has ended."""
+        run, cluster, queue = self.run, self.run.cluster, self.chains
+        self._publish_all(queue)
+        leader = run.leader_of(queue)
+        node = run.faults.other_than(leader)
+        worker, publisher = self._channel(node), self._channel(leader)
+        worker.call(Tx.Select(), Tx.SelectOk)
+        message = worker.must_get(queue.name)
+        job = message.headers[ID]
+        cluster.late = {(node.name, leader.name)}
+        worker.ack(message.tag)
+        worker.send(Tx.Commit())
+        worker.peer.send_raw(b"")
+        cluster.advance(0.3)
+        if not worker.peer.waiting():
+            cluster.late = set()
+        worker.expect(Tx.CommitOk)
+        publisher.publish(b"again", key=queue.name, properties=properties_of(job, self.random))
+        publisher.peer.send_raw(b"")
+        cluster.late = set()
+        cluster.advance(1.0)
+        worker.peer.close()
+        publisher.peer.close()
+        left = {each.headers[ID] for each in self._take_all(queue)}
+        assert job in left, f"{job} was dropped after its acknowledgement was committed"
 
     def _check_late_ack(self):
         """Isolate a worker's node until its job is requeued, repeated and under another leader."""
