@@ -663,8 +663,8 @@ _TABLE: Final = [
         "Retry jitter",
         RETRIES,
         integer(0, 100, "percent"),
-        "Shorten each retry delay by a random amount of up to this percentage, so that messages "
-        "that failed together do not return together. The default is 0.",
+        "Vary each retry delay randomly by up to this percentage, within the minimum and maximum, "
+        "so that messages that failed together return separately. The default is 0.",
         argument_types=QUEUE_TYPES,
         policy_noun="delayed retry jitter",
         operator_merge=OPERATOR,

@@ -102,6 +102,9 @@ def _retry_error(given: dict[str, object]) -> Reason | None:
     if isinstance(shortest, int) and isinstance(longest, int) and longest < shortest:
         text = "delayed-retry-max is smaller than delayed-retry-min"
         return Reason(text, text)
+    if given.get("delayed-retry-jitter") and shortest is not None and longest == shortest:
+        text = "delayed-retry-jitter needs a delayed-retry-max that exceeds delayed-retry-min"
+        return Reason(text, text)
     return None
 
 

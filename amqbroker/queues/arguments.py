@@ -195,6 +195,9 @@ def _conflict_error(key: str, arguments: Table) -> tuple[str, str] | None:
         return "delayed_retry_max_below_min", f"{key} must not be less than {RETRY_MIN}"
     if key == RETRY_JITTER and value != 0 and min_delay is None:
         return "delayed_retry_jitter_but_no_min_defined", f"{key} requires {RETRY_MIN}"
+    if key == RETRY_JITTER and value != 0 and arguments.get(RETRY_MAX) == min_delay:
+        reason = f"{key} requires that {RETRY_MAX} is unset or greater than {RETRY_MIN}"
+        return "delayed_retry_jitter_but_max_equals_min", reason
     if key == STRICT_PRIORITIES and value is True and GROUP_HEADER in arguments:
         return f"not with '{GROUP_HEADER}'", f"{key} cannot be combined with {GROUP_HEADER}"
     if key == GROUP_LIMIT and GROUP_HEADER not in arguments:

@@ -1,8 +1,13 @@
 """The delay before a requeued message is redelivered.
 
 The backoff is linear by default: the minimum delay times the number of requeues, up to the maximum.
-With a multiplier it is exponential. Jitter only shortens a delay, so delays never exceed the
-maximum, and are still spread when they have reached it.
+With a multiplier it is exponential.
+
+Jitter picks a delay from a range whose width is a percentage of the backoff's delay. The range ends
+at that delay, unless it would then start below the minimum: it starts at the minimum instead, and
+is cut off at the maximum. With a minimum of 100, a maximum of 400 and 25%, the delays 100, 200 and
+400 become 100 to 125, 150 to 200, and 300 to 400. Clamping each result would not do, because it
+would give all first retries the same delay.
 
 Source: RabbitMQ 4.3's quorum queues, and LavinMQ for the multiplier.
 """
@@ -27,13 +32,14 @@ HASH_PRIME: Final = (1 << 31) - 1
 @final
 class Backoff:
     """The retry delays of one queue. A `multiplier` of 0 selects linear backoff, and a `max_ms` of
-    0 means that no maximum is set.
+    0 means that no maximum is set. `limit_ms` is the maximum that also applies to jitter.
     """
 
     __slots__ = (
         "applies_to_failed",
         "applies_to_returned",
         "jitter_percent",
+        "limit_ms",
         "max_ms",
         "min_ms",
         "multiplier",
@@ -52,6 +58,7 @@ class Backoff:
         if max_delay == 0:
             max_delay = self.min_ms if multiplier == 0 else TIME_MS_MAX
         self.max_ms: i64 = min(max(max_delay, self.min_ms), TIME_MS_MAX)
+        self.limit_ms: i64 = TIME_MS_MAX if max_ms == 0 else self.max_ms
 
     def delay_ms(self, requeues: i64, failed: bool) -> i64:
         """Return the delay for a message that has been requeued `requeues` times, or 0 for no
@@ -72,15 +79,26 @@ class Backoff:
             requeues -= 1
         return delay
 
+    def longest_ms(self, delay_ms: i64) -> i64:
+        """Return the end of the range over which jitter spreads a delay."""
+        if delay_ms == 0:
+            return 0
+        return min(max(delay_ms, self.min_ms + self._spread_ms(delay_ms)), self.limit_ms)
+
     def with_jitter(self, delay_ms: i64, line_id: i64, index: i64, requeues: i64) -> i64:
-        """Shorten a delay by an amount that depends only on the message and its number of requeues,
-        and so is the same on every node. A delay is never shortened to 0.
+        """Vary a delay by an amount that depends only on the message and its number of requeues,
+        and so is the same on every node. The result is between the minimum and the maximum.
         """
-        if self.jitter_percent == 0:
+        if self.jitter_percent == 0 or delay_ms == 0:
             return delay_ms
+        longest = self.longest_ms(delay_ms)
+        spread = min(self._spread_ms(delay_ms), longest - self.min_ms)
         hashed = _mix(_mix(_mix(0, line_id), index), requeues)
         fraction = hashed & ((1 << FRACTION_BITS) - 1)
-        return delay_ms - ((delay_ms * self.jitter_percent // 100 * fraction) >> FRACTION_BITS)
+        return longest - ((spread * fraction) >> FRACTION_BITS)
+
+    def _spread_ms(self, delay_ms: i64) -> i64:
+        return delay_ms * self.jitter_percent // 100
 
 
 def _mix(hashed: i64, value: i64) -> i64:

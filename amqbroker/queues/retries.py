@@ -128,15 +128,17 @@ def _apply_backoff(
 
 def has_shorter_delay(new: Backoff | None, old: Backoff | None) -> bool:
     """Return whether any message would have a shorter delay under the new backoff than under the
-    old. Jitter does not count, because ending all delays would make the messages return together.
+    old. Jitter counts only if a current delay may exceed the new maximum, because ending all delays
+    makes the messages return together.
     """
     if old is None or new is None:
         return old is not None
-    return any(
-        new.delay_ms(requeues, failed) < old.delay_ms(requeues, failed)
-        for requeues in COMPARED_REQUEUE_COUNTS
-        for failed in (False, True)
-    )
+    for requeues in COMPARED_REQUEUE_COUNTS:
+        for failed in (False, True):
+            delay_ms = old.delay_ms(requeues, failed)
+            if new.delay_ms(requeues, failed) < delay_ms or new.limit_ms < old.longest_ms(delay_ms):
+                return True
+    return False
 
 
 def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:

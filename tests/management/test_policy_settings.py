@@ -57,6 +57,10 @@ def test_valid_policy_definitions_are_accepted(definition: dict[str, object]) ->
             {"delayed-retry-min": 5, "delayed-retry-max": 4},
             "delayed-retry-max is smaller than delayed-retry-min",
         ),
+        (
+            {"delayed-retry-min": 5, "delayed-retry-max": 5, "delayed-retry-jitter": 1},
+            "delayed-retry-jitter needs a delayed-retry-max that exceeds delayed-retry-min",
+        ),
         ({"queue-mode": "eager"}, '<<"eager">> is not a valid queue-mode value'),
         ({"queue-version": True}, "true is not a valid queue-version value"),
         ({"queue-version": 2.0}, "2.0 is not a valid queue-version value"),

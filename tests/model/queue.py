@@ -387,8 +387,9 @@ class Queue:
                 continue
             message.saved_returns = message.returns if self.rules.counts_returns else 0
             if delay := self.rules.delay(message.returns, how):
-                message.state, message.due_at = DELAYED, self.broker.now + delay
-                message.jitter = delay * self.rules.jitter
+                shortest, longest = self.rules.delay_range(delay)
+                message.state, message.due_at = DELAYED, self.broker.now + longest
+                message.jitter = longest - shortest
             else:
                 at_once.append(message)
         self.put_back(at_once)

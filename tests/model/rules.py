@@ -174,7 +174,8 @@ class Rules:
         self.retry_multiplier = argument_first.get("delayed-retry-multiplier")
         longest = UNLIMITED if self.retry_multiplier else self.retry_min
         self.retry_max = smallest("delayed-retry-max", longest)
-        self.jitter = argument_first.get("delayed-retry-jitter", 0) / 100
+        self.jitter_max = smallest("delayed-retry-max")
+        self.jitter_percent = argument_first.get("delayed-retry-jitter", 0)
         self.retries = self.retry_type != "disabled"
         ends_attempts = self.retries and self.dead_letters_to
         self.delivery_limit = smallest("delivery-limit", 20 if ends_attempts else UNLIMITED)
@@ -211,7 +212,17 @@ class Rules:
         factor = self.retry_multiplier ** (returns - 1) if self.retry_multiplier else returns
         return min(self.retry_min * factor, self.retry_max)
 
+    def delay_range(self, delay):
+        """Return the shortest and the longest time that jitter makes of a delay."""
+        width = delay * self.jitter_percent // 100
+        shortest = max(delay - width, self.retry_min)
+        return shortest, min(shortest + width, self.jitter_max)
+
     def shortens_delays_of(self, before):
         """Return whether any retry delay is shorter than under the rules `before`."""
         cases = [(returns, how) for returns in range(1, 30) for how in ("failed", "returned")]
-        return any(self.delay(*case) < before.delay(*case) for case in cases)
+        return any(
+            self.delay(*case) < delay or self.jitter_max < before.delay_range(delay)[1]
+            for case in cases
+            if (delay := before.delay(*case))
+        )

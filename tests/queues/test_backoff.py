@@ -111,16 +111,41 @@ def _read(arguments: Table, definition: Table) -> Backoff | None:
 
 @pytest.mark.parametrize("line_id", [1, 5 << 32, (1 << 63) - 1])
 @pytest.mark.parametrize("varies", ["index", "requeues"])
-def test_jitter_spreads_delays_evenly_below_the_maximum(line_id, varies):
-    backoff = Backoff("all", 1000, 1000, 0, 50)
+@pytest.mark.parametrize(
+    ("max_ms", "delay_ms", "shortest", "longest"),
+    [
+        (0, 1000, 1000, 1500),
+        (8000, 1000, 1000, 1500),
+        (8000, 1600, 1000, 1800),
+        (8000, 4000, 2000, 4000),
+        (8000, 8000, 4000, 8000),
+        (1200, 1000, 1000, 1200),
+        (1200, 1200, 1000, 1200),
+    ],
+)
+def test_jitter_spreads_delays_evenly(line_id, varies, max_ms, delay_ms, shortest, longest):
+    backoff = Backoff("all", 1000, max_ms, 0, 50)
     cases = [(n, 1) if varies == "index" else (3 << 40, n) for n in range(2000)]
-    delays = [backoff.with_jitter(1000, line_id, *case) for case in cases]
-    tenths = [sum(low < delay <= low + 50 for delay in delays) for low in range(500, 1000, 50)]
+    delays = [backoff.with_jitter(delay_ms, line_id, *case) for case in cases]
+    step = (longest - shortest) // 10
+    lows = range(shortest, longest, step)
+    tenths = [sum(low < delay <= low + step for delay in delays) for low in lows]
     assert sum(tenths) == len(delays)
     assert 140 < min(tenths) <= max(tenths) < 260
 
 
-@pytest.mark.parametrize("delay_ms", [1, 2, 315_360_000_000])
-def test_full_jitter_never_removes_a_delay(delay_ms):
-    backoff = Backoff("all", delay_ms, 0, 0, 100)
-    assert all(0 < backoff.with_jitter(delay_ms, 1, index, 1) <= delay_ms for index in range(500))
+@given(
+    min_ms=st.integers(1, TIME_MS_MAX),
+    max_ms=st.just(0) | st.integers(1, TIME_MS_MAX),
+    multiplier=st.integers(0, 3),
+    percent=st.integers(0, 100),
+    requeues=st.integers(1, 70),
+)
+def test_jitter_respects_the_minimum_and_the_maximum(min_ms, max_ms, multiplier, percent, requeues):
+    backoff = Backoff("failed", min_ms, max_ms, multiplier, percent)
+    plain = backoff.delay_ms(requeues, True)
+    for index in range(20):
+        delay = backoff.with_jitter(plain, 1, index, requeues)
+        assert min_ms <= delay <= max(min_ms, max_ms or TIME_MS_MAX)
+        assert abs(delay - plain) <= plain * percent // 100
+    assert backoff.with_jitter(backoff.delay_ms(requeues, False), 1, 0, requeues) == 0

@@ -231,9 +231,9 @@ def test_messages_that_fail_together_return_at_the_times_that_a_search_shows(nod
         for each in look(node, 50, where={"state": DELAYED}).messages()
     ]
     due = sorted(row["due_in_s"] for row in rows)
-    assert 50 <= due[0] < 60 < 90 < due[-1] <= 100
-    node.advance(75.0)
-    returned = sorted(row["payload"].encode() for row in rows if row["due_in_s"] <= 75)
+    assert 100 <= due[0] < 110 < 140 < due[-1] <= 150
+    node.advance(125.0)
+    returned = sorted(row["payload"].encode() for row in rows if row["due_in_s"] <= 125)
     assert sorted(ch.get_bodies("q")) == returned
 
 
@@ -244,10 +244,24 @@ def test_adding_jitter_does_not_end_the_current_delays(node, ch):
     assert node.queue("q").retrying_count() == 3
 
 
+@pytest.mark.parametrize(("max_ms", "delayed"), [(1500, 3), (1499, 0)])
+def test_a_new_maximum_ends_the_delays_that_jitter_may_have_put_beyond_it(
+    node, ch, max_ms, delayed
+):
+    fail(node, ch, 3, WAITING | {"x-delayed-retry-multiplier": 1, "x-delayed-retry-jitter": 50})
+    policy(node, delayed_retry_max=max_ms)
+    node.advance(0.1)
+    assert node.queue("q").retrying_count() == delayed
+
+
 @pytest.mark.parametrize(
     ("arguments", "reason"),
     [
         (WAITING | {"x-delayed-retry-jitter": 101}, "{value_out_of_range,101}"),
+        (
+            WAITING | {"x-delayed-retry-max": 1000, "x-delayed-retry-jitter": 10},
+            "delayed_retry_jitter_but_max_equals_min",
+        ),
         ({"x-delayed-retry-jitter": 10}, "delayed_retry_jitter_but_no_min_defined"),
     ],
 )

@@ -84,6 +84,7 @@ SEEDS = {
     "link-drops-ids": 3,
     "link-return-dropped": 4,
     "jitter-lengthens": 0,
+    "jitter-undercuts": 0,
     "switch-overtakes": 1,
     "one-priority": 0,
     **dict.fromkeys(disk_breaks.BREAKS, 0),

@@ -1,4 +1,4 @@
-"""The upper bounds of retry delays and of the delays of a delayed exchange.
+"""The bounds of retry delays, and the upper bound of the delays of a delayed exchange.
 
 A failure can postpone any delivery, so clients cannot check these bounds exactly. The checks read
 the times at which the nodes intend to release the messages instead.
@@ -25,11 +25,16 @@ def check_waits(cluster, ledger):
 
 
 def _check_retries(queue, now):
-    """Check that jitter never lengthens a delay."""
+    """Check that jitter keeps each delay within its percentage, the minimum and the maximum."""
+    backoff = queue.rules.backoff
     for entry in queue.retries.held_entries():
-        delays = [queue.rules.backoff.delay_ms(entry.deliveries, each) for each in (False, True)]
+        plain_ms = max(backoff.delay_ms(entry.deliveries, each) for each in (False, True))
+        longest_ms = min(plain_ms * (1 + backoff.jitter_percent / 100), backoff.limit_ms)
         left_s = queue.retries.due_at(entry) - now
-        assert left_s <= max(delays) / 1000 + ROUNDING_S, f"a retry waits {left_s:.3f} s"
+        assert left_s <= longest_ms / 1000 + ROUNDING_S, f"a retry waits {left_s:.3f} s"
+        # An operator can end a delay early, so the due time does not show how long it was.
+        delay_ms = backoff.with_jitter(plain_ms, entry.queue_id, entry.index, entry.deliveries)
+        assert delay_ms >= backoff.min_ms, f"a retry has a delay of only {delay_ms} ms"
 
 
 def _check_delay(entry, record, turn):

@@ -6,8 +6,18 @@ from amqbroker.queues.backoff import Backoff
 
 def _jitter_lengthens(patch):
     """Jitter is added to a delay, which can then exceed the maximum."""
-    shortened = Backoff.with_jitter
-    patch(Backoff, "with_jitter", lambda self, ms, *more: 2 * ms - shortened(self, ms, *more))
+    varied = Backoff.with_jitter
+    patch(Backoff, "with_jitter", lambda self, ms, *more: ms + varied(self, ms, *more))
+
+
+def _jitter_undercuts(patch):
+    """Jitter shortens the first delay too, which is then below the minimum."""
+    varied = Backoff.with_jitter
+
+    def with_jitter(self, ms, *more):
+        return varied(self, ms, *more) - (self.longest_ms(ms) - ms)
+
+    patch(Backoff, "with_jitter", with_jitter)
 
 
 def _switch_overtakes(patch):
@@ -22,6 +32,7 @@ def _one_priority(patch):
 
 BREAKS = {
     "jitter-lengthens": _jitter_lengthens,
+    "jitter-undercuts": _jitter_undercuts,
     "switch-overtakes": _switch_overtakes,
     "one-priority": _one_priority,
 }
