@@ -9,7 +9,7 @@ from amqbroker.management.idle import PAUSED
 # A non-empty queue has at most one of the first six kinds.
 UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
 IDLE: Final = "idle"  # The queue is paused, or its consumers have stalled.
-BLOCKED: Final = "blocked"  # A message has been blocked by its group for a minute or more.
+BLOCKED: Final = "blocked"  # A message has been blocked for a minute, or all groups are stalled.
 GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 SLOW: Final = "slow"  # Messages wait long, although the backlog is not growing.
 THROTTLED: Final = "throttled"  # A rate limit keeps messages waiting, but not for long.

@@ -36,13 +36,20 @@ def idle_reason(consumer: Consumer) -> str:
     groups = queue.groups
     if groups is not None and groups.blocked_count == queue.ready_count():
         return rate_limit_reason(queue) or "all ready messages are blocked by their groups"
-    if groups is not None and not groups.is_head_deliverable:
-        return "too many messages are blocked, which stalls all groups"
-    if reason := queue_rate_reason(queue):
+    if reason := stall_reason(queue) or queue_rate_reason(queue):
         return reason
     if any(other.priority > consumer.priority and not other.blocked for other in consumers.all):
         return "consumers with a higher priority are served first"
     return ""
+
+
+def stall_reason(queue: Queue) -> str:
+    """Return that a limit on blocked messages holds up all groups, or "" if it does not."""
+    groups = queue.groups
+    if groups is None or not groups.is_stalled:
+        return ""
+    reason = "too many messages are blocked, which stalls all groups"
+    return f"{group_rate_reason(queue)} and {reason}" if groups.is_oldest_throttled() else reason
 
 
 def rate_limit_reason(queue: Queue) -> str:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from amqbroker.core.broker import Broker
 from amqbroker.management import finding_kinds as kinds
 from amqbroker.management import queue_purposes
-from amqbroker.management.idle import PAUSED, idle_reason, rate_limit_reason
+from amqbroker.management.idle import PAUSED, idle_reason, rate_limit_reason, stall_reason
 from amqbroker.management.listing import oldest_ready_s
 from amqbroker.management.long_holds import longest_hold
 from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, READY_COUNT_INDEX
@@ -98,16 +98,16 @@ def _backlog_problem(queue: Queue) -> Problem | None:
         )
     blocked_s = states.oldest_age_s(queue, state_names.BLOCKED)
     # At the limit on blocked messages, however, a throttled group holds up all others.
-    stalls_all_groups = queue.groups is not None and not queue.groups.is_head_deliverable
-    if blocked_s >= WINDOW_S and (stalls_all_groups or not throttling):
+    stall = stall_reason(queue)
+    if (stall and blocked_s >= SAMPLE_INTERVAL_S) or (blocked_s >= WINDOW_S and not throttling):
         count = states.count_in(queue, state_names.BLOCKED)
-        return Problem(kinds.BLOCKED, count, growth, blocked_s)
+        return Problem(kinds.BLOCKED, count, growth, blocked_s, stall)
     is_growing = growth > 0 and _change(queue, READY_COUNT_INDEX, LONG_WINDOW_S) > 0
     if is_growing and backlog.oldest_message_s >= GROWING_WAIT_MIN_S:
-        return backlog._replace(kind=kinds.GROWING, reason=throttling)
+        return backlog._replace(kind=kinds.GROWING, reason=stall or throttling)
     # A retry keeps its age. If it is ready for only a moment, the queue is not slow.
     if had_backlog and backlog.oldest_message_s >= SLOW_WAIT_MIN_S:
-        return backlog._replace(kind=kinds.SLOW, reason=throttling)
+        return backlog._replace(kind=kinds.SLOW, reason=stall or throttling)
     if throttling and backlog.oldest_message_s >= SAMPLE_INTERVAL_S:
         return backlog._replace(kind=kinds.THROTTLED, reason=throttling)
     return None

@@ -162,6 +162,7 @@ class MessageGroups(WaitingMessages):
         "expiring_entries",
         "header",
         "is_head_deliverable",
+        "is_stalled",
         "rate_limit",
     )
 
@@ -192,6 +193,8 @@ class MessageGroups(WaitingMessages):
         self._head_index: i64 = -1
         # Whether the last search found the first ready message to be deliverable.
         self.is_head_deliverable = True
+        # Whether the last search stopped at a limit on blocked messages.
+        self.is_stalled = False
         self._has_warned = False
         self.rate_limit: RateLimit | None = None
         self._round: Round | None = None
@@ -214,6 +217,7 @@ class MessageGroups(WaitingMessages):
         queue = self._queue
         ready = self._line.ready
         self.is_head_deliverable = True
+        self.is_stalled = False
         work = self.sweep()
         while True:
             if queue.restore_skipped():
@@ -238,6 +242,7 @@ class MessageGroups(WaitingMessages):
             self._await_token(key)
             if work >= count_max or not self._may_block():
                 self.is_head_deliverable = False
+                self.is_stalled = work < count_max
                 # The queue cannot look past this message, so the round cannot continue.
                 return work if work >= count_max else work + self._end_round()
             self._block(group or self._add_group(key), ready.take())
@@ -549,11 +554,13 @@ class MessageGroups(WaitingMessages):
             return True
         if not self._has_warned:
             self._has_warned = True
+            is_node_limit = self.entries.count < queue.turn.waiting_per_queue_max
+            remedy = ", or raise memory.high_watermark" if is_node_limit else ""
             queue.turn.log(
                 WARNING,
                 f"queue '{queue.name}' has reached its limit with {self.entries.count} blocked "
                 "messages: later messages wait until these groups make progress. Process or move "
-                "the messages of the largest groups, or raise memory.high_watermark",
+                f"the messages of the largest groups{remedy}",
                 queue=queue.name,
             )
         return False
@@ -608,6 +615,7 @@ class MessageGroups(WaitingMessages):
             group.blocked_entries = None
             self._remove_if_idle(group)
         self._groups_by_number = {}
+        self.is_stalled = False
         self.expiring_entries = SortedEntries(BY_EXPIRY)
         turn = self._queue.turn
         turn.blocked_groups.pop(self._queue.id, None)

@@ -164,9 +164,15 @@ def test_a_throttled_group_that_stalls_all_others_is_blocked(node, ch):
     groups.declare(ch, group_delivery_rate="1/h")
     groups.publish(ch, b"a1", b"a2", b"a3", b"b1")
     ch.consume("q", no_ack=True)
-    for _ in range(2 * MINUTE):
-        sample(node)
-    assert list(findings(node)[0]) == [("blocked", "q")]
+    reason = (
+        "the rate limit of 1/h per group is reached and "
+        "too many messages are blocked, which stalls all groups"
+    )
+    for samples in (3, 2 * MINUTE):
+        for _ in range(samples):
+            sample(node)
+        found = {key: row["reason"] for key, row in findings(node)[0].items()}
+        assert found == {("blocked", "q"): reason}
 
 
 def test_only_work_queues_count_as_lacking_consumers(node, ch):

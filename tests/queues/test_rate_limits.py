@@ -324,6 +324,19 @@ def test_a_new_leader_grants_one_burst_and_a_returning_leader_none(option):
     assert [*counts, len(taken(worker))] == [2, 2, 0, 1]
 
 
+@pytest.mark.parametrize("clean", [True, False])
+@pytest.mark.parametrize("option", ["delivery", "group_delivery"])
+def test_each_restart_grants_one_burst(node, ch, option, clean):
+    declare(ch, **{f"{option}_rate": "1/h", f"{option}_burst": 2})
+    publish(ch, *[b"a%d" % number for number in range(9)])
+    for _ in range(3):
+        worker = node.channel()
+        worker.consume("q", no_ack=True)
+        node.advance(5.0)
+        assert len(taken(worker)) == 2
+        node.restart(clean=clean)
+
+
 # Refusals.
 
 

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
-from amqbroker.management.idle import group_rate_reason, queue_rate_reason
+from amqbroker.management.idle import group_rate_reason, queue_rate_reason, stall_reason
 from amqbroker.management.listing import channel_name, describe_client
 from amqbroker.management.queue_purposes import is_for_delays
 from amqbroker.management.search.collectors import Match
@@ -91,7 +91,7 @@ def _why_ready(queue: Queue) -> str:
         return "waits because the queue is paused"
     if queue.is_suspended:
         return "waits because too many retries or dead letters have suspended deliveries"
-    if reason := queue_rate_reason(queue):
+    if reason := stall_reason(queue) or queue_rate_reason(queue):
         return f"waits because {reason}"
     if not queue.consumers.all:
         return "waits because the queue has no consumers"

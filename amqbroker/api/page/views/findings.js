@@ -67,7 +67,7 @@ const KINDS = {
   blocked: {
     describe: (finding) => [
       [queueLink(finding, { tab: "messages", state: "blocked" }), " has blocked message groups."],
-      backlog(finding, "blocked"),
+      [backlog(finding, "blocked"), idleCause(finding)],
     ],
     more: "with blocked message groups",
   },
