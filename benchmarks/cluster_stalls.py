@@ -43,6 +43,12 @@ PROBE_INTERVAL_S = 0.002
 TIMEOUT_S = 300.0
 # Longer than the failure timeout, and shorter than the time after which a node closes its clients.
 FREEZE_S = 5.0
+# The share of a core below which a node counts as idle. Otherwise it counts as idle once its CPU
+# use has been steady, and below the higher share, for some seconds: the probes and the upkeep of
+# many queues can exceed the lower one.
+IDLE_SHARE = 0.07
+STEADY_SHARE = 0.25
+STEADY_S = 5
 
 
 def loop_cpu_s(node: BrokerProcess) -> float:
@@ -151,12 +157,22 @@ class Scenario:
         self.publish_to_each()
 
     def rebalance(self) -> None:
+        """Spread the leaders. Ask again if they stop moving, as they do after a failover."""
         ask(self.nodes[0], "rebalance")
-        wait_until(self._is_balanced, "the leaders are spread", TIMEOUT_S, 0.5)
+        history: list[list[int]] = []
 
-    def _is_balanced(self) -> bool:
-        counts = [each["leads"] for each in ask(self.nodes[0], "cluster_status")["members"]]
-        return sum(counts) == self._queue_count and max(counts) - min(counts) <= 2
+        def is_balanced() -> bool:
+            counts = [each["leads"] for each in ask(self.nodes[0], "cluster_status")["members"]]
+            if sum(counts) == self._queue_count and max(counts) - min(counts) <= 2:
+                return True
+            history.append(counts)
+            if history[-STEADY_S:] == [counts] * STEADY_S:
+                print(f"the leaders stay at {counts}: rebalancing again", file=sys.stderr)
+                history.clear()
+                ask(self.nodes[0], "rebalance")
+            return False
+
+        wait_until(is_balanced, "the leaders are spread", TIMEOUT_S, 1.0)
 
     def drain(self, node: BrokerProcess) -> None:
         ask(node, "drain")
@@ -191,12 +207,16 @@ class Scenario:
         """Wait until the nodes have almost nothing to do."""
         # The failure detector and the status reports react within this time.
         time.sleep(1.0)
+        shares: list[float] = []
 
         def is_quiet() -> bool:
             before = sum(map(loop_cpu_s, nodes))
             # The interval over which CPU time is measured.
             time.sleep(1.0)
-            return sum(map(loop_cpu_s, nodes)) - before < 0.07 * len(nodes)
+            shares.append((sum(map(loop_cpu_s, nodes)) - before) / len(nodes))
+            recent = shares[-STEADY_S:]
+            is_steady = len(recent) == STEADY_S and max(recent) < 1.5 * min(recent)
+            return shares[-1] < IDLE_SHARE or (is_steady and max(recent) < STEADY_SHARE)
 
         wait_until(is_quiet, "the nodes are idle", TIMEOUT_S)
 
