@@ -74,6 +74,8 @@ class Cleanup(Work):
         self._is_scheduled = False
         self.releases_per_turn = RELEASES_PER_TURN
         self.dropped: list[DroppedMessages] = []
+        # The jobs that finish a deletion if its channel closes, by the channel's `id()`.
+        self.partial_deletions: dict[int, Work] = {}
         # The connections that remain to be closed, as ids with explanations.
         self._closings: deque[tuple[int, str]] = deque()
         self._waiters: list[Callable[[], None]] = []
@@ -132,6 +134,12 @@ class Cleanup(Work):
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""
         self._deleted_queues.append(queue)
         self._schedule()
+
+    def channel_closed(self, channel_id: int) -> None:
+        """Finish the deletion that a channel had begun, if any."""
+        deletion = self.partial_deletions.pop(channel_id, None)
+        if deletion is not None:
+            self._broker.deferred_jobs.append(deletion)
 
     def recheck_queues(self) -> None:
         """Examine the deleted queues that were still in use again."""

@@ -463,6 +463,7 @@ class Channel(Holder):
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         RequeueJob(self, [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]).resume()
+        self.client.broker.cleanup.channel_closed(id(self))
         if self.reply_consumer is not None:
             self.client.broker.reply_consumers.pop(self.reply_consumer.key, None)
             self.reply_consumer = None

@@ -21,13 +21,13 @@ from amqbroker.core.partitions import (
     make_partitions,
     partitions_of,
 )
-from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import access_refused, precondition_failed
 from amqbroker.exchanges.base import EXCHANGE, Binding, Destination, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, check_type, make_exchange
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queues.arguments import check_equivalent_arguments, check_equivalent_flag
 from amqbroker.sessions import access, audit
+from amqbroker.sessions.deletions import reduce_bindings
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -134,8 +134,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     for queue in partitions_of(vhost, exchange):
         access.check(channel.client, access.CONFIGURE, access.QUEUE, queue.name)
     require_controller(channel.client.broker.cluster)
-    if vhost.unbind_exchange_batch(exchange):
-        raise TurnExhausted
+    reduce_bindings(channel, exchange)
     client = channel.client
     # The exchange's partition queues are deleted too, which may cancel consumers.
     client.cancel_notifier.defer()

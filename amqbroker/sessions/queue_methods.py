@@ -28,7 +28,6 @@ from amqbroker.core.names import (
 )
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
 from amqbroker.core.streams import refuse_on_stream
-from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
@@ -44,6 +43,7 @@ from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.commit_wait import defer_until_committed
+from amqbroker.sessions.deletions import reduce_bindings
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import requester_node
 from amqbroker.wire import methods as m
@@ -320,9 +320,8 @@ def delete(channel: Channel, frame: Frame) -> None:
     cluster = client.broker.cluster
     # The condition could fail in a later turn, after some of the bindings have been removed.
     is_conditional = method.if_empty or method.if_unused
-    may_unbind = not is_conditional and (cluster is None or cluster.is_controller())
-    if may_unbind and vhost.unbind_queue_batch(queue):
-        raise TurnExhausted
+    if not is_conditional and (cluster is None or cluster.is_controller()):
+        reduce_bindings(channel, queue)
     client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)
