@@ -14,9 +14,13 @@ def install_user(broker: Broker, user: User) -> None:
     """
     broker.users.put(user)
     if broker.config.auth.internal_users and broker.authenticators.has_external_backends():
-        for client in list(broker.clients.values()):
-            if client.user.source != INTERNAL and client.user.name == user.name:
-                client.force_close(f"an internal user named '{user.name}' was created")
+        connection_ids = [
+            client.id
+            for client in broker.clients.values()
+            if client.user.source != INTERNAL and client.user.name == user.name
+        ]
+        explanation = f"an internal user named '{user.name}' was created"
+        broker.cleanup.close_connections(connection_ids, explanation)
 
 
 def uninstall_user(broker: Broker, name: str, reason: str) -> None:

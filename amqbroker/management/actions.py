@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from codecs import getincrementaldecoder
+from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.broker import Broker
@@ -116,7 +117,8 @@ def close_connections(
 ) -> int:
     """Close connections, optionally filtered by virtual host or user, and return the count.
 
-    A nonzero `limit` is the maximum number to close.
+    A nonzero `limit` is the maximum number to close. Closing many takes several turns, during
+    which `broker.cleanup` is busy.
     """
     if limit < 0:
         raise ManagementError(BAD_ARGUMENT, f"the limit must be 0 or more, not {limit}")
@@ -125,14 +127,10 @@ def close_connections(
     # The names of external users are not known in advance.
     if user and not broker.authenticators.has_external_backends():
         find_user(broker, user)
-    closed = 0
-    for client in broker.local_clients():
-        if _matches_filter(client, vhost, user):
-            client.force_close(reason)
-            closed += 1
-            if closed == limit:
-                break
-    return closed
+    matches = (each.id for each in broker.local_clients() if _matches_filter(each, vhost, user))
+    connection_ids = list(islice(matches, limit or None))
+    broker.cleanup.close_connections(connection_ids, reason)
+    return len(connection_ids)
 
 
 def _matches_filter(client: Client, vhost: str, user: str) -> bool:

@@ -102,7 +102,8 @@ class Client(TimerTarget):
 
     `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
     and `host` come from the header, and `login` names the address that sent it.
-    `authorization` is set only for users of the HTTP back end.
+    `authorization` is set only for users of the HTTP back end, and `settled_jobs` only once the
+    client has settled a unique job from a queue on another node.
     """
 
     def __init__(
@@ -123,7 +124,6 @@ class Client(TimerTarget):
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
-        # None until the client settles a unique job from a queue on another node.
         self.settled_jobs: SettledJobs | None = None
         self.name = name
         self.host = host
@@ -165,8 +165,7 @@ class Client(TimerTarget):
         self.blocked_notice_sent = False
         self.has_published = False
         self.last_publish_node = ""
-        # For a link's local destination, the queue that receives all messages whatever their
-        # exchange and routing key are.
+        # For a link's local destination, the queue that receives all messages without routing.
         self.target_queue = ""
         self.heartbeat_s = 0
         self._has_received_data = False

@@ -4,7 +4,9 @@ read.
 
 from __future__ import annotations
 
+import os
 import resource
+import signal
 import socket
 import struct
 from collections.abc import Iterator
@@ -16,6 +18,7 @@ import pika
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND
 from amqbroker.testing import Broker, broker
 from tests.support import wire
 from tests.support.peer import Peer
@@ -109,6 +112,26 @@ def test_a_consumer_disconnect_during_delivery_loses_no_messages(running: Broker
         transport.close()
         received = [*islice(channel.consume("q", inactivity_timeout=30), 30)]
         assert [body for _, _, body in received] == [bytes(100_000)] * 30
+
+
+def test_consumers_that_disconnect_together_cost_a_message_one_delivery_attempt(tmp_path) -> None:
+    with broker_process(tmp_path) as process:
+        observer = process.channel()
+        arguments = {"x-queue-type": "quorum", "x-delivery-limit": 1}
+        observer.declare_queue("q", durable=True, arguments=arguments)
+        consumers = [process.channel() for _ in range(CALLS_PER_ROUND + 50)]
+        for consumer in consumers:
+            consumer.consume("q")
+        for _ in consumers:
+            observer.publish(key="q")
+        for consumer in consumers:
+            consumer.expect_delivery()
+        # The broker finds all sockets closed in one iteration of its event loop.
+        os.kill(process.pid, signal.SIGSTOP)
+        for consumer in consumers:
+            consumer.peer.drop()
+        os.kill(process.pid, signal.SIGCONT)
+        observer.wait_ready("q", len(consumers))
 
 
 def test_a_consumer_with_a_full_socket_can_still_publish(running: Broker) -> None:

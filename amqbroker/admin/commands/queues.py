@@ -36,8 +36,6 @@ from amqbroker.server.runner import Runner
 DEFAULT_BODY_BYTES_MAX: Final = 1024 * 1024
 # The maximum number of messages that one request may ask for.
 MESSAGES_MAX: Final = 10_000
-# The number of connections closed per turn.
-CLOSES_PER_TURN: Final = 200
 # The timeout for reading paged-out messages.
 DISK_TIMEOUT_S: Final = 20.0
 # A peek into a stream ends early once it has read bodies of this total size.
@@ -149,22 +147,11 @@ class QueueCommands:
     async def close_all_connections(
         self, reason: str, vhost: str = "", user: str = "", limit: Annotated[int, SHARED_LIMIT] = 0
     ) -> Result:
-        """Close the connections that match `vhost` and `user`, in batches to keep turns short."""
-        closed = 0
-
-        def close(broker: Broker) -> int:
-            return actions.close_connections(
-                broker,
-                reason,
-                vhost,
-                user,
-                min(limit - closed, CLOSES_PER_TURN) if limit else CLOSES_PER_TURN,
-            )
-
-        while (count := self._runner.administer(close)) > 0:
-            closed += count
-            if closed == limit:
-                break
+        """Close the connections that match `vhost` and `user`."""
+        closed = self._runner.administer(
+            lambda broker: actions.close_connections(broker, reason, vhost, user, limit)
+        )
+        while self._runner.node.broker.cleanup.is_busy():
             await self._runner.wait_turn()
         return {"connections": closed}
 
