@@ -40,7 +40,8 @@ def _check_retries(queue, now):
 def _check_delay(entry, record, turn):
     """Check that a delay began no later than the message's confirm, and cannot begin again."""
     until_ms = deadline_ms(entry.message.header)
-    assert 0 < entry.expires_at <= until_ms, f"{record} does not keep its deadline"
+    # An operator who ends the delay sets the deadline to 0, and the earliest expiry time is 1.
+    assert 0 < entry.expires_at <= max(until_ms, 1), f"{record} does not keep its deadline"
     if record.is_confirmed and record.publishes == 1:
         wait_s = turn.now + (until_ms - turn.wall_ms()) / 1000 - record.confirmed_at
         assert wait_s <= record.delay_ms / 1000 + ROUNDING_S, f"{record} waits {wait_s:.3f} s"
