@@ -72,9 +72,11 @@ def read_definitions(file: str) -> dict[str, object]:
 
 
 def log_import(broker: Broker, importer: DefinitionsImport, **fields: object) -> None:
-    """Log what was imported, with these fields, and warn about ignored settings."""
+    """Log what was imported, with these fields, and warn about failures and ignored settings."""
     imported = format_counts(importer.counts) or "nothing new"
     broker.log(log.INFO, f"definitions imported: {imported}", **fields)
+    for failure in truncate_lines(importer.failures):
+        broker.log(log.WARNING, f"definitions: not imported: {failure}")
     for note in truncate_lines(importer.notes) + truncate_lines(importer.losses):
         broker.log(log.WARNING, f"definitions: {note}")
 

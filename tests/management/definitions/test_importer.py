@@ -7,6 +7,7 @@ import pytest
 from amqbroker.auth.passwords import verify
 from amqbroker.management import vhosts
 from amqbroker.management.definitions.importer import DefinitionsImport
+from amqbroker.server.definitions_file import log_import
 from tests.management.imports import binding, check, done
 from tests.support.node import MemoryNode
 
@@ -456,6 +457,8 @@ def test_a_vhost_deleted_after_validation_fails_only_its_own_entries() -> None:
         pass
     assert work.failures == ["policies[0]: Virtual host 'other' does not exist"]
     assert "q" in node.vhost().queues
+    log_import(broker, work)
+    assert node.node.take_log_lines()[-1].text == f"definitions: not imported: {work.failures[0]}"
 
 
 def test_an_import_is_freed_one_entry_at_a_time(node: MemoryNode) -> None:
