@@ -63,6 +63,9 @@ class Account:
         self._last: QueueState | None = None
         self._is_contested = self._source_had_consumers = self._destination_had_consumers = False
         self._excused: list[tuple[float, str, int]] = []
+        # Recent drops from before the first move. A shovel counts a message only when it is
+        # confirmed, so the ledger can show a drop first.
+        self._unjudged: list[tuple[float, str, int]] = []
 
     @property
     def holding(self) -> Item | None:
@@ -177,9 +180,14 @@ class Account:
         for part in ("removed", "refused"):
             for reason, total in ledger[part].items():
                 count = total - before[part].get(reason, 0)
-                is_involved = self._moved or self._was_left_running
-                if count > 0 and is_involved and reason not in _INTENDED:
-                    self._judge(reason, count, source, destination, now)
+                if count > 0 and reason not in _INTENDED:
+                    self._unjudged.append((now, reason, count))
+        if self._moved or self._was_left_running:
+            for _, reason, count in self._unjudged:
+                self._judge(reason, count, source, destination, now)
+            self._unjudged = []
+        else:
+            self._unjudged = [each for each in self._unjudged if now - each[0] <= MOVING_S]
         if self._was_left_running:
             self._was_left_running, self.is_count_exact, self._entered = False, True, 0
         return has_restarted

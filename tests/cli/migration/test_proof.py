@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cli.migration.proof import CONSUMER_DELAY_S, Account
+from amqbroker.cli.migration.proof import CONSUMER_DELAY_S, MOVING_S, Account
 from amqbroker.cli.migration.queues import QueueState
 
 TTL = {"x-message-ttl": 5000}
@@ -71,6 +71,16 @@ def test_a_recent_drop_counts_as_a_loss_if_the_source_then_turns_out_to_have_a_c
     account.update(0, QueueState(), here(), 0)
     account.update(3, QueueState(), after, 1)
     account.update(3, QueueState(consumers=1), after, 1 + delay_s)
+    assert account.losses.total() == lost
+
+
+@pytest.mark.parametrize(("delay_s", "lost"), [(0.1, 2), (MOVING_S + 1, 0)])
+def test_a_drop_just_before_the_shovel_counts_its_first_message_is_a_loss(delay_s, lost):
+    account, after = Account({}, None), here(3, held=1, removed={"overflow": 2}, arguments=BOUNDED)
+    account.update(0, QueueState(), here(arguments=BOUNDED), 0)
+    account.update(0, QueueState(), after, 1)
+    account.update(0, QueueState(), after, 1 + delay_s)
+    account.update(3, QueueState(), after, 1.1 + delay_s)
     assert account.losses.total() == lost
 
 
