@@ -72,7 +72,7 @@ def read_definitions(file: str) -> dict[str, object]:
 
 
 def log_import(broker: Broker, importer: DefinitionsImport, **fields: object) -> None:
-    """Log what was imported, with these fields, and warn about failures and ignored settings."""
+    """Log an import's summary with `fields`, and a warning per failure or ignored setting."""
     imported = format_counts(importer.counts) or "nothing new"
     broker.log(log.INFO, f"definitions imported: {imported}", **fields)
     for failure in truncate_lines(importer.failures):

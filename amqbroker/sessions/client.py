@@ -165,7 +165,7 @@ class Client(TimerTarget):
         self.blocked_notice_sent = False
         self.has_published = False
         self.last_publish_node = ""
-        # For a link's local destination, the queue that receives all messages without routing.
+        # The destination queue of a local link. Publishes go directly to it and bypass routing.
         self.target_queue = ""
         self.heartbeat_s = 0
         self._has_received_data = False

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Connection
 
-from amqbroker.core.cleanup import CLOSES_PER_TURN
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
 from tests.support.factories import make_message
@@ -80,18 +79,6 @@ def test_close_connections_stops_at_its_limit() -> None:
     assert peers[2].is_alive()
     assert actions.close_connections(broker, "bye", limit=2) == 1
     assert refused(actions.close_connections, broker, "bye", "", "", -1)[0] == "bad-argument"
-
-
-def test_closing_many_consumers_costs_a_message_only_one_delivery_attempt() -> None:
-    node = MemoryNode()
-    channels = [node.channel() for _ in range(CLOSES_PER_TURN * 2 + 5)]
-    channels[0].declare_queue("q")
-    channels[0].publish(key="q")
-    for channel in channels:
-        channel.consume("q")
-    assert actions.close_connections(node.broker, "bye") == len(channels)
-    node.run()
-    assert (node.broker.open_connections, node.queue("q").traffic.delivered) == (0, 1)
 
 
 def test_close_connections_filters_by_vhost_and_user() -> None:

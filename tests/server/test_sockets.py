@@ -119,7 +119,7 @@ def test_consumers_that_disconnect_together_cost_a_message_one_delivery_attempt(
         observer = process.channel()
         arguments = {"x-queue-type": "quorum", "x-delivery-limit": 1}
         observer.declare_queue("q", durable=True, arguments=arguments)
-        consumers = [process.channel() for _ in range(CALLS_PER_ROUND + 50)]
+        consumers = [process.channel() for _ in range(CALLS_PER_ROUND * 2 + 50)]
         for consumer in consumers:
             consumer.consume("q")
         for _ in consumers:

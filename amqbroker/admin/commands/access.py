@@ -119,8 +119,7 @@ class AccessCommands:
         """Apply a change to the named object and wait until it is durable."""
         await self._runner.wait_durable(await self._runner.administer_across_turns(change))
         # A deleted user may have more connections than one turn can close.
-        while self._runner.node.broker.cleanup.is_busy():
-            await self._runner.wait_turn()
+        await self._runner.wait_cleanup()
         text = note(self._runner.node.broker, name)
         return {"note": text} if text else {}
 

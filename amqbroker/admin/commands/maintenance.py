@@ -84,8 +84,7 @@ class MaintenanceCommands:
         broker = self._runner.node.broker
         open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
         self._runner.administer(lambda _: broker.cleanup.close_connections(open_ids, CLOSE_REASON))
-        while broker.cleanup.is_busy():
-            await self._runner.wait_turn()
+        await self._runner.wait_cleanup()
         return {"connections": len(open_ids)}
 
     async def _wait_for_replicas(self) -> None:

@@ -77,8 +77,7 @@ class QueueCommands:
     async def purge_queue(self, vhost: str, name: str) -> Result:
         """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
         count = self._runner.administer(lambda broker: actions.purge_queue(broker, vhost, name))
-        while self._runner.node.broker.cleanup.is_busy():
-            await self._runner.wait_turn()
+        await self._runner.wait_cleanup()
         return {"messages": count}
 
     async def retry_now(self, vhost: str, name: str) -> Result:
@@ -151,8 +150,7 @@ class QueueCommands:
         closed = self._runner.administer(
             lambda broker: actions.close_connections(broker, reason, vhost, user, limit)
         )
-        while self._runner.node.broker.cleanup.is_busy():
-            await self._runner.wait_turn()
+        await self._runner.wait_cleanup()
         return {"connections": closed}
 
     async def trace_on(self, vhost: str) -> Result:

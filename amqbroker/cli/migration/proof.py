@@ -63,8 +63,8 @@ class Account:
         self._last: QueueState | None = None
         self._is_contested = self._source_had_consumers = self._destination_had_consumers = False
         self._excused: list[tuple[float, str, int]] = []
-        # Recent drops from before the first move. A shovel counts a message only when it is
-        # confirmed, so the ledger can show a drop first.
+        # Recent drops that were observed while `_moved` was 0. The shovel's counter lags behind
+        # the ledger, because it counts only confirmed messages.
         self._unjudged: list[tuple[float, str, int]] = []
 
     @property

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from pamqp import commands as amqp
 
+from amqbroker.core.cleanup import CLOSES_PER_TURN
 from tests.support.admin.control import ask, error_of, publish, rows
 from tests.support.messages import PERSISTENT
 from tests.support.process import BrokerProcess, broker_process
@@ -121,3 +122,16 @@ def test_list_queues_returns_thousands_of_rows(process: BrokerProcess) -> None:
     columns = ["name", "messages", "consumers", "arguments", "state"]
     assert len(rows(process, "list_queues", columns=columns)) == 3001
     assert ch.queue_exists("last")
+
+
+def test_close_all_connections_does_not_redeliver_to_the_connections_it_closes(process) -> None:
+    channels = [process.channel() for _ in range(CLOSES_PER_TURN * 2 + 5)]
+    arguments = {"x-queue-type": "quorum", "x-delivery-limit": 1}
+    channels[0].declare_queue("q", durable=True, arguments=arguments)
+    for channel in channels:
+        channel.consume("q")
+    channels[0].publish(key="q")
+    channels[0].expect_delivery()
+    reply = ask(process, "close_all_connections", reason="test")
+    assert reply["result"] == {"connections": len(channels)}
+    assert rows(process, "list_queues", columns=["messages"]) == [[1]]
