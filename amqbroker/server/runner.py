@@ -353,11 +353,6 @@ class Runner:
         self._turn_waiters.append(event)
         await event.wait()
 
-    async def wait_cleanup(self) -> None:
-        """Wait until all purged messages are released and all forced closes are complete."""
-        while self.node.broker.cleanup.is_busy():
-            await self.wait_turn()
-
     async def wait_durable(self, position: int) -> None:
         """Wait until a journal position is durable. In a cluster, it must be durable on all nodes.
 

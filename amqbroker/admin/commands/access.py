@@ -14,6 +14,7 @@ from typing import Annotated, Any, final
 
 import anyio.to_thread
 
+from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows, Since
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
@@ -119,7 +120,7 @@ class AccessCommands:
         """Apply a change to the named object and wait until it is durable."""
         await self._runner.wait_durable(await self._runner.administer_across_turns(change))
         # A deleted user may have more connections than one turn can close.
-        await self._runner.wait_cleanup()
+        await wait_for_cleanup(self._runner)
         text = note(self._runner.node.broker, name)
         return {"note": text} if text else {}
 

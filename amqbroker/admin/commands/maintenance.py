@@ -13,6 +13,7 @@ from typing import Final, final
 
 import anyio
 
+from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
@@ -84,7 +85,7 @@ class MaintenanceCommands:
         broker = self._runner.node.broker
         open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
         self._runner.administer(lambda _: broker.cleanup.close_connections(open_ids, CLOSE_REASON))
-        await self._runner.wait_cleanup()
+        await wait_for_cleanup(self._runner)
         return {"connections": len(open_ids)}
 
     async def _wait_for_replicas(self) -> None:

@@ -13,6 +13,7 @@ from typing import Annotated, Final, final
 
 import anyio
 
+from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
@@ -77,7 +78,7 @@ class QueueCommands:
     async def purge_queue(self, vhost: str, name: str) -> Result:
         """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
         count = self._runner.administer(lambda broker: actions.purge_queue(broker, vhost, name))
-        await self._runner.wait_cleanup()
+        await wait_for_cleanup(self._runner)
         return {"messages": count}
 
     async def retry_now(self, vhost: str, name: str) -> Result:
@@ -150,7 +151,7 @@ class QueueCommands:
         closed = self._runner.administer(
             lambda broker: actions.close_connections(broker, reason, vhost, user, limit)
         )
-        await self._runner.wait_cleanup()
+        await wait_for_cleanup(self._runner)
         return {"connections": closed}
 
     async def trace_on(self, vhost: str) -> Result:
