@@ -4,7 +4,6 @@ read.
 
 from __future__ import annotations
 
-import os
 import resource
 import signal
 import socket
@@ -22,6 +21,7 @@ from amqbroker.server.socket_pacing import CALLS_PER_ROUND
 from amqbroker.testing import Broker, broker
 from tests.support import wire
 from tests.support.peer import Peer
+from tests.support.polling import wait_until
 from tests.support.process import broker_process
 from tests.support.sockets import SocketTransport
 
@@ -127,10 +127,11 @@ def test_consumers_that_disconnect_together_cost_a_message_one_delivery_attempt(
         for consumer in consumers:
             consumer.expect_delivery()
         # The broker finds all sockets closed in one iteration of its event loop.
-        os.kill(process.pid, signal.SIGSTOP)
+        process.send_signal(signal.SIGSTOP)
+        wait_until(process.is_suspended, "the broker is suspended")
         for consumer in consumers:
             consumer.peer.drop()
-        os.kill(process.pid, signal.SIGCONT)
+        process.send_signal(signal.SIGCONT)
         observer.wait_ready("q", len(consumers))
 
 

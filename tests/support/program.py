@@ -123,8 +123,11 @@ class Program:
 
     def is_suspended(self) -> bool:
         """Return whether the process is stopped by a signal, or has exited."""
-        changes = os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT
-        return self._code is not None or os.waitid(os.P_PID, self.pid, changes) is not None
+        if self._code is not None:
+            return True
+        # waitid() cannot be used, because a forked broker is not a child of this process.
+        status = Path(f"/proc/{self.pid}/status").read_text()
+        return re.search(r"State:\s+[TZ]", status) is not None
 
     def check(self) -> None:
         """Raise if the process has exited."""
