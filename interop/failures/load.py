@@ -35,7 +35,8 @@ KEPT: Final = ("quorum-kept", "ha-kept")
 # Most messages go to the busy ones.
 CHOICE: Final = [*BUSY * 3, *KEPT]
 
-CALL_S: Final = 60.0
+# Long enough to read a whole stream at the end of a long run.
+CALL_S: Final = 300.0
 QUIET_S: Final = 30.0
 # Celery's workers take their time to start.
 BEGIN_S: Final = 90.0

@@ -105,10 +105,16 @@ class Streaming(Mover):
         async with await aio_pika.connect(self.machines.url(node), timeout=ANSWER_S) as connection:
             channel = await self._subscribe(connection, audit)
             found = (await channel.declare_queue(self.name, passive=True)).declaration_result
-            deadline = self.loop.time() + ANSWER_S
+            read, deadline = 0, self.loop.time() + ANSWER_S
             while behind := self._consumers_behind(audit, found.message_count):
+                # The stream grows throughout the run, and so does the time needed to read it.
+                if len(audit.deliveries) > read:
+                    read, deadline = len(audit.deliveries), self.loop.time() + ANSWER_S
                 if self.loop.time() > deadline:
-                    self.record.wrong(f"{self.name}: {behind} did not reach the end")
+                    self.record.wrong(
+                        f"{self.name}: {behind} did not reach the end; the audit read {read} of "
+                        f"{found.message_count} messages"
+                    )
                     # An incomplete read cannot show that a message is lost.
                     return
                 await asyncio.sleep(PERIOD_S)
