@@ -75,7 +75,8 @@ class ChartRecorder:
     def _read_totals(self, now_s: int) -> Iterator[None]:
         ready = unacknowledged = 0
         for name in dict.fromkeys([*self._broker.vhosts, *self._vhost_levels]):
-            level = Level(*self._vhost_levels.get(name, ZERO_LEVEL))
+            # Every virtual host gets a level, so that a later reading notices its deletion.
+            level = Level(*self._vhost_levels.setdefault(name, ZERO_LEVEL))
             ready += level.ready
             unacknowledged += level.unacknowledged
             key, vhost = key_of(name), self._broker.vhosts.get(name)
