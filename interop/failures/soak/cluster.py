@@ -46,6 +46,8 @@ class SecureMachines(Machines):
             "tls": identity,
             "encryption": {"keys": secrets.token_hex(32)},
             "log": {"level": "info"},
+            # Small enough for the retention of events to start early in the run.
+            "history": {"event_bytes_max": "2MiB"},
             "management": {
                 "listeners": [],
                 "tls_listeners": [f"{front}:{API_PORT}"],

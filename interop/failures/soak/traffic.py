@@ -21,7 +21,8 @@ STREAM_BATCH: Final = 5
 STREAM_BODY_BYTES: Final = 1024
 STREAM_PREFETCH: Final = 200
 RECONNECT_DELAY_S: Final = 0.5
-LINK_IDS: Final = {"x-link-ids": True}
+# The default of 100,000 ids would take five hours to reach, and look like a leak until then.
+LINK_IDS: Final = {"x-link-ids": True, "x-cache-size": 3000}
 
 
 class BoundedStream(Mover):
