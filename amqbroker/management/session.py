@@ -80,6 +80,7 @@ class Session:
         self._client = client
         self._channel = Channel(client, 1, vhost)
         client.channels[1] = self._channel
+        client.user.channels += 1
         self._confirms = Confirms()
         self._channel.confirms = self._confirms
         broker.internal_channels.append(self._channel)
