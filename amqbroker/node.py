@@ -29,6 +29,7 @@ from amqbroker.core import full_disk
 from amqbroker.core.apply_config import apply_changes, apply_config
 from amqbroker.core.broker import Broker
 from amqbroker.core.compaction import Compaction
+from amqbroker.core.deletions import finish_deletions
 from amqbroker.core.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
 from amqbroker.core.page_out import page_out_unacked, reduce_memory
 from amqbroker.core.recovery import restore
@@ -131,6 +132,7 @@ class Node:
         self.cluster: Cluster | None = None
         self._gateway: ClusterGateway | None = None
         if identity is None:
+            finish_deletions(self._broker, was_clean=recovered is not None and recovered.clean)
             apply_config(self._broker)
         else:
             self.cluster, self._gateway = join(self._broker, identity, recovered or Recovered())

@@ -16,6 +16,8 @@ STREAMS_RELEASE: Final = 4
 WITNESS_RELEASE: Final = 5
 # The first release that saves the progress of links (transfer/relay/progress.py).
 LINK_PROGRESS_RELEASE: Final = 5
+# The first release that finishes interrupted deletions (core/deletions.py).
+DELETION_INTENTS_RELEASE: Final = 5
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
 # Maps each feature to the first release that supports it. Queue arguments appear without their `x-`
 # prefix. Features that are not listed exist in every release.

@@ -1,7 +1,11 @@
-"""Lets a command wait for the background cleanup that it has started (core/cleanup.py)."""
+"""Lets a command wait for the background cleanup or deletion that it has started."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from amqbroker.core.deletions import may_delete
+from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
 from amqbroker.server.runner import Runner
 
 
@@ -9,3 +13,16 @@ async def wait_for_cleanup(runner: Runner) -> None:
     """Wait until all purged messages are released and all forced closes are complete."""
     while runner.node.broker.cleanup.is_busy():
         await runner.wait_turn()
+
+
+async def wait_for_deletion(runner: Runner, key: bytes, exists: Callable[[], bool]) -> None:
+    """Wait until the object with this definition key is gone, and its deletion is durable.
+
+    Raise ChangeAbandonedError if another node becomes the controller.
+    """
+    broker = runner.node.broker
+    while exists() and may_delete(broker):
+        await runner.wait_turn()
+    if not may_delete(broker):
+        raise ChangeAbandonedError(CONTROLLER_CHANGED)
+    await runner.wait_durable(broker.journal.change_positions.get(key, 0))

@@ -13,6 +13,7 @@ from amqbroker.core import definitions
 from amqbroker.core.apply_config import bootstrap_cluster
 from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
+from amqbroker.core.deletions import resume_deletions
 from amqbroker.core.orphans import drop_orphans, move_orphans_to_lost_and_found
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import CONTROLLER_CHANGED
@@ -165,6 +166,7 @@ class BrokerHost(ClusterHost):
         self._broker.journal.collect_definitions(is_controller)
         if is_controller:
             move_orphans_to_lost_and_found(self._broker)
+            resume_deletions(self._broker)
 
     def changes_abandoned(self, first: i64) -> None:
         last = self._broker.journal.position

@@ -60,7 +60,10 @@ def apply_definition(
     if reader.kind == definitions.USER_KIND:
         _apply_user(broker, reader.name(), table)
     elif reader.kind == definitions.VHOST_KIND:
-        _apply_vhost(broker, reader.name(), table)
+        name = reader.name()
+        if table is not None and _keep_intents(broker, name, table):
+            value = definitions.encode(table)
+        _apply_vhost(broker, name, table)
     elif reader.kind == definitions.GLOBAL_PARAMETER_KIND:
         name = reader.name()
         broker.global_parameters.pop(name, None)
@@ -125,6 +128,17 @@ def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
         user.update_from(decoded)
     for vhost in broker.vhosts.values():
         vhost.permissions_changed()
+
+
+def _keep_intents(broker: Broker, name: str, table: Table) -> bool:
+    """Add a virtual host's unfinished deletions to a definition that comes from a configuration
+    file. Return whether there are any.
+    """
+    vhost = broker.vhosts.get(name)
+    if vhost is None or broker.journal.is_applying_remote_changes():
+        return False
+    table.update(definitions.intent_fields(vhost))
+    return not vhost.deletion_intents.is_empty()
 
 
 def _apply_vhost(broker: Broker, name: str, table: Table | None) -> None:

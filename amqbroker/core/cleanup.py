@@ -74,8 +74,10 @@ class Cleanup(Work):
         self._is_scheduled = False
         self.releases_per_turn = RELEASES_PER_TURN
         self.dropped: list[DroppedMessages] = []
-        # The jobs that finish a deletion if its channel closes, by the channel's `id()`.
-        self.partial_deletions: dict[int, Work] = {}
+        # The deletions whose replies are outstanding, by the channel's `id()`.
+        self.requested_deletions: dict[int, Work] = {}
+        # The ids of closed connections whose exclusive queues remain to be deleted.
+        self.closed_owners: dict[int, None] = {}
         # The connections that remain to be closed, as ids with explanations.
         self._closings: deque[tuple[int, str]] = deque()
         self._waiters: list[Callable[[], None]] = []
@@ -136,10 +138,8 @@ class Cleanup(Work):
         self._schedule()
 
     def channel_closed(self, channel_id: int) -> None:
-        """Finish the deletion that a channel had begun, if any."""
-        deletion = self.partial_deletions.pop(channel_id, None)
-        if deletion is not None:
-            self._broker.deferred_jobs.append(deletion)
+        """Forget that a channel waits for a deletion. The deletion continues."""
+        self.requested_deletions.pop(channel_id, None)
 
     def recheck_queues(self) -> None:
         """Examine the deleted queues that were still in use again."""

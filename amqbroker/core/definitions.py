@@ -26,11 +26,12 @@ from mypy_extensions import i64
 
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import User
+from amqbroker.core.deletion_intents import INTENTS_FIELD
 from amqbroker.exchanges.base import Binding, Destination, Exchange, Table
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.policies import Policy
 from amqbroker.queues.settings import Settings
-from amqbroker.releases import PUBLISH_LIMITS, release_for
+from amqbroker.releases import DELETION_INTENTS_RELEASE, PUBLISH_LIMITS, release_for
 from amqbroker.store.local_records import LOCAL_KIND
 from amqbroker.wire.tables import decode_table, encode_table
 
@@ -135,17 +136,27 @@ def vhost_key(name: str) -> bytes:
 
 
 def vhost_value(vhost: VirtualHost) -> bytes:
-    """Encode a virtual host's metadata and limits."""
-    return encode(
-        {
-            "description": vhost.description,
-            "tags": list(vhost.tags),
-            "default_queue_type": vhost.default_queue_type,
-            "max_connections": vhost.max_connections,
-            "max_queues": vhost.max_queues,
-            **_publish_limit_fields(vhost.publish_limit),
-        }
-    )
+    """Encode a virtual host's metadata, limits and unfinished deletions."""
+    table: Table = {
+        "description": vhost.description,
+        "tags": list(vhost.tags),
+        "default_queue_type": vhost.default_queue_type,
+        "max_connections": vhost.max_connections,
+        "max_queues": vhost.max_queues,
+        **_publish_limit_fields(vhost.publish_limit),
+        **intent_fields(vhost),
+    }
+    return encode(table)
+
+
+def intent_fields(vhost: VirtualHost) -> Table:
+    """Return the fields that record a virtual host's unfinished deletions."""
+    if vhost.deletion_intents.is_empty():
+        return {}
+    return {
+        INTENTS_FIELD: vhost.deletion_intents.to_table(),
+        REQUIRED_RELEASE_FIELD: DELETION_INTENTS_RELEASE,
+    }
 
 
 def user_key(name: str) -> bytes:

@@ -8,6 +8,7 @@ from amqbroker.auth.publish_limits import NO_LIMIT, PublishLimit
 from amqbroker.auth.users import User
 from amqbroker.config.hashes import check_hash
 from amqbroker.core.broker import Broker
+from amqbroker.core.deletion_intents import INTENTS_FIELD, read_intents
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.patterns import MATCH_NOTHING, Pattern, PatternError
@@ -25,6 +26,7 @@ def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
     vhost.default_queue_type = str(table["default_queue_type"])
     vhost.max_connections = _as_int(table["max_connections"])
     vhost.max_queues = _as_int(table["max_queues"])
+    vhost.deletion_intents = read_intents(table.get(INTENTS_FIELD))
     _read_publish_limit(broker, vhost.publish_limit, table)
 
 

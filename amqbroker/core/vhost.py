@@ -23,6 +23,7 @@ from mypy_extensions import i64
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.core import definitions
 from amqbroker.core.class_routes import CLASS_BYTES_MAX, ClassRoutes
+from amqbroker.core.deletion_intents import DeletionIntents
 from amqbroker.core.names import decode_name, exchange_resource, is_reply_address, queue_resource
 from amqbroker.core.parameters import Parameter
 from amqbroker.core.work import Work
@@ -143,6 +144,7 @@ class VirtualHost(QueueHost):
         # Internal delay queues by exchange name and TTL. They are invisible to clients and exempt
         # from policies and limits.
         self.delay_queues: dict[tuple[str, int], Queue] = {}
+        self.deletion_intents = DeletionIntents()
         self.policies = Policies()
         self.operator_policies = Policies()
         # Policy changes that have not been applied to all queues yet, oldest first.
@@ -163,6 +165,22 @@ class VirtualHost(QueueHost):
             self.exchanges[exchange.name] = exchange
         if name == EVENT_VHOST:
             self.exchanges[EVENT_EXCHANGE] = event_exchange()
+
+    def store_definition(self) -> int:
+        """Write the virtual host's own definition, and return the journal position to wait for."""
+        if self.journal is None:
+            return 0
+        return self.journal.define(definitions.vhost_key(self.name), definitions.vhost_value(self))
+
+    def drop_intent(self, deleted: Destination) -> None:
+        """Drop any intent to delete a queue or exchange that is gone, so that it cannot apply to
+        a new one of the same name. The other nodes get this change from the controller.
+        """
+        if deleted in self.deletion_intents.targets and not (
+            self.journal is not None and self.journal.is_applying_remote_changes()
+        ):
+            del self.deletion_intents.targets[deleted]
+            self.store_definition()
 
     def exchange(self, name: str) -> Exchange:
         """Return the named exchange, or raise 404."""
@@ -226,6 +244,7 @@ class VirtualHost(QueueHost):
             ):
                 key = definitions.exchange_key(self.name, exchange.name)
                 position = self.journal.undefine(key, exchange.durable)
+            self.drop_intent(destination)
         return position
 
     def delay_queues_of(self, exchange: Exchange) -> list[Queue]:
@@ -281,13 +300,13 @@ class VirtualHost(QueueHost):
         del self.queues[queue.name]
         self._invalidate_queue_route(queue.name)
         to_remove: list[Exchange] = []
-        position = self._remove_bindings_to(
-            Destination(QUEUE, queue.name), queue.durable, to_remove
-        )
+        destination = Destination(QUEUE, queue.name)
+        position = self._remove_bindings_to(destination, queue.durable, to_remove)
         position = max(position, self._remove_exchanges(to_remove))
         if self.journal is not None and (queue.durable or self.journal.replicates_definitions()):
             key = definitions.queue_key(self.name, queue.name)
             position = self.journal.undefine(key, queue.durable)
+        self.drop_intent(destination)
         return position
 
     def last_change_position(self, key: bytes) -> int:

@@ -9,18 +9,16 @@ Source: RabbitMQ's `rabbit_vhost`, `rabbit_vhost_limit` and `rabbitmq_cli`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import islice
 from typing import Final
 
 from amqbroker import log
 from amqbroker.auth.users import NO_LIMIT
-from amqbroker.core import definitions
-from amqbroker.core.apply_config import is_configured_user, is_configured_vhost
+from amqbroker.core.apply_config import is_configured_vhost
 from amqbroker.core.broker import Broker
+from amqbroker.core.deletions import VhostDeletion
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.core.work import TurnExhausted
 from amqbroker.exchanges.base import Table
-from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.limits import (
     active_limits,
     check_limits_supported,
@@ -35,14 +33,6 @@ MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_QUEUES, *PUBLISH_LIMITS)
 DESCRIPTION_BYTES_MAX: Final = 4096
-# The kinds of journal records (policies and parameters) that are deleted with their virtual host.
-RULE_RECORD_KINDS: Final = (
-    definitions.POLICY_KIND,
-    definitions.OPERATOR_POLICY_KIND,
-    definitions.PARAMETER_KIND,
-)
-# The work units charged to the turn for deleting an exchange, without its bindings.
-EXCHANGE_DELETION_COST: Final = 4
 
 
 def config_warning(broker: Broker, name: str) -> str:
@@ -77,6 +67,8 @@ def add_vhost(
     if description is not None:
         check_description(description)
     vhost = broker.vhosts.get(name)
+    if vhost is not None and vhost.deletion_intents.includes_vhost:
+        raise ManagementError(REFUSED, f"Virtual host '{name}' is being deleted")
     is_new = vhost is None
     if vhost is None:
         vhost = VirtualHost(name, broker.journal, broker.events)
@@ -122,56 +114,12 @@ def set_vhost_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
 def delete_vhost(broker: Broker, name: str) -> int:
     """Delete a virtual host with its connections, queues, exchanges, policies and permissions.
 
-    Raise TurnExhausted if the turn's work budget runs out. The caller must then repeat the call in
-    the next turn.
+    A large deletion continues in later turns. The returned position then covers only its start.
     """
     vhost = find_vhost(broker, name)
-    turn = broker.turn
-    work_max = turn.connection_work_limit()
-    for client in list(broker.clients.values()):
-        if client.vhost is vhost:
-            client.force_close(f"vhost '{name}' is deleted")
-            if turn.work >= work_max:
-                raise TurnExhausted
-    _delete_topology(broker, vhost, work_max)
-    for user in broker.users.users.values():
-        had_access = user.permissions.pop(name, None) is not None
-        had_access = user.topic_permissions.pop(name, None) is not None or had_access
-        if had_access and not is_configured_user(broker, user.name):
-            value = definitions.user_value(user)
-            broker.journal.define(definitions.user_key(user.name), value)
-    prefixes = tuple(kind + definitions.encode_short_string(name) for kind in RULE_RECORD_KINDS)
-    for key in [key for key in broker.journal.definitions if key.startswith(prefixes)]:
-        broker.journal.undefine(key)
-    del broker.vhosts[name]
-    _log_change(broker, name, "was deleted")
-    broker.events.emit("vhost.deleted", {"name": name})
-    # Remove the virtual host's own record last, so that the deletion can be repeated after a crash.
-    return int(broker.journal.undefine(definitions.vhost_key(name)))
-
-
-def _delete_topology(broker: Broker, vhost: VirtualHost, work_max: int) -> None:
-    """Delete a virtual host's queues and exchanges. Raise TurnExhausted at `work_max`."""
-    turn = broker.turn
-    # Each deletion costs at least one unit, so the budget ends before these lists do.
-    count_max = max(0, work_max - turn.work) + 1
-    for queue in list(islice(vhost.queues.values(), count_max)):
-        if turn.work >= work_max or vhost.unbind_queue_batch(queue):
-            raise TurnExhausted
-        broker.delete_queue(vhost, queue)
-    # The predeclared exchanges go last and together, because clients can still connect.
-    declared = (each for each in vhost.exchanges.values() if not _is_predeclared(each.name))
-    for exchange in list(islice(declared, count_max)):
-        if turn.work >= work_max or vhost.unbind_exchange_batch(exchange):
-            raise TurnExhausted
-        turn.add_work(EXCHANGE_DELETION_COST + exchange.binding_count())
-        vhost.remove_exchange(exchange)
-    for exchange in list(vhost.exchanges.values()):
-        vhost.remove_exchange(exchange)
-
-
-def _is_predeclared(name: str) -> bool:
-    return not name or name.startswith("amq.")
+    VhostDeletion(broker, vhost).resume()
+    _log_change(broker, name, "is being deleted" if name in broker.vhosts else "was deleted")
+    return int(broker.journal.position)
 
 
 def list_vhosts(broker: Broker) -> list[dict[str, object]]:
@@ -225,8 +173,7 @@ def _limits_of(vhost: VirtualHost) -> dict[str, int]:
 def _record_change(broker: Broker, vhost: VirtualHost, change: str) -> int:
     """Log and persist a change to a virtual host; return the journal position to wait for."""
     _log_change(broker, vhost.name, change)
-    key = definitions.vhost_key(vhost.name)
-    return int(broker.journal.define(key, definitions.vhost_value(vhost)))
+    return vhost.store_definition()
 
 
 def _log_change(broker: Broker, name: str, change: str) -> None:

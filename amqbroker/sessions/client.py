@@ -191,6 +191,10 @@ class Client(TimerTarget):
         """Treat the output buffer as full, because the connection is ending, or stop doing so."""
         self.output_size_max = 0 if is_suspended else self.broker.config.limits.outbox_bytes_max
 
+    def awaits_teardown(self) -> bool:
+        """Return whether the connection is ending, but `tear_down` is left to a later turn."""
+        return self.output_size_max == 0 and self.vhost is not None and not self.is_draining()
+
     def consumer_blocked(self) -> None:
         """Record that a consumer was blocked.
 

@@ -256,7 +256,7 @@ def _authorize_vhost(client: Client, name: str, has_access: bool) -> VirtualHost
     if limit and broker.open_connections >= limit:
         raise not_allowed(f"{text}: node connection limit ({limit}) is reached")
     vhost = broker.vhosts.get(name)
-    if vhost is None:
+    if vhost is None or vhost.deletion_intents.includes_vhost:
         raise not_allowed(f"vhost {name} not found")
     total = vhost.connections + vhost.remote_connections
     if vhost.max_connections != NO_LIMIT and total >= vhost.max_connections:

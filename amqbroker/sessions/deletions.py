@@ -1,8 +1,7 @@
-"""Deletions of queues and exchanges that have too many bindings to remove in one turn.
+"""Commands that start a deletion of several turns (core/deletions.py), or must wait for one.
 
-The command removes a batch of bindings, and is repeated in the next turn. If its channel closes
-first, a background job finishes the deletion. Otherwise the queue or exchange would remain with
-only some of its bindings.
+A command is checked once, before its job starts. It is then repeated in each turn only to see
+whether the job has ended. The job continues if the channel closes.
 """
 
 from __future__ import annotations
@@ -10,7 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, final
 
 from amqbroker.core.audit import DELETE_QUEUE
-from amqbroker.core.partitions import delete_exchange
+from amqbroker.core.cluster_api import require_controller
+from amqbroker.core.deletions import DestinationDeletion, destination_of, may_delete
+from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import audit
@@ -20,44 +21,73 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
-def reduce_bindings(channel: Channel, target: Queue | Exchange) -> None:
-    """Remove a batch of bindings and raise TurnExhausted, unless one turn can delete `target`."""
-    deletions = channel.client.broker.cleanup.partial_deletions
-    deletion = PartialDeletion(channel, target)
-    if deletion.unbind_batch():
-        deletions[id(channel)] = deletion
+def start_if_large(channel: Channel, target: Queue | Exchange) -> None:
+    """Start a job and raise TurnExhausted if `target` has too many bindings for one turn."""
+    broker, vhost = channel.client.broker, channel.vhost
+    count = vhost.binding_count_of(target) if isinstance(target, Queue) else target.binding_count()
+    if count > UNBINDS_PER_TURN and may_delete(broker):
+        request = RequestedDeletion(channel, DestinationDeletion(broker, vhost, target))
+        broker.cleanup.requested_deletions[id(channel)] = request
+        request.job.resume()
+        request.resume()
         raise TurnExhausted
-    deletions.pop(id(channel), None)
+
+
+def take_finished(channel: Channel) -> DestinationDeletion | None:
+    """Return the finished job of a repeated command. Raise TurnExhausted while the job runs.
+
+    Return None if the command is new, or must start again because the controller has changed.
+    """
+    broker = channel.client.broker
+    request = broker.cleanup.requested_deletions.get(id(channel))
+    if not isinstance(request, RequestedDeletion):
+        return None
+    if request.job.is_running:
+        raise TurnExhausted
+    del broker.cleanup.requested_deletions[id(channel)]
+    return request.job if may_delete(broker) and not request.job.exists() else None
+
+
+def wait_if_being_deleted(channel: Channel, target: Queue | Exchange) -> None:
+    """Make a client's declaration wait until `target` is gone, if it is about to be deleted.
+
+    That includes an exclusive queue whose connection has ended. Administrative commands never wait.
+    """
+    if channel.client.id == 0:
+        return
+    intended = channel.vhost.deletion_intents.targets
+    if intended and destination_of(target) in intended:
+        require_controller(channel.client.broker.cluster)
+        raise TurnExhausted
+    if isinstance(target, Queue) and _has_lost_owner(channel, target):
+        raise TurnExhausted
+
+
+def _has_lost_owner(channel: Channel, queue: Queue) -> bool:
+    if queue.owner in (0, channel.client.id):
+        return False
+    broker = channel.client.broker
+    owner = broker.clients.get(queue.owner)
+    return queue.owner in broker.cleanup.closed_owners or (
+        owner is not None and owner.awaits_teardown()
+    )
 
 
 @final
-class PartialDeletion(Work):
-    """A job that finishes the deletion that a closed channel had begun."""
+class RequestedDeletion(Work):
+    """A job that records a client's deletion in the event log once the deletion has finished."""
 
-    def __init__(self, channel: Channel, target: Queue | Exchange) -> None:
+    def __init__(self, channel: Channel, job: DestinationDeletion) -> None:
         self._channel = channel
-        self._target = target
-
-    def unbind_batch(self) -> bool:
-        """Remove one batch of bindings. Return False if the remainder fits into one turn."""
-        vhost, target = self._channel.vhost, self._target
-        if isinstance(target, Queue):
-            return vhost.unbind_queue_batch(target)
-        return vhost.unbind_exchange_batch(target)
+        self.job = job
 
     def resume(self) -> None:
-        channel, target = self._channel, self._target
-        broker, vhost = channel.client.broker, channel.vhost
-        existing = vhost.queues if isinstance(target, Queue) else vhost.exchanges
-        may_delete = broker.cluster is None or broker.cluster.is_controller()
-        if existing.get(target.name) is not target or not may_delete:
+        job, target = self.job, self.job.target
+        if job.is_running:
+            job.broker.deferred_jobs.append(self)
+        elif job.exists():
             return
-        if self.unbind_batch():
-            broker.deferred_jobs.append(self)
         elif isinstance(target, Queue):
-            target.catch_up()
-            count, _ = broker.delete_queue(vhost, target)
-            audit.queue_removed(channel, DELETE_QUEUE, target, count)
+            audit.queue_removed(self._channel, DELETE_QUEUE, target, job.message_count)
         else:
-            delete_exchange(broker, vhost, target)
-            audit.exchange_changed(channel, "delete_exchange", target, {})
+            audit.exchange_changed(self._channel, "delete_exchange", target, {})

@@ -27,7 +27,7 @@ from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, check_type, make_exch
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queues.arguments import check_equivalent_arguments, check_equivalent_flag
 from amqbroker.sessions import access, audit
-from amqbroker.sessions.deletions import reduce_bindings
+from amqbroker.sessions.deletions import start_if_large, take_finished, wait_if_being_deleted
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def declare(channel: Channel, frame: Frame) -> None:
     check_not_default(name)
     vhost = channel.vhost
     if method.passive:
-        vhost.exchange(name)
+        wait_if_being_deleted(channel, vhost.exchange(name))
         _reply(channel, method.nowait, m.ExchangeDeclareOk(), 0)
         return
     access.check(channel.client, access.CONFIGURE, access.EXCHANGE, name)
@@ -77,6 +77,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         )
         _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
         return
+    wait_if_being_deleted(channel, existing)
     # Check the type first, so that an unknown type is not reported as a mismatch.
     check_type(method.exchange_type)
     resource = exchange_resource(name, vhost.name)
@@ -123,8 +124,10 @@ def delete(channel: Channel, frame: Frame) -> None:
         raise access_refused(
             f"deletion of system {exchange_resource(name, vhost.name)} not allowed"
         )
-    access.check(channel.client, access.CONFIGURE, access.EXCHANGE, name)
-    exchange = vhost.exchanges.get(name)
+    exchange = None
+    if take_finished(channel) is None:
+        access.check(channel.client, access.CONFIGURE, access.EXCHANGE, name)
+        exchange = vhost.exchanges.get(name)
     if exchange is None:
         position = vhost.last_change_position(exchange_key(vhost.name, name))
         _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
@@ -134,7 +137,9 @@ def delete(channel: Channel, frame: Frame) -> None:
     for queue in partitions_of(vhost, exchange):
         access.check(channel.client, access.CONFIGURE, access.QUEUE, queue.name)
     require_controller(channel.client.broker.cluster)
-    reduce_bindings(channel, exchange)
+    # A binding or a consumer could arrive between two turns, so a conditional deletion takes one.
+    if not method.if_unused:
+        start_if_large(channel, exchange)
     client = channel.client
     # The exchange's partition queues are deleted too, which may cancel consumers.
     client.cancel_notifier.defer()

@@ -28,6 +28,7 @@ from amqbroker.core.names import (
 )
 from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
 from amqbroker.core.streams import refuse_on_stream
+from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import access_refused, not_found, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Table
 from amqbroker.queues.arguments import (
@@ -43,7 +44,7 @@ from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.commit_wait import defer_until_committed
-from amqbroker.sessions.deletions import reduce_bindings
+from amqbroker.sessions.deletions import start_if_large, take_finished, wait_if_being_deleted
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import requester_node
 from amqbroker.wire import methods as m
@@ -68,7 +69,7 @@ def declare_for_node(channel: Channel, method: m.QueueDeclare, client_node: str)
     client.broker.churn.queues_declared += count
     try:
         _declare(channel, method, name, client_node)
-    except AuthorizationPending:
+    except (AuthorizationPending, TurnExhausted):
         # The declaration is counted when it is repeated.
         client.broker.churn.queues_declared -= count
         raise
@@ -81,6 +82,7 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: s
     if method.passive:
         queue = channel.find_queue(name)
         require_live_queue(channel.client.broker.cluster, queue)
+        wait_if_being_deleted(channel, queue)
         access.check_owner(channel.client, queue, channel.vhost.name)
         require_leader(queue)
         _finish_declare(channel, queue, method.nowait, 0)
@@ -105,6 +107,7 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: s
     existing = channel.vhost.queues.get(name)
     if existing is not None:
         require_live_queue(channel.client.broker.cluster, existing)
+        wait_if_being_deleted(channel, existing)
         access.check_owner(channel.client, existing, channel.vhost.name)
         _check_equivalent(
             channel, existing, method.exclusive, durable, method.auto_delete, arguments
@@ -297,6 +300,11 @@ def delete(channel: Channel, frame: Frame) -> None:
     method = cast("m.QueueDelete", frame)
     name = channel.resolve_queue_name(strip_line_ends(method.queue))
     vhost = channel.vhost
+    finished = take_finished(channel)
+    if finished is not None:
+        position = vhost.last_change_position(queue_key(vhost.name, name))
+        _finish_delete(channel, method.nowait, finished.message_count, position)
+        return
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     queue = vhost.queues.get(name)
     if queue is None:
@@ -317,18 +325,20 @@ def delete(channel: Channel, frame: Frame) -> None:
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")
     client = channel.client
-    cluster = client.broker.cluster
-    # The condition could fail in a later turn, after some of the bindings have been removed.
-    is_conditional = method.if_empty or method.if_unused
-    if not is_conditional and (cluster is None or cluster.is_controller()):
-        reduce_bindings(channel, queue)
+    # A message or a consumer could arrive between two turns, so a conditional deletion takes one.
+    if not (method.if_empty or method.if_unused):
+        start_if_large(channel, queue)
     client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)
         audit.queue_removed(channel, DELETE_QUEUE, queue, count)
-        if method.nowait:
-            channel.wait_until_replicated(position)
-        else:
-            channel.reply_when_durable(position, m.QueueDeleteOk(count))
+        _finish_delete(channel, method.nowait, count, position)
     finally:
         client.cancel_notifier.flush()
+
+
+def _finish_delete(channel: Channel, nowait: bool, count: int, position: int) -> None:
+    if nowait:
+        channel.wait_until_replicated(position)
+    else:
+        channel.reply_when_durable(position, m.QueueDeleteOk(count))

@@ -75,6 +75,7 @@ class ExclusiveQueueCleanup(Work):
     def __init__(self, broker: Broker, vhost: VirtualHost, owner: int) -> None:
         self._broker = broker
         self._vhost = vhost
+        self._owner = owner
         self.position = 0
         self.queues = list(broker.exclusive_queues.get(owner, {}).values())
         self.queues.reverse()
@@ -94,17 +95,23 @@ class ExclusiveQueueCleanup(Work):
 
     def resume(self) -> None:
         """Delete queues until the turn's budget is used up."""
+        self._delete_some()
+        if self.queues:
+            self._broker.cleanup.closed_owners[self._owner] = None
+            self._broker.deferred_jobs.append(self)
+        else:
+            self._broker.cleanup.closed_owners.pop(self._owner, None)
+
+    def _delete_some(self) -> None:
         turn = self._broker.turn
         work_max = turn.connection_work_limit()
         while self.queues:
             if turn.work >= work_max:
-                self._broker.deferred_jobs.append(self)
                 return
             queue = self.queues[-1]
             cluster = self._broker.cluster
             may_unbind = not queue.deleted and (cluster is None or cluster.is_controller())
             if may_unbind and self._vhost.unbind_queue_batch(queue):
-                self._broker.deferred_jobs.append(self)
                 return
             self.queues.pop()
             if not queue.deleted:

@@ -1,12 +1,22 @@
-"""Deletions that take several turns, and whose channel closes before the last one."""
+"""Deletions that take several turns, and the commands that run meanwhile."""
 
 from __future__ import annotations
+
+import types
+from contextlib import suppress
 
 import pytest
 from pamqp.commands import Exchange, Queue
 
+from amqbroker.admin.commands.access import AccessCommands
+from amqbroker.admin.commands.topology import TopologyCommands
+from amqbroker.admin.registry import Commands
 from amqbroker.core.vhost import UNBINDS_PER_TURN
+from amqbroker.core.work import TurnExhausted
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
+from amqbroker.management.users import set_permissions
+from amqbroker.server.runner import wait_until_durable
+from tests.support.large_deletions import populate, state_of
 
 COUNT = 5 * UNBINDS_PER_TURN
 DELETIONS = {"q": Queue.Delete(queue="q"), "x": Exchange.Delete(exchange="x")}
@@ -31,7 +41,109 @@ def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_f
         ch.peer.drop()
     node.paused = False
     node.run()
-    assert not node.broker.cleanup.partial_deletions
+    assert not node.broker.cleanup.requested_deletions
     node.restart(clean=True)
     remaining = DELETIONS.keys() & {*node.vhost().queues, *node.vhost().exchanges}
     assert remaining == DELETIONS.keys() - {name}
+
+
+def begin(node, ch, frame):
+    """Start a large deletion without ending the turn."""
+    populate(node.broker)
+    node.run()
+    node.paused = True
+    ch.send(frame)
+    node.hand_over()
+
+
+@pytest.mark.parametrize(("name", "reply"), [("q", Queue.DeleteOk), ("x", Exchange.DeleteOk)])
+def test_a_deletion_succeeds_if_the_permission_is_revoked_after_its_start(node, ch, name, reply):
+    begin(node, ch, DELETIONS[name])
+    set_permissions(node.broker, "/", "guest", "^$", "^$", "^$")
+    node.paused = False
+    node.disk_is_slow = True
+    node.run()
+    assert not ch.peer.waiting()
+    node.disk_is_slow = False
+    ch.expect(reply)
+
+
+@pytest.mark.parametrize("kind", ["exchange", "vhost"])
+def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_durable(node, kind):
+    populate(node.broker, "v")
+    set_permissions(node.broker, "v", "guest", ".*", ".*", ".*")
+    node.run()
+    runner = TurnByTurn(node)
+    if kind == "vhost":
+        command = AccessCommands(runner, Commands()).delete_vhost("v")
+    else:
+        command = TopologyCommands(runner, Commands()).delete_exchange("v", "x", user="guest")
+    command.send(None)
+    set_permissions(node.broker, "v", "guest", "^$", "^$", "^$")
+    node.disk_is_slow = True
+    node.run()
+    command.send(None)
+    node.disk_is_slow = False
+    node.run()
+    with pytest.raises(StopIteration):
+        command.send(None)
+    assert state_of(node.broker, kind, "v") == "gone"
+
+
+class TurnByTurn:
+    """A stand-in for the runner, whose commands yield to the test when they wait for a turn."""
+
+    def __init__(self, home):
+        self.node = home.node
+
+    def administer(self, action):
+        return action(self.node.broker)
+
+    async def administer_across_turns(self, action):
+        while True:
+            with suppress(TurnExhausted):
+                return self.administer(action)
+            await self.wait_turn()
+
+    @types.coroutine
+    def wait_turn(self):
+        yield
+
+    async def wait_durable(self, position):
+        await wait_until_durable(self.node, self.wait_turn, position)
+
+
+@pytest.mark.parametrize("name", DELETIONS)
+def test_a_declaration_during_a_deletion_creates_a_new_object(node, ch, name):
+    other = node.channel()
+    begin(node, ch, DELETIONS[name])
+    other.send(Queue.Declare(queue="q", durable=True))
+    other.send(Exchange.Declare(exchange="x", durable=True))
+    node.paused = False
+    other.expect(Queue.DeclareOk)
+    other.expect(Exchange.DeclareOk)
+    assert "q" in node.vhost().queues
+    assert node.vhost().exchanges["x"].binding_count() == 0
+
+
+@pytest.mark.parametrize("is_deferred", [False, True])
+def test_an_exclusive_queue_can_be_declared_during_the_cleanup_after_its_owner(
+    node, ch, is_deferred
+):
+    other = node.channel()
+    with ch.peer.one_write():
+        for number in range(2000):
+            ch.send(Queue.Declare(queue=str(number), exclusive=True, nowait=True))
+    node.paused = True
+    if is_deferred:
+        node.core_client(ch.peer).suspend_deliveries(True)
+    else:
+        ch.peer.drop()
+    other.send(Queue.Declare(queue="1999", exclusive=True))
+    node.hand_over()
+    if is_deferred:
+        ch.peer.drop()
+    node.paused = False
+    other.expect(Queue.DeclareOk)
+    assert list(node.vhost().queues) == ["1999"]
+    assert not node.broker.cleanup.closed_owners

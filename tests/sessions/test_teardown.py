@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from itertools import pairwise
 
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
-from amqbroker.core.work import TurnExhausted
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.vhosts import delete_vhost
 from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
@@ -267,9 +265,11 @@ def test_a_virtual_host_loses_a_limited_number_of_bindings_and_exchanges_per_tur
         sizes.append(
             (len(vhost.exchanges), sum(e.binding_count() for e in vhost.exchanges.values()))
         )
-        with suppress(TurnExhausted):
+        if len(sizes) == 1:
             delete_vhost(node.broker, "/")
-        node.run()
+        else:
+            node.node.end_turn(node.now)
+    node.run()
     for before, after in pairwise([*sizes, (0, 0)]):
         assert before[0] - after[0] < 600
         assert before[1] - after[1] <= UNBINDS_PER_TURN

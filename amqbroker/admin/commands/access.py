@@ -14,12 +14,13 @@ from typing import Annotated, Any, final
 
 import anyio.to_thread
 
-from amqbroker.admin.cleanup import wait_for_cleanup
+from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows, Since
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import vhost_key
 from amqbroker.management import feature_flags, parameters, policies, users, vhosts
 from amqbroker.management.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
@@ -73,7 +74,7 @@ class AccessCommands:
             On.CONTROLLER, vhosts.update_vhost, vhosts.config_warning, name="update_vhost_metadata"
         )
         self._add_change_command(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.config_warning)
-        self._add_change_command(On.CONTROLLER, vhosts.delete_vhost, vhosts.config_warning)
+        self._commands.add(On.CONTROLLER, self.delete_vhost)
         self._add_change_command(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.config_warning)
         self._add_change_command(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
         self._add_change_command(On.CONTROLLER, policies.clear_policy)
@@ -122,6 +123,17 @@ class AccessCommands:
         # A deleted user may have more connections than one turn can close.
         await wait_for_cleanup(self._runner)
         text = note(self._runner.node.broker, name)
+        return {"note": text} if text else {}
+
+    async def delete_vhost(self, name: str) -> Result:
+        """Delete a virtual host with its connections, contents and permissions."""
+        broker = self._runner.node.broker
+        vhost = broker.vhosts.get(name)
+        self._runner.administer(partial(vhosts.delete_vhost, name=name))
+        await wait_for_deletion(
+            self._runner, vhost_key(name), lambda: broker.vhosts.get(name) is vhost
+        )
+        text = vhosts.config_warning(broker, name)
         return {"note": text} if text else {}
 
     async def add_user(

@@ -5,13 +5,17 @@ If `user` is given, that user's permissions apply.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Annotated, cast, final
 
 from pamqp.base import Frame
 
+from amqbroker.admin.cleanup import wait_for_deletion
 from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result, Since
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import exchange_key
+from amqbroker.core.names import strip_line_ends
+from amqbroker.core.work import TurnExhausted
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session
@@ -82,7 +86,21 @@ class TopologyCommands:
     ) -> Result:
         """Delete an exchange if it exists."""
         frame = m.ExchangeDelete(exchange=name, if_unused=if_unused)
-        return await self._execute(frame, vhost, user)
+        execute = self._action_for(frame, vhost, user)
+        name = strip_line_ends(name)
+
+        def start(broker: Broker) -> Awaitable[None]:
+            try:
+                return self._runner.wait_durable(execute(broker))
+            except TurnExhausted:
+                # A job has taken over. Repeating the method would check the permission again.
+                exchanges = broker.vhosts[vhost].exchanges
+                exchange, key = exchanges[name], exchange_key(vhost, name)
+                return wait_for_deletion(self._runner, key, lambda: exchanges.get(name) is exchange)
+
+        completion = await self._runner.administer_across_turns(start)
+        await completion
+        return {}
 
     async def bind(
         self,
@@ -131,6 +149,14 @@ class TopologyCommands:
         return await self._execute(frame, vhost, user)
 
     async def _execute(self, frame: Frame, vhost: str, user: str, client_node: str = "") -> Result:
+        execute = self._action_for(frame, vhost, user, client_node)
+        await self._runner.wait_durable(await self._runner.administer_across_turns(execute))
+        return {}
+
+    def _action_for(
+        self, frame: Frame, vhost: str, user: str, client_node: str = ""
+    ) -> Callable[[Broker], int]:
+        """Return an action that executes a method, and returns the journal position to wait for."""
         account = find_user(self._runner.node.broker, user) if user else None
 
         def execute(broker: Broker) -> int:
@@ -140,8 +166,7 @@ class TopologyCommands:
             finally:
                 session.close(ack=True)
 
-        await self._runner.wait_durable(await self._runner.administer_across_turns(execute))
-        return {}
+        return execute
 
 
 def _checked_field_table(arguments: Mapping[str, object]) -> FieldTable:

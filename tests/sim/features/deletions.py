@@ -1,7 +1,9 @@
-"""An operator who deletes and moves single messages and ends their delays, while nodes fail."""
+"""Deletions of single messages, and of objects with many bindings, while nodes fail."""
 
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from tests.sim.features.operator import Operator
 from tests.sim.features.queues import ID, MOVED
+from tests.support.large_deletions import KINDS, populate, start_deletion, state_of
 
 # The operator picks one of a queue's newest messages, which are the most likely to be waiting.
 NEWEST_COUNT = 8
@@ -65,6 +67,10 @@ class DeletingOperator(Operator):
         else:
             self.begin(node, "take_from_delay_queue", delay_queue, where={}, deliver=True)
 
+    def may_be_interrupted(self):
+        # Delivering a scheduled message is a move, and a cancelled move can leave both copies.
+        return self.running is None or self.command != "take_from_delay_queue"
+
     def finished(self, result):
         record = self._deleting
         if record is None or not result["messages"] or result["in_flight"]:
@@ -77,3 +83,42 @@ class DeletingOperator(Operator):
         for record, publishes in self.deleted:
             has_returned = record.left[record.queue.name, 0] and record.publishes == publishes == 1
             assert not has_returned, f"{record} has returned after its deletion"
+
+
+class LargeDeletions:
+    """Deletions of several turns whose controller fails. Each object must end up whole or gone."""
+
+    clients = ()
+
+    def __init__(self, run):
+        self.run = run
+        # The kind of object that is deleted, by the name of its virtual host.
+        self.kinds = {}
+
+    def interrupt(self):
+        run, faults = self.run, self.run.faults
+        node = run.operator.controller()
+        broker = node.node.broker
+        name, kind = f"large {len(self.kinds)}", run.random.choice(KINDS)
+        populate(broker, name)
+        yield from faults.wait(1.0)
+        self.kinds[name] = kind
+        start_deletion(broker, kind, name)
+        for _ in range(run.random.randint(1, 5)):
+            yield
+        if run.random.random() < 0.25:
+            yield from faults.hang(node, FAILURE_TIMEOUT_S + 1.0)
+        else:
+            faults.kill(node)
+            yield from faults.wait(run.random.choice((0.0, 0.5, 2.0)))
+            run.cluster.begin(node)
+
+    def check(self):
+        for name, kind in self.kinds.items():
+            states = {state_of(node.node.broker, kind, name) for node in self.run.cluster.up()}
+            assert states in ({"whole"}, {"gone"}), f"the {kind} of '{name}' is {sorted(states)}"
+
+
+def interrupted_deletion(faults):
+    """The controller dies or hangs while it deletes a queue, an exchange or a virtual host."""
+    return faults.run.extra.interrupt()

@@ -73,6 +73,10 @@ class Operator:
     def check(self):
         """Check the effects of the commands at the end of the run."""
 
+    def may_be_interrupted(self):
+        """Return whether the run may end now, which cancels the command."""
+        return True
+
     def close(self):
         """Interrupt the command."""
         running, self.running = self.running, None

@@ -10,7 +10,7 @@ from tests.sim.features.clients import (
     Worker,
     check_groups,
 )
-from tests.sim.features.deletions import DeletingOperator
+from tests.sim.features.deletions import DeletingOperator, LargeDeletions, interrupted_deletion
 from tests.sim.features.faults import TICKS, Faults
 from tests.sim.features.ledger import Ledger
 from tests.sim.features.operator import Operator
@@ -75,10 +75,14 @@ KINDS = {
     ),
     "isolations": Kind((Faults.isolation,), rounds=1, wanted={"delays": True, "workers": False}),
     "deletions": Kind(
-        (Faults.crash, Faults.second_failure, Faults.handover, Faults.reset_link, Faults.stall),
-        rounds=3,
+        (
+            *(Faults.crash, Faults.second_failure, Faults.handover, Faults.reset_link),
+            *(Faults.stall, interrupted_deletion, interrupted_deletion),
+        ),
+        rounds=4,
         wanted={"delays": True, "retries": True, "workers": False, "ttl": False},
         operator=DeletingOperator,
+        extra=LargeDeletions,
     ),
     "priorities": Kind(
         (Faults.crash, Faults.second_failure, Faults.handover, Faults.reset_link),
@@ -176,6 +180,7 @@ class Run:
             self.run_all([faults.recovery()])
         # Transactions are only checked in full while nothing fails.
         self.run_all([faults.wait(self.random.choice((0.5, 5.0)))])
+        self.run_all([faults.wait_for(self.operator.may_be_interrupted, ANSWER_S)])
         self.finish()
 
     def soon(self, failure):
