@@ -23,9 +23,10 @@ LARGE_BODY_BYTES: Final = 16_384
 # Buffered size at which an outbox switches to a large buffer from the pool. Growing the outbox's
 # own buffer would copy the contents repeatedly.
 POOL_THRESHOLD_BYTES: Final = 4_096
-# Limits of the shared buffer pool, which retains at most 8 MiB.
+# Limits of the shared buffer pool, which retains at most 8 MiB. A full outbox must fit: it exceeds
+# `outbox_bytes_max`, 256 KiB by default, by part of a message.
 POOLED_BUFFERS_MAX: Final = 16
-POOLED_BUFFER_BYTES_MAX: Final = 262_144
+POOLED_BUFFER_BYTES_MAX: Final = 524_288
 
 
 @final
@@ -84,7 +85,7 @@ class Outbox:
 
     def _return_to_pool(self, size: i64) -> None:
         self.uses_pooled_buffer = False
-        if size <= POOLED_BUFFER_BYTES_MAX and len(self._pool) < POOLED_BUFFERS_MAX:
+        if size < POOLED_BUFFER_BYTES_MAX and len(self._pool) < POOLED_BUFFERS_MAX:
             self.frame_buffer.truncate(0)
             self._pool.append(self.frame_buffer)
 

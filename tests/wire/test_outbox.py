@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from librt.strings import BytesWriter
 
+from amqbroker.config import Config
 from amqbroker.message import Message
 from amqbroker.wire.outbox import POOL_THRESHOLD_BYTES, Outbox
 from amqbroker.wire.writer import deliver_prefix, write_deliver
@@ -57,3 +58,13 @@ def test_outboxes_share_a_pool_of_grown_buffers() -> None:
         assert grown == []
         assert outbox.take() == [expected]
         assert [len(buffer) for buffer in grown] == [0]
+
+
+def test_the_buffer_of_a_full_outbox_returns_to_the_pool() -> None:
+    message = Message(1, b"\x00\x01q", 0, bytes(14), bytes(1000), False)
+    pool: list[BytesWriter] = []
+    outbox = Outbox(pool)
+    while outbox.size() < Config().limits.outbox_bytes_max:
+        write_deliver(outbox, 1, deliver_prefix("tag"), 1, False, message, 131_064)
+    outbox.take()
+    assert len(pool) == 1
