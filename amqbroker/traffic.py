@@ -6,9 +6,9 @@ SAMPLE_S seconds (sessions/sampling.py) to compute rates.
 
 from __future__ import annotations
 
-from array import array
 from typing import Final, final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 SAMPLE_INTERVAL_S: Final = 5
@@ -19,7 +19,36 @@ SAMPLES_DEFAULT: Final = 121
 SAMPLES_MIN: Final = 13
 
 NO_SAMPLE_NUMBERS: Final[list[int]] = []
-NO_ROWS: Final[list[array[int]]] = []
+NO_ROWS: Final[list[bytes]] = []
+
+
+def _encode_row(values: list[int]) -> bytes:
+    """Encode a sample as signed LEB128 numbers, because most of its counters are 0 or small."""
+    row = BytesWriter()
+    for value in values:
+        rest: i64 = value
+        while not -0x40 <= rest < 0x40:
+            row.append(rest & 0x7F | 0x80)
+            rest >>= 7
+        row.append(rest & 0x7F)
+    return row.getvalue()
+
+
+def _value_in(row: bytes, index: i64) -> i64:
+    """Decode one counter of an encoded sample."""
+    at: i64 = 0
+    while index > 0:
+        if row[at] < 0x80:
+            index -= 1
+        at += 1
+    value: i64 = 0
+    shift: i64 = 0
+    while row[at] >= 0x80:
+        value |= (i64(row[at]) & 0x7F) << shift
+        shift += 7
+        at += 1
+    last: i64 = row[at]
+    return value | (last if last < 0x40 else last - 0x80) << shift
 
 
 @final
@@ -49,7 +78,7 @@ class History:
                 return False
             self._sample_numbers = []
             self._rows = []
-        row = array("q", values)
+        row = _encode_row(values)
         rows = self._rows
         is_new = not rows or rows[-1] != row
         if is_new:
@@ -94,7 +123,7 @@ class History:
                 end = middle
             else:
                 found = middle
-        return rows[found][index]
+        return _value_in(rows[found], index)
 
     def increase_at(self, sample_number: i64, index: i64) -> i64:
         """Return the increase in counter `index` between the given sample and the preceding
@@ -104,7 +133,7 @@ class History:
         if not rows or sample_number > self._sample_numbers[-1]:
             return 0
         if sample_number == self._sample_numbers[-1] and len(rows) > 1:
-            return rows[-1][index] - rows[-2][index]
+            return _value_in(rows[-1], index) - _value_in(rows[-2], index)
         return self.value_at(sample_number, index) - self.value_at(sample_number - 1, index)
 
 

@@ -1,5 +1,8 @@
 """Sampled traffic statistics and message wait times."""
 
+from hypothesis import given
+from hypothesis import strategies as st
+
 from amqbroker.traffic import BUCKET_BOUNDS_S, History, WaitHistogram
 
 
@@ -11,6 +14,13 @@ def test_a_history_returns_the_value_and_increase_at_each_sample():
     found = {moment: history.value_at(moment, 0) for moment in (9, 10, 11, 12, 13, 14, 99)}
     assert found == {9: 3, 10: 3, 11: 7, 12: 7, 13: 7, 14: 9, 99: 9}
     assert [history.increase_at(moment, 0) for moment in (10, 11, 12, 14)] == [0, 4, 0, 2]
+
+
+@given(st.lists(st.integers(-(2**63), 2**63 - 1) | st.integers(-130, 130), max_size=30))
+def test_a_sample_keeps_counters_of_any_size(values):
+    history = History()
+    history.add(1, values, 100)
+    assert [history.value_at(1, index) for index in range(len(values))] == values
 
 
 def test_an_all_zero_history_shares_its_storage_until_a_value_changes():
