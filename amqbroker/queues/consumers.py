@@ -139,9 +139,13 @@ class Consumer:
     def unblock(self) -> None:
         """Return the consumer to the rotation, because it may have capacity again."""
         if self.blocked:
-            self.blocked = False
+            self.clear_blocked()
             self.queue.consumers.add_to_rotation(self)
             self.queue.wake()
+
+    def clear_blocked(self) -> None:
+        """End the blocked state without returning the consumer to the rotation."""
+        self.blocked = False
 
 
 class WaitingGet:
@@ -329,7 +333,7 @@ class Consumers:
         self._remove_from_rotation(consumer)
         # Otherwise, settling the consumer's remaining deliveries would call `unblock` and return it
         # to the rotation.
-        consumer.blocked = False
+        consumer.clear_blocked()
         if self.active_consumer is consumer:
             self.active_consumer = self._oldest_of_highest_priority()
         if consumer.link_name:

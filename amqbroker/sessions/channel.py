@@ -39,7 +39,7 @@ from amqbroker.queues.unacked import (
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.ack_timeouts import AckWatch
 from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.consumer import ChannelConsumer, block_sequence_of
+from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_sessions import RemoteCommand
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.teardown import RequeueJob
@@ -71,7 +71,7 @@ class Channel(Holder):
 
     __slots__ = (
         "ack_watches",
-        "block_count",
+        "blocked_consumers",
         "claimed_tags",
         "client",
         "closing",
@@ -138,9 +138,8 @@ class Channel(Holder):
         self.global_prefetch_used: i64 = 0
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
-        # A counter incremented whenever a consumer is blocked, so that consumers can be unblocked
-        # in the same order.
-        self.block_count: i64 = 0
+        # The blocked consumers, in the order in which they were blocked.
+        self.blocked_consumers: dict[ChannelConsumer, None] = {}
         self.confirms: Confirms | None = None
         self.confirms_due = False
         self.confirms_await_journal = False
@@ -333,13 +332,9 @@ class Channel(Holder):
         """Unblock the consumers of `queue` (of all queues if None), longest blocked first."""
         eligible = [
             consumer
-            for consumer in self.consumers.values()
-            if consumer.blocked
-            and not consumer.is_full()
-            and (queue is None or consumer.queue is queue)
+            for consumer in self.blocked_consumers
+            if not consumer.is_full() and (queue is None or consumer.queue is queue)
         ]
-        if len(eligible) > 1:
-            eligible.sort(key=block_sequence_of)
         for consumer in eligible:
             consumer.unblock()
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class ChannelConsumer(Consumer):
     """A consumer created by basic.consume."""
 
-    __slots__ = ("block_sequence", "channel", "deliver_frame_prefix", "wants_link_ids")
+    __slots__ = ("channel", "deliver_frame_prefix", "wants_link_ids")
 
     def __init__(
         self,
@@ -41,9 +41,6 @@ class ChannelConsumer(Consumer):
     ) -> None:
         super().__init__(queue, tag, no_ack, exclusive, priority, prefetch, arguments)
         self.channel = channel
-        # The value of the channel's `block_count` when this consumer was blocked. Consumers with
-        # lower values are unblocked first.
-        self.block_sequence: i64 = 0
         self.deliver_frame_prefix = deliver_prefix(tag)
         self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
 
@@ -154,11 +151,15 @@ class ChannelConsumer(Consumer):
     def became_blocked(self) -> None:
         """Record when and why the consumer was blocked, so that it can be unblocked later."""
         channel = self.channel
-        channel.block_count += 1
-        self.block_sequence = channel.block_count
+        channel.blocked_consumers[self] = None
         if channel.is_full() and not self.is_full():
             channel.stalled_queues[self.queue.id] = self.queue
         channel.client.consumer_blocked()
+
+    def clear_blocked(self) -> None:
+        if self.blocked:
+            self.blocked = False
+            del self.channel.blocked_consumers[self]
 
     def rules_changed(self) -> None:
         """Apply the queue's new consumer timeout, or cancel the consumer if the home has moved."""
@@ -176,8 +177,3 @@ class ChannelConsumer(Consumer):
         self.leave()
         self.channel.consumers.pop(self.tag, None)
         self.channel.client.cancel_notifier.notify(self.channel, self.tag)
-
-
-def block_sequence_of(consumer: ChannelConsumer) -> int:
-    """Return the sort key that orders consumers by when they were blocked."""
-    return consumer.block_sequence

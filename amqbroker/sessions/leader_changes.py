@@ -137,7 +137,7 @@ def _detach_consumers(queue: Queue) -> None:
     for consumer in queue.consumers.all:
         if isinstance(consumer, ChannelConsumer):
             channel = consumer.channel
-            consumer.blocked = False
+            consumer.clear_blocked()
             consumer.unacked = 0
             if channel.consumers.get(consumer.tag) is consumer:
                 del channel.consumers[consumer.tag]

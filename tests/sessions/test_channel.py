@@ -166,3 +166,21 @@ def test_unacked_messages_are_deleted_with_their_auto_delete_queue(
     ch.close()
     assert not other.queue_exists("q")
     assert other.get("dead") is None
+
+
+def test_only_blocked_consumers_are_candidates_for_unblocking(node: MemoryNode, ch: Channel):
+    ch.qos(1)
+    for name in ("idle", "acknowledged", "cancelled"):
+        ch.declare_queue(name)
+        ch.consume(name, name)
+    for name in ("cancelled", "acknowledged"):
+        ch.publish(key=name)
+        ch.publish(key=name)
+        ch.expect_delivery()
+    channel = node.core_channel(ch)
+    assert [each.tag for each in channel.blocked_consumers] == ["cancelled", "acknowledged"]
+    ch.cancel("cancelled")
+    ch.ack(2)
+    ch.ack(ch.expect_delivery().tag)
+    ch.sync()
+    assert not channel.blocked_consumers
