@@ -152,7 +152,7 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
     "store/journal.py:Journal": 7,
     "sessions/client.py:Client": 20,
     "core/broker.py:Broker": 39,
-    "sessions/channel.py:Channel": 68,
+    "sessions/channel.py:Channel": 67,
     "queues/turn.py:Turn": 24,
 }
 

@@ -132,6 +132,35 @@ def test_a_cancelled_consumer_is_freed_while_its_channel_stays_open(node, ch, ga
     assert live_count("ChannelConsumer") == before
 
 
+@pytest.mark.parametrize("steps", ["ack, cancel", "cancel, ack", "cancel, nack", "ack, delete"])
+def test_a_long_consumer_timeout_does_not_keep_a_finished_consumer(node, ch, garbage, steps):
+    ch.declare_queue("q", arguments={"x-consumer-timeout": 86_400_000})
+    ch.fill("q", b"")
+    ch.consume("q", "worker")
+    tag = ch.expect_delivery().tag
+    actions = {
+        "ack": lambda: ch.ack(tag),
+        "nack": lambda: ch.nack(tag),
+        "cancel": lambda: ch.cancel("worker"),
+        "delete": lambda: node.channel().delete_queue("q"),
+    }
+    for step in steps.split(", "):
+        actions[step]()
+    assert garbage() == {}
+    assert live_count("ChannelConsumer") == live_count("AckWatch") == 0
+
+
+def test_a_busy_channel_forgets_a_deleted_queue_that_it_got_messages_from(node, ch, garbage):
+    for name in ("held", "deleted"):
+        ch.declare_queue(name, arguments={"x-consumer-timeout": 60_000})
+        ch.fill(name, b"")
+        ch.get(name)
+    ch.ack(2)
+    ch.delete_queue("deleted")
+    assert garbage() == {}
+    assert live_count("AckWatch") == 1
+
+
 def test_the_queues_of_a_deleted_delayed_exchange_are_freed(node, ch, garbage):
     ch.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     ch.publish(exchange="later", properties=Basic.Properties(headers={"x-delay": 60_000}))

@@ -41,7 +41,7 @@ from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
 from amqbroker.sessions.access import has_lost_access
-from amqbroker.sessions.ack_timeouts import watch_restored_deliveries
+from amqbroker.sessions.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.leader_changes import Claim
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
@@ -545,7 +545,9 @@ class NewLeader:
         consumer: ChannelConsumer | None = None
         if claim.progress is not None and claim.consumer_tag in channel.consumers:
             # The client's node has discarded the deliveries in flight, so start again.
-            queue.consumers.remove(channel.consumers.pop(claim.consumer_tag or ""))
+            replaced = channel.consumers.pop(claim.consumer_tag or "")
+            queue.consumers.remove(replaced)
+            unwatch_if_finished(channel, replaced)
         if claim.consumer_tag is not None and has_lost_access(channel.client, queue):
             channel.client.cancel_notifier.notify(channel, claim.consumer_tag)
         elif claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:

@@ -36,6 +36,7 @@ from amqbroker.sessions.cancels import supports_cancel
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
+    from amqbroker.queues.consumers import Consumer
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.consumer import ChannelConsumer
@@ -54,20 +55,27 @@ def watch_consumer(consumer: ChannelConsumer) -> None:
     """Start or restart timeout tracking for a consumer that is new or whose timeout changed."""
     if consumer.no_ack:
         return
-    channel = consumer.channel
-    for watch in channel.ack_watches:
-        if watch.consumer is consumer:
-            watch.checkpoint()
-            return
-    _start_watch(channel, consumer.queue, consumer)
+    watch = consumer.channel.ack_watches.get(consumer)
+    if watch is None:
+        _start_watch(consumer.channel, consumer.queue, consumer)
+    else:
+        watch.checkpoint()
+
+
+def unwatch_if_finished(channel: Channel, consumer: Consumer) -> None:
+    """End timeout tracking for a consumer that is cancelled and has no deliveries left.
+
+    The next checkpoint would notice this too, but a link's is months away.
+    """
+    watch = channel.ack_watches.get(consumer)
+    if watch is not None and watch.is_idle():
+        watch.end()
 
 
 def track_basic_get_timeout(channel: Channel, queue: Queue) -> None:
     """Start timeout tracking for the channel's basic.get deliveries from this queue."""
-    for watch in channel.ack_watches:
-        if watch.consumer is None and watch.queue is queue:
-            return
-    _start_watch(channel, queue, None)
+    if queue not in channel.ack_watches:
+        _start_watch(channel, queue, None)
 
 
 def watch_restored_deliveries(
@@ -83,7 +91,7 @@ def watch_restored_deliveries(
 def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
     if timeout_ms(channel, queue, consumer) != NO_LIMIT:
         watch = AckWatch(channel, queue, consumer)
-        channel.ack_watches.append(watch)
+        channel.ack_watches[watch.subject()] = watch
         watch.checkpoint()
 
 
@@ -115,23 +123,32 @@ class AckWatch(TimerTarget):
         # them (commit_checks.py).
         self.exempt_tags: dict[int, bool] = {}
 
+    def subject(self) -> Consumer | Queue:
+        """Return the key of this watch in `Channel.ack_watches`."""
+        return self.queue if self.consumer is None else self.consumer
+
     def checkpoint(self) -> None:
         """Record the current time and next delivery tag, and schedule the next timeout check.
 
         If there is no timeout or nothing left to track, remove this watch from the channel instead.
         """
-        self.stop()
+        self._cancel_timer()
         limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
         broker = self.channel.client.broker
-        if limit_ms == NO_LIMIT or self._is_idle():
-            self.channel.ack_watches.remove(self)
+        if limit_ms == NO_LIMIT or self.is_idle():
+            self.end()
             return
         self._checkpoint_times.append(broker.now)
         self._checkpoint_tags.append(self.channel.next_delivery_tag)
         interval_s = max(limit_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
         self._timer = broker.timers.set(broker.now + interval_s, self, 0)
 
-    def stop(self) -> None:
+    def end(self) -> None:
+        """Stop tracking, and remove this watch from the channel."""
+        self._cancel_timer()
+        self.channel.ack_watches.pop(self.subject(), None)
+
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self.channel.client.broker.timers.cancel(self._timer)
             self._timer = None
@@ -150,7 +167,7 @@ class AckWatch(TimerTarget):
                 return
         self.checkpoint()
 
-    def _is_idle(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether no unacknowledged deliveries remain to be tracked."""
         consumer = self.consumer
         if consumer is None:
@@ -158,7 +175,7 @@ class AckWatch(TimerTarget):
             # would make those deliveries unacknowledged again.
             transaction = self.channel.transaction
             is_settled = transaction is None or not transaction.settlements
-            return is_settled and self.channel.unacked.count == 0
+            return is_settled and (self.channel.unacked.count == 0 or self.queue.unacked_count == 0)
         return consumer.unacked == 0 and self.channel.consumers.get(consumer.tag) is not consumer
 
     def _take_overdue(self, until: float) -> list[QueueEntry]:

@@ -27,7 +27,7 @@ from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
 from amqbroker.queues.arrivals import ArrivalTimes
-from amqbroker.queues.consumers import WaitingGet
+from amqbroker.queues.consumers import Consumer, WaitingGet
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.unacked import (
@@ -37,7 +37,7 @@ from amqbroker.queues.unacked import (
     slices_of,
 )
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.ack_timeouts import AckWatch
+from amqbroker.sessions.ack_timeouts import AckWatch, unwatch_if_finished
 from amqbroker.sessions.confirms import Confirms
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_sessions import RemoteCommand
@@ -124,8 +124,8 @@ class Channel(Holder):
         # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
         # keyed by (line id, message index).
         self.claimed_tags: dict[tuple[int, int], int] = {}
-        # The trackers that enforce consumer timeouts on this channel.
-        self.ack_watches: list[AckWatch] = []
+        # The trackers that enforce consumer timeouts: by consumer, and by queue for basic.get.
+        self.ack_watches: dict[Consumer | Queue, AckWatch] = {}
         # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
         self.revoked_tags: dict[int, None] = {}
         # The highest delivery tag that an unfinished basic.recover must requeue; 0 if none is
@@ -292,6 +292,8 @@ class Channel(Holder):
             return
         before = consumer.unacked
         consumer.unacked = before - 1
+        if before == 1 and self.ack_watches:
+            unwatch_if_finished(self, consumer)
         if consumer.blocked and before == consumer.prefetch:
             if self.prefetch_global == 0:
                 consumer.unblock()
@@ -443,9 +445,8 @@ class Channel(Holder):
         if self.transaction is not None and not self.transaction.commit_started:
             self.unacked.restore(self.transaction.settled_entries())
             self.transaction = None
-        for watch in self.ack_watches:
-            watch.stop()
-        self.ack_watches = []
+        for watch in list(self.ack_watches.values()):
+            watch.end()
         consumers = list(self.consumers.values())
         self.consumers = {}
         self.detached_consumers = {}

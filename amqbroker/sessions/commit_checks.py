@@ -221,7 +221,7 @@ def exempt_from_timeout(channel: Channel, tags: list[int]) -> bool:
     """
     outstanding = {int(entry.delivery_tag): True for entry in channel.unacked.entries()}
     exempt = dict.fromkeys(tags, True)
-    for watch in channel.ack_watches:
+    for watch in channel.ack_watches.values():
         watch.exempt_tags = exempt
     return all(tag in outstanding for tag in tags)
 

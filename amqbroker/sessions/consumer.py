@@ -13,7 +13,7 @@ from amqbroker.queues import link_ids, reasons
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.sessions import events
-from amqbroker.sessions.ack_timeouts import watch_consumer
+from amqbroker.sessions.ack_timeouts import unwatch_if_finished, watch_consumer
 from amqbroker.sessions.tracing import trace_delivery
 from amqbroker.wire.writer import deliver_prefix, write_deliver, write_position
 
@@ -50,8 +50,9 @@ class ChannelConsumer(Consumer):
         events.consumer_created(self)
 
     def leave(self) -> None:
-        """Remove the consumer from its queue."""
+        """Remove the consumer from its queue, after it has been removed from its channel."""
         self.queue.consumers.remove(self)
+        unwatch_if_finished(self.channel, self)
         # Emit the event last, because publishing the event may trigger a delivery from this queue.
         events.consumer_deleted(self)
 
@@ -174,6 +175,6 @@ class ChannelConsumer(Consumer):
 
     def _cancel(self) -> None:
         """Cancel the consumer, and notify the client."""
-        self.leave()
         self.channel.consumers.pop(self.tag, None)
+        self.leave()
         self.channel.client.cancel_notifier.notify(self.channel, self.tag)

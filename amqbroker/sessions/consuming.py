@@ -183,8 +183,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
             queue.stream.cursors.let_finish(consumer)
         consumer.leave()
         queue.wake()
-        if all(other.queue is not queue for other in channel.consumers.values()):
-            channel.stalled_queues.pop(queue.id, None)
+        is_stalled = queue.id in channel.stalled_queues
+        if is_stalled and all(other.queue is not queue for other in channel.consumers.values()):
+            del channel.stalled_queues[queue.id]
         channel.client.broker.on_consumer_removed(channel.vhost, queue)
     elif _is_reply_tag(channel, tag):
         assert channel.reply_consumer is not None

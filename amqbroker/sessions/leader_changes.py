@@ -148,10 +148,9 @@ def _detach_consumers(queue: Queue) -> None:
 def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry]) -> int:
     """Move a channel's deliveries from `queue` to `entries`, and return their number."""
     channel.stalled_queues.pop(queue.id, None)
-    for watch in list(channel.ack_watches):
+    for watch in list(channel.ack_watches.values()):
         if watch.queue is queue:
-            watch.stop()
-            channel.ack_watches.remove(watch)
+            watch.end()
     if queue.unacked_count == 0:
         return 0
     held = channel.held_entries()

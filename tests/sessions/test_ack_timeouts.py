@@ -48,7 +48,7 @@ def test_a_consumer_timeout_requeues_only_the_overdue_deliveries(
     assert other.get_bodies("q") == [b"2"]
     ch.expect_nothing()
     node.advance(10.0)
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
     assert node.broker.timers.next_deadline() is None
 
 
@@ -75,14 +75,14 @@ def test_a_timeout_shorter_than_the_check_interval_still_fires(
 def test_no_ack_consumers_are_not_tracked_for_timeouts(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q", arguments={"x-consumer-timeout": TIMEOUT_MS})
     ch.consume("q", "c", no_ack=True)
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
 
 
 def test_deliveries_are_not_tracked_without_a_consumer_timeout(
     node: MemoryNode, ch: Channel
 ) -> None:
     _consume(ch, b"1")
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
     assert node.broker.timers.next_deadline() is None
 
 
@@ -123,7 +123,7 @@ def test_clearing_the_policy_cancels_the_consumer_timeout(node: MemoryNode, ch: 
     clear_policy(node.broker, node.vhost(), "timeout", False)
     node.advance(100.0)
     ch.expect_nothing()
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
 
 
 def test_a_shortened_timeout_applies_to_existing_deliveries(node: MemoryNode, ch: Channel) -> None:
@@ -208,7 +208,7 @@ def test_messages_from_basic_get_are_requeued_on_a_timeout(node: MemoryNode, ch:
     ch.ack(late.tag)
     ch.ack(again.tag)
     node.advance(20.0)
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
 
 
 def test_settling_a_timed_out_delivery_is_ignored_once(node: MemoryNode, ch: Channel) -> None:
@@ -270,7 +270,7 @@ def test_a_delivery_can_time_out_after_its_ack_is_rolled_back(
     assert other.get_bodies("q") == [b"1"]
     ch.call(Tx.Commit(), Tx.CommitOk)
     node.advance(10.0)
-    assert node.core_channel(ch).ack_watches == []
+    assert node.core_channel(ch).ack_watches == {}
 
 
 def test_a_timeout_closes_the_channel_of_a_client_without_cancel_notify(node: MemoryNode) -> None:

@@ -22,6 +22,7 @@ from amqbroker.store.mark import MARK_NAME, Mark
 from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAMES, journal_name, journal_number
 from amqbroker.store.recovery import Recovered, recover_from_bytes
 from tests.support.balance import check_balance_after_turn
+from tests.support.consumer_leaks import check_consumer_leaks
 from tests.support.peer import Transport
 from tests.support.sockets import SocketTransport
 from tests.support.store.keys import DiskKeys
@@ -279,6 +280,7 @@ class NodeBroker(Broker):
         # As in the real runner, no input may come between `end_turn` and `take_batch`.
         busy = self._write_journal() or busy
         check_balance_after_turn(node.broker)
+        check_consumer_leaks(node.broker)
         for check in node.take_password_checks(PASSWORD_CHECKS):
             node.password_checked(check, verify(check.stored_hash, check.password), self.now)
             busy = True
