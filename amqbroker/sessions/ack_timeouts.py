@@ -62,12 +62,12 @@ def watch_consumer(consumer: ChannelConsumer) -> None:
         watch.checkpoint()
 
 
-def unwatch_if_finished(channel: Channel, consumer: Consumer) -> None:
-    """End timeout tracking for a consumer that is cancelled and has no deliveries left.
+def unwatch_if_finished(channel: Channel, subject: Consumer | Queue) -> None:
+    """End timeout tracking for a cancelled consumer, or for basic.get, if no deliveries are left.
 
     The next checkpoint would notice this too, but a link's is months away.
     """
-    watch = channel.ack_watches.get(consumer)
+    watch = channel.ack_watches.get(subject)
     if watch is not None and watch.is_idle():
         watch.end()
 

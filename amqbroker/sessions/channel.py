@@ -289,6 +289,7 @@ class Channel(Holder):
         queue.remove_unacked(entry)
         consumer = entry.consumer
         if consumer is None:
+            unwatch_if_finished(self, queue)
             return
         before = consumer.unacked
         consumer.unacked = before - 1

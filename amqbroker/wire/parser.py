@@ -168,8 +168,9 @@ class Parser:
         if assembly is not None:
             assembly.state = METHOD_DUE
             assembly.parts = []
-            if channel != 0 and assembly is not self._assembly:
+            if channel != 0:
                 del self._assemblies[channel]
+                self._switch_channel(0)
 
     def receive(self, data: bytes) -> list[object]:
         """Parse `data` and return the completed `Message`, `Ack` and `Method` objects in order.
