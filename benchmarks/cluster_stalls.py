@@ -8,18 +8,21 @@ The channels are on node b, and each has a consumer that holds one unacknowledge
 
 A pause is the CPU time that a node's event loop uses between a basic.qos on an otherwise idle
 connection and its reply, so it hardly depends on the load of the machine. It can span several
-iterations of the loop. Needs Linux.
+iterations of the loop. Requests are 5 ms apart, so a pause can be reported up to 5 ms too short.
+Needs Linux. On a busy machine, run this as root, so that the requests have real-time priority.
 """
 
 from __future__ import annotations
 
 import json
+import multiprocessing
+import os
 import signal
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +42,7 @@ from tests.support.process import BrokerProcess
 CHANNELS_PER_CONNECTION = 10
 # The size of the large queue is this multiple of the number of queues.
 MESSAGES_PER_QUEUE = 100
-PROBE_INTERVAL_S = 0.002
+PROBE_INTERVAL_S = 0.005
 TIMEOUT_S = 300.0
 # Longer than the failure timeout, and shorter than the time after which a node closes its clients.
 FREEZE_S = 5.0
@@ -53,7 +56,12 @@ STEADY_S = 5
 
 def loop_cpu_s(node: BrokerProcess) -> float:
     """Return the CPU time of a node's event loop, which runs in the main thread."""
-    return int(Path(f"/proc/{node.pid}/task/{node.pid}/schedstat").read_text().split()[0]) / 1e9
+    return main_thread_cpu_s(node.pid)
+
+
+def main_thread_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process's main thread."""
+    return int(Path(f"/proc/{pid}/task/{pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 def ask(node: BrokerProcess, command: str, **arguments: Any) -> Any:
@@ -65,29 +73,44 @@ def ask(node: BrokerProcess, command: str, **arguments: Any) -> Any:
     return answer["result"]
 
 
-@contextmanager
-def probing(node: BrokerProcess) -> Iterator[list[float]]:
-    """Collect a node's pauses until the block ends or the node closes the connection."""
-    client, pauses, done = Client(node.port, timeout_s=TIMEOUT_S), [0.0], threading.Event()
+class Probe:
+    """A process that measures a node's pauses. A thread would wait for the scenario's GIL."""
 
-    def probe() -> None:
-        with suppress(ClientError, OSError):
-            # Pauses that begin between two requests count too.
-            before = loop_cpu_s(node)
-            while not done.wait(PROBE_INTERVAL_S):
-                client.call(commands.Basic.Qos())
-                after = loop_cpu_s(node)
-                pauses.append(after - before)
-                before = after
+    def __init__(self) -> None:
+        self._pipe, other = multiprocessing.Pipe()
+        context = multiprocessing.get_context("fork")
+        context.Process(target=self._serve, args=(other,), daemon=True).start()
+        other.close()
 
-    thread = threading.Thread(target=probe)
-    thread.start()
-    try:
+    @contextmanager
+    def watching(self, node: BrokerProcess) -> Iterator[list[float]]:
+        """Collect a node's pauses until the block ends or the node closes the connection."""
+        pauses = [0.0]
+        self._pipe.send((node.port, node.pid))
+        self._pipe.recv()
         yield pauses
-    finally:
-        done.set()
-        thread.join()
-        client.drop()
+        self._pipe.send(None)
+        pauses += self._pipe.recv()
+
+    def _serve(self, pipe: Connection) -> None:
+        self._pipe.close()
+        with suppress(PermissionError):
+            os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+        while True:
+            try:
+                port, pid = pipe.recv()
+            except EOFError:
+                return
+            client, pauses = Client(port, timeout_s=TIMEOUT_S), []
+            pipe.send(None)
+            with suppress(ClientError, OSError):
+                while not pipe.poll(PROBE_INTERVAL_S):
+                    before = main_thread_cpu_s(pid)
+                    client.call(commands.Basic.Qos())
+                    pauses.append(main_thread_cpu_s(pid) - before)
+            client.drop()
+            pipe.recv()
+            pipe.send(pauses)
 
 
 class Scenario:
@@ -159,16 +182,16 @@ class Scenario:
     def rebalance(self) -> None:
         """Spread the leaders. Ask again if they stop moving, as they do after a failover."""
         ask(self.nodes[0], "rebalance")
-        history: list[list[int]] = []
+        first_seen_at: dict[str, float] = {}
 
         def is_balanced() -> bool:
             counts = [each["leads"] for each in ask(self.nodes[0], "cluster_status")["members"]]
             if sum(counts) == self._queue_count and max(counts) - min(counts) <= 2:
                 return True
-            history.append(counts)
-            if history[-STEADY_S:] == [counts] * STEADY_S:
+            now = time.monotonic()
+            if now - first_seen_at.setdefault(str(counts), now) > STEADY_S:
                 print(f"the leaders stay at {counts}: rebalancing again", file=sys.stderr)
-                history.clear()
+                first_seen_at.clear()
                 ask(self.nodes[0], "rebalance")
             return False
 
@@ -224,14 +247,19 @@ class Scenario:
 def measure(installed: Installed, queue_count: int, channel_count: int) -> dict[str, Any]:
     """Return each operation's longest pause by node, and the CPU time of all event loops."""
     found = {}
+    # They are forked first, so that they do not keep the scenario's sockets open.
+    probes = {name: Probe() for name in "abc"}
     with cluster(installed) as running, ExitStack() as cleanup:
         scenario = Scenario(running.nodes, queue_count, channel_count)
         cleanup.callback(scenario.drop_clients)
         names = dict(zip(running.nodes, "abc", strict=True))
         for name, (operation, nodes) in scenario.steps().items():
             before = sum(map(loop_cpu_s, nodes))
-            with ExitStack() as probes:
-                pauses = {names[node]: probes.enter_context(probing(node)) for node in nodes}
+            with ExitStack() as stack:
+                pauses = {
+                    names[node]: stack.enter_context(probes[names[node]].watching(node))
+                    for node in nodes
+                }
                 operation()
                 scenario.settle(nodes)
             found[name] = {
