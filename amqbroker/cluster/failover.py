@@ -23,7 +23,7 @@ from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NO_TERM, NewLeader
-from amqbroker.cluster.pace import CLIENTS_PER_STEP
+from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.repair import Repairs
@@ -151,7 +151,8 @@ class Failover:
 
     def _send_claims(self, queues: dict[int, Queue], *, is_failover: bool) -> None:
         claims = leader_changes.collect_claims(self._broker, queues, is_failover=is_failover)
-        self._nodes.pace.spend(len(claims) + len(self._broker.clients) // CLIENTS_PER_STEP)
+        searches = sum(1 + len(client.channels) for client in self._broker.clients.values())
+        self._nodes.pace.spend(len(claims) + searches // CLAIM_SEARCHES_PER_STEP)
         self._claims.send_claims(claims)
 
     def tick(self) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Collection
 from itertools import islice
 from typing import Final, final
 
+from mypy_extensions import i64
+
 # The budget of a turn, in steps. A step is a change of one queue's placement, or work of similar
 # cost, and takes some tens of microseconds.
 STEPS_PER_TURN: Final = 128
@@ -18,8 +20,11 @@ STEPS_PER_TURN: Final = 128
 MINIMUM_SHARE_DIVISOR: Final = 8
 # Searching this many of a channel's deliveries counts as one step.
 DELIVERIES_PER_STEP: Final = 512
-# Searching this many connections for claims counts as one step.
-CLIENTS_PER_STEP: Final = 4
+# Searching this many connections or channels for claims counts as one step.
+CLAIM_SEARCHES_PER_STEP: Final = 8
+# Receiving messages for this many different queues counts as one step. A queue's first message in
+# a turn costs many times as much as its later ones.
+QUEUES_PER_STEP: Final = 4
 # The end of a client's remote session, with its channels and deliveries, counts as this many steps.
 STEPS_PER_SESSION_END: Final = 4
 # Admitting this many resent publishes counts as one step.
@@ -36,6 +41,8 @@ class Pace:
         self.is_behind = False
         self._spent = 0
         self._has_postponed = False
+        self._written_queues: dict[int, None] = {}
+        self._last_written_queue: i64 = -1
 
     def is_used_up(self) -> bool:
         return self._spent >= self.steps_per_turn
@@ -47,6 +54,16 @@ class Pace:
 
     def spend(self, steps: int) -> None:
         self._spent += steps
+
+    def count_write(self, queue_id: i64) -> None:
+        """Account for a message that a peer has sent to a queue."""
+        if queue_id == self._last_written_queue:
+            return
+        self._last_written_queue = queue_id
+        if queue_id not in self._written_queues:
+            self._written_queues[queue_id] = None
+            if len(self._written_queues) % QUEUES_PER_STEP == 0:
+                self.spend(1)
 
     def postpone(self) -> None:
         """Request another turn, because the budget did not cover all work."""
@@ -68,3 +85,4 @@ class Pace:
         self.is_behind = self._has_postponed
         self._has_postponed = False
         self._spent = 0
+        self._written_queues.clear()

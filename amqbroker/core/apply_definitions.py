@@ -35,6 +35,7 @@ KINDS_IN_DEPENDENCY_ORDER: Final = (
     definitions.PARAMETER_KIND,
     definitions.GLOBAL_PARAMETER_KIND,
 )
+_ENCODED_DELAY_QUEUE_PREFIX: Final = DELAY_QUEUE_PREFIX.encode()
 
 
 def is_shared(key: bytes) -> bool:
@@ -44,6 +45,8 @@ def is_shared(key: bytes) -> bool:
     """
     if key[:1] != definitions.QUEUE_KIND:
         return key[:1] != definitions.NODE_KIND
+    if _ENCODED_DELAY_QUEUE_PREFIX not in key:
+        return True
     reader = KeyReader(key)
     reader.name()
     return delay_queues.is_shared(reader.name())

@@ -6,7 +6,8 @@ from unittest.mock import patch
 import pytest
 from pamqp.commands import Queue
 
-from amqbroker.cluster.pace import RESENDS_PER_STEP, Pace
+from amqbroker.cluster.definitions.log import NONE
+from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP, QUEUES_PER_STEP, RESENDS_PER_STEP, Pace
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
@@ -15,6 +16,7 @@ from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import QUORUM, bodies, declared
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 
 QUEUES = 60
@@ -235,6 +237,50 @@ def test_the_publishes_that_waited_for_a_failover_are_admitted_in_order_over_man
     assert (queue(cluster, "a").leader, bodies(cluster, "a")) == ("a", [*waiting, b"later"])
     assert max(after - before for before, after in pairwise(counts)) <= len(waiting) // 4
     ch.expect_confirms(len(waiting) + 1)
+
+
+@pytest.mark.parametrize("receiver", "ba", ids=["leader", "mirror"])
+def test_accumulated_messages_for_many_queues_are_stored_over_many_turns(receiver):
+    cluster, _ = busy_cluster()
+    ch = channel(cluster, "c")
+    for late in (set(), {("c" if receiver == "b" else "b", receiver)}):
+        cluster.late = late
+        for name in NAMES:
+            ch.publish(key=name, properties=PERSISTENT)
+    cluster.late = set()
+    lines = [queue(cluster, receiver, name).line for name in NAMES]
+    counts = [sum(line.next_index for line in lines)]
+    while cluster.turn():
+        counts.append(sum(line.next_index for line in lines))
+    assert counts[-1] - counts[0] == QUEUES
+    assert max(after - before for before, after in pairwise(counts)) <= 2 * STEPS * QUEUES_PER_STEP
+
+
+def test_messages_for_few_queues_use_no_budget():
+    pace = Pace()
+    for number in range(1000):
+        pace.count_write(number % (QUEUES_PER_STEP - 1))
+    assert pace.allowance() == pace.steps_per_turn
+
+
+def test_a_search_for_claims_counts_the_channels_of_a_connection():
+    cluster = WatchedCluster()
+    declared(cluster, "b")
+    peer = channel(cluster, "c").peer
+    for _ in range(STEPS * CLAIM_SEARCHES_PER_STEP):
+        peer.open_channel()
+    gateway = broker(cluster, "c").cluster
+    gateway.failover.connection_established("b")
+    assert gateway.nodes.pace.is_used_up()
+
+
+@needs_interpreted
+def test_a_snapshot_of_the_definitions_decodes_no_queue_names():
+    cluster = WatchedCluster()
+    declared(cluster, "b")
+    with patch("amqbroker.core.apply_definitions.KeyReader") as reader:
+        ((_, entry),) = cluster.administered.cluster.cluster.commits.log.entries_since(NONE)
+    assert (entry.is_snapshot, reader.call_count) == (True, 0)
 
 
 def test_a_turn_whose_budget_is_used_up_leaves_waiting_packets_to_the_next_turn_only():

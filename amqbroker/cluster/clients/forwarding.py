@@ -529,6 +529,7 @@ class Forwarding(ReplicaCountListener):
         if queue is None:
             self._answer_for_missing_queue(node, publish)
             return
+        self._nodes.pace.count_write(publish.queue_id)
         started = incoming.started_queues
         if publish.flags & OLDEST != 0:
             started[publish.queue_id] = True

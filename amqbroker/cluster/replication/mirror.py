@@ -243,6 +243,7 @@ class MirroredQueues:
     def on_append_run(self, node: str, body: bytes) -> None:
         """Store consecutive replicated messages. Raises PacketError."""
         run = read_run(body)
+        self._nodes.pace.count_write(run.queue_id)
         priority = run.line_id - run.queue_id
         replica = self._followed_replica(node, run.queue_id, priority)
         if replica is None:
