@@ -25,6 +25,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
+from typing import TypeVar
 
 from _broker import Installed, machine_line, parser_of, table
 from _testbed import builds
@@ -48,6 +49,7 @@ BODY = MARK.ljust(100, b".")
 ALL_OPERATIONS = "all operations"
 # The total CPU time and the pauses of each operation, in milliseconds.
 Results = dict[str, tuple[float, list[float]]]
+T = TypeVar("T")
 
 
 def probe(port: int, pid: int, pipe: Connection) -> None:
@@ -103,15 +105,16 @@ class Run:
         """Open another connection."""
         return Client(self.broker.port, timeout_s=TIMEOUT_S)
 
-    def measure(self, title: str, action: Callable[[], object]) -> None:
-        """Record the cost of an action, including the work that it leaves."""
+    def measure(self, title: str, action: Callable[[], T]) -> T:
+        """Record the cost of an action, including the work that it leaves. Return its result."""
         self._settle()
         self._take_pauses_ms()
         before = cpu_seconds(self.broker.pid)
-        action()
+        result = action()
         self._settle()
         used_ms = (cpu_seconds(self.broker.pid) - before) * 1e3
         self.results[title] = used_ms, self._take_pauses_ms()
+        return result
 
     def _take_pauses_ms(self) -> list[float]:
         self._pipe.send(None)
@@ -224,7 +227,7 @@ def held(run: Run, count: int) -> None:
     client = run.client
     dies = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     send(client, [declare("dead"), declare("q", dies), message("q") * count])
-    worker = run.hold("q", count)
+    worker = run.measure("deliver all", lambda: run.hold("q", count))
     run.measure("list unacknowledged", lambda: run.request("GET", "queues/%2F/q/unacknowledged"))
     run.measure("reject all", lambda: worker.send(nack_frame(0, True, False)))
     worker.drop()
@@ -240,7 +243,7 @@ def blocked(run: Run, count: int) -> None:
     def block(queue: str) -> Client:
         grouped = (message(queue, headers={"g": str(i)}) * 10 for i in range(count // 10))
         send(run.client, [declare(queue, {"x-group-header": "g"}), *grouped])
-        return run.hold(queue, count // 10)
+        return run.measure(f"block those to be {queue}", lambda: run.hold(queue, count // 10))
 
     worker = block("purged")
     run.measure("purge", lambda: run.client.call(Queue.Purge(queue="purged")))

@@ -135,11 +135,12 @@ def _oldest_by_line(broker: Broker, count_max: i64, omitted_bytes_max: i64) -> l
     Internal channels are excluded, because administrative commands need the message bodies.
     """
     by_line: dict[int, OldestEntries] = {}
+    cutoffs: dict[int, int] = {}
     oldest: OldestEntries | None = None
     for holder in broker.holders():
         if holder in broker.internal_channels:
             continue
-        for entries in holder.paging_slices():
+        for entries in holder.paging_slices(cutoffs):
             for entry in entries:
                 line = entry.line
                 if oldest is None or oldest.line is not line:
@@ -147,7 +148,7 @@ def _oldest_by_line(broker: Broker, count_max: i64, omitted_bytes_max: i64) -> l
                         continue
                     oldest = by_line.get(line.id)
                     if oldest is None:
-                        oldest = OldestEntries(line, count_max, omitted_bytes_max)
+                        oldest = OldestEntries(line, count_max, omitted_bytes_max, cutoffs)
                         by_line[line.id] = oldest
                 oldest.add(entry)
     for each in by_line.values():
@@ -161,11 +162,15 @@ class OldestEntries:
 
     No omitted entry lies between the selected ones, so the messages of several consumers can share
     a segment. The size of the omitted ones is counted only until it reaches `omitted_bytes_max`,
-    because a visit to a message costs several times as much as a visit to its entry.
+    because a visit to a message costs several times as much as a visit to its entry. From then on,
+    the line's item in `cutoffs` tells the holders which entries they need not offer.
     """
 
-    def __init__(self, line: Line, count_max: i64, omitted_bytes_max: i64) -> None:
+    def __init__(
+        self, line: Line, count_max: i64, omitted_bytes_max: i64, cutoffs: dict[int, int]
+    ) -> None:
         self.line = line
+        self._cutoffs = cutoffs
         self._count_max: i64 = count_max
         self._omitted_bytes_max: i64 = omitted_bytes_max
         self.entries: list[QueueEntry] = []
@@ -184,6 +189,11 @@ class OldestEntries:
     def _omit(self, entry: QueueEntry) -> None:
         if self.omitted_bytes < self._omitted_bytes_max and not entry.message.is_evicted():
             self.omitted_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+            self._update_cutoff()
+
+    def _update_cutoff(self) -> None:
+        if self.omitted_bytes >= self._omitted_bytes_max:
+            self._cutoffs[self.line.id] = self.first_omitted_index
 
     def trim(self) -> None:
         """Sort `entries` by index, and omit all but the first `count_max`."""
@@ -194,6 +204,7 @@ class OldestEntries:
             for entry in entries[self._count_max :]:
                 self._omit(entry)
             del entries[self._count_max :]
+            self._update_cutoff()
 
 
 @final
@@ -223,7 +234,7 @@ class LazyHeldIndexes(HeldIndexes):
             if queue.dead_letters is not None and queue.dead_letters.loader is not None:
                 _add_loaded_indexes(by_line, queue.dead_letters.loader.slices())
         for holder in self._holders:
-            _add_loaded_indexes(by_line, holder.paging_slices())
+            _add_loaded_indexes(by_line, holder.paging_slices({}))
         return by_line
 
 

@@ -6,11 +6,13 @@ wherever the entry is, and an entry costs only one pointer.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.store.backlog import INDEX_MAX
 from amqbroker.store.line_ids import rank_of
 
 CHUNK_MAX: Final = 512
@@ -37,12 +39,15 @@ class SortedEntries:
     collection.
     """
 
-    __slots__ = ("_chunks", "_order", "count")
+    __slots__ = ("_chunks", "_order", "_paged_out_chunks", "count")
 
     def __init__(self, order: i64 = BY_DELIVERY_ORDER) -> None:
         self._order: i64 = order
         # No chunk is empty.
         self._chunks: list[list[QueueEntry]] = []
+        # The `id()` of each chunk that is known to have no message in memory. A message is never
+        # paged in while its entry is in the collection.
+        self._paged_out_chunks: dict[int, None] | None = None
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
@@ -54,12 +59,14 @@ class SortedEntries:
         if not chunks or self._is_before(chunks[-1][-1], rank, line_id, next_index):
             if chunks and len(chunks[-1]) < CHUNK_MAX:
                 chunks[-1].append(entry)
+                self._unmark(chunks[-1])
             else:
                 chunks.append([entry])
             return
         chunk_index = self._find_chunk(rank, line_id, next_index)
         chunk = chunks[chunk_index]
         chunk.insert(self._find_position(chunk, rank, line_id, next_index), entry)
+        self._unmark(chunk)
         if len(chunk) > CHUNK_MAX:
             chunks.insert(chunk_index + 1, chunk[CHUNK_MAX // 2 :])
             del chunk[CHUNK_MAX // 2 :]
@@ -81,7 +88,7 @@ class SortedEntries:
                     position = 0
         del chunks[chunk_index][position]
         if not chunks[chunk_index]:
-            del chunks[chunk_index]
+            self._unmark(chunks.pop(chunk_index))
         self.count -= 1
 
     def first(self) -> QueueEntry | None:
@@ -129,6 +136,27 @@ class SortedEntries:
     def chunks(self) -> list[list[QueueEntry]]:
         """Return the chunks without visiting their entries. They change with the collection."""
         return self._chunks.copy()
+
+    def paging_chunks(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
+        """Yield chunks as `Holder.paging_slices` describes. The list must be in delivery order."""
+        paged_out = self._paged_out_chunks
+        if paged_out is None:
+            paged_out = self._paged_out_chunks = {}
+        for chunk in self._chunks:
+            if id(chunk) in paged_out:
+                continue
+            first = chunk[0]
+            is_one_line = first.queue_id == chunk[-1].queue_id
+            if is_one_line and first.index >= cutoffs.get(first.queue_id, INDEX_MAX):
+                continue
+            if all(entry.message.is_evicted() for entry in chunk):
+                paged_out[id(chunk)] = None
+            else:
+                yield chunk
+
+    def _unmark(self, chunk: list[QueueEntry]) -> None:
+        if self._paged_out_chunks is not None:
+            self._paged_out_chunks.pop(id(chunk), None)
 
     def copy(self) -> SortedEntries:
         """Return a collection with the same entries and order."""

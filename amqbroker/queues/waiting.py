@@ -84,6 +84,9 @@ class WaitingMessages(Holder):
     def held_slices(self) -> Iterator[list[QueueEntry]]:
         return iter(self.entries.chunks())
 
+    def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
+        return self.entries.paging_chunks(cutoffs)
+
 
 def _unmarked(held: SortedEntries) -> list[QueueEntry]:
     entries = held.entries()

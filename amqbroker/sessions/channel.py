@@ -413,11 +413,11 @@ class Channel(Holder):
                     entries.get(int(entry.delivery_tag), entry) for entry in settlement.entries
                 ]
 
-    def paging_slices(self) -> Iterator[list[QueueEntry]]:
+    def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         if self.transaction is None:
-            return self.unacked.paging_slices()
+            return self.unacked.paging_slices(cutoffs)
         settled = slices_of(self.transaction.settled_entries())
-        return chain(self.unacked.paging_slices(), settled)
+        return chain(self.unacked.paging_slices(cutoffs), settled)
 
     def release_entries(self) -> None:
         self.unacked.take_all()

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import random
+from unittest.mock import patch
 
 import pytest
 from pamqp import commands
 
-from amqbroker.core.page_out import LazyHeldIndexes, OldestEntries, reduce_memory
-from amqbroker.message import ENTRY_OVERHEAD_BYTES
-from tests.support.factories import make_entry, make_queue
+from amqbroker.core.cleanup import DroppedMessages
+from amqbroker.core.page_out import LazyHeldIndexes, OldestEntries, _oldest_by_line, reduce_memory
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
+from amqbroker.queues import reasons
+from amqbroker.queues.sorted_entries import CHUNK_MAX, SortedEntries
+from amqbroker.store.backlog import INDEX_MAX
+from tests.support.factories import make_broker, make_channel, make_entry, make_queue
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
@@ -297,7 +303,7 @@ def test_the_interleaved_messages_of_two_consumers_are_paged_out_a_few_at_a_time
 def test_the_oldest_entries_are_selected_in_any_order_with_a_short_list(seed: int) -> None:
     queue = make_queue()
     entries = [make_entry(queue, index) for index in range(200)]
-    oldest = OldestEntries(queue.line, 10, 1)
+    oldest = OldestEntries(queue.line, 10, 1, {})
     for entry in random.Random(seed).sample(entries, len(entries)):
         oldest.add(entry)
         assert len(oldest.entries) <= 21
@@ -378,3 +384,56 @@ def test_requeued_messages_that_must_stay_in_memory_do_not_shield_older_ones(
     node.advance(0.1)
     node.restart(clean=False)
     assert node.channel().get_bodies("q") == bodies
+
+
+def broker_with_holders():
+    """Return a broker, a channel's list of deliveries and a list of waiting messages."""
+    broker, waiting = make_broker(), SortedEntries()
+    channel = broker.closing_channels[0] = make_channel(broker)
+    broker.cleanup.dropped.append(DroppedMessages(waiting, reasons.PURGED))
+    return broker, channel.unacked, waiting
+
+
+@needs_interpreted
+@pytest.mark.parametrize("is_delivered", [True, False])
+def test_a_repeated_selection_visits_neither_paged_out_nor_newer_entries(is_delivered):
+    broker, unacked, waiting = broker_with_holders()
+    queue = make_queue()
+    entries = [make_entry(queue, index, tag=index + 1) for index in range(20_000)]
+    for entry in entries:
+        (unacked if is_delivered else waiting).add(entry)
+    for entry in entries[1:10_000]:
+        entry.message = evicted_message(1)
+    _oldest_by_line(broker, 10, 1000)
+    with (
+        patch.object(Message, "is_evicted", autospec=True, side_effect=Message.is_evicted) as test,
+        patch.object(OldestEntries, "add", autospec=True, side_effect=OldestEntries.add) as add,
+    ):
+        (oldest,) = _oldest_by_line(broker, 10, 1000)
+    assert oldest.entries == entries[:1] + entries[10_000:10_009]
+    assert max(test.call_count, add.call_count) < 3 * CHUNK_MAX
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_the_selection_misses_no_entry_while_the_holders_change(seed):
+    broker, unacked, waiting = broker_with_holders()
+    rng, queue = random.Random(seed), make_queue()
+    indexes = sorted(range(12_000), key=lambda index: index + rng.randrange(1 + 700 * seed))
+    loaded = {}
+    for tag, index in enumerate(indexes, 1):
+        entry = loaded[index] = make_entry(queue, index, tag=tag)
+        rng.choice([unacked, waiting]).add(entry)
+        if tag % 400 != 0:
+            continue
+        if rng.random() < 0.15:
+            removed = waiting.first_n(rng.randrange(waiting.count))
+            for each in removed:
+                waiting.remove(each)
+            for each in removed + unacked.take_first(rng.randrange(unacked.count)):
+                loaded.pop(each.index, None)
+        count = rng.choice([10, 100, 1000])
+        for oldest in _oldest_by_line(broker, count, rng.choice([0, 10_000])):
+            found = [each.index for each in oldest.entries] + [oldest.first_omitted_index]
+            assert found == [*sorted(loaded), INDEX_MAX][: count + 1]
+            for each in oldest.entries:
+                loaded.pop(each.index).message = evicted_message(1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -28,7 +30,7 @@ STEPS = st.lists(
 
 
 def for_paging(unacked: UnackedDeliveries) -> list[QueueEntry]:
-    return [entry for entries in unacked.paging_slices() for entry in entries]
+    return [entry for entries in unacked.paging_slices({}) for entry in entries]
 
 
 class UnackedModel:
@@ -117,8 +119,10 @@ class UnackedModel:
         assert self.unacked.first_tag() == min(self.model, default=0)
         assert self.unacked.last_tag() == max(self.model, default=0)
         loaded = [entry for entry in entries if not entry.message.is_evicted()]
-        first = entries.index(loaded[0]) if loaded else len(entries)
-        assert for_paging(self.unacked) == entries[first:]
+        with patch("amqbroker.queues.unacked.SLICE_SIZE", 4):
+            offered = for_paging(self.unacked)
+        assert [entry for entry in offered if not entry.message.is_evicted()] == loaded
+        assert offered[:1] == loaded[:1]
         assert self.unacked.count == len(self.model)
         assert all(entry.outstanding for entry in self.model.values())
         assert not any(entry.outstanding for entry in self.taken)
