@@ -804,6 +804,7 @@ class Node:
             line.release_entries()
         for holder in broker.holders():
             holder.release_entries()
+        broker.turn.disposal.batches.clear()
         broker.dead_letters.release()
         self.compaction.release()
         self._journal.discard_pending()

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 # The capacity of a consumer without a prefetch limit.
 UNLIMITED: Final = 1 << 40
+# Freeing a consumer costs as much as dropping this many references (disposal.py).
+REFERENCES_PER_CONSUMER: Final = 8
 # The argument of basic.consume with the unique name of a link.
 LINK_ARGUMENT: Final = "x-link"
 
@@ -129,6 +131,10 @@ class Consumer:
     def queue_deleted(self) -> None:
         """Notify the consumer that the queue was deleted. The consumer must unsubscribe."""
         raise NotImplementedError
+
+    def channel_key(self) -> int:
+        """Return a number that all consumers of one channel share."""
+        return 0
 
     def available_credit(self) -> i64:
         """Return how many messages the consumer can accept now."""
@@ -366,14 +372,17 @@ class Consumers:
             self._remove_from_rotation(consumer)
 
     def queue_deleted(self) -> None:
-        """Cancel all consumers, in the order of their tags, as RabbitMQ does within a channel."""
-        ordered = sorted(self.all, key=_tag_of)
+        """Cancel all consumers, those of one channel in the order of their tags, as in RabbitMQ."""
+        ordered = _in_cancel_order(self.all)
         # Each consumer then leaves from the end of the list, which needs no search.
         self.all[:] = ordered[::-1]
         for sequence, consumer in enumerate(self.all):
             consumer.sequence = sequence
         for consumer in ordered:
             consumer.queue_deleted()
+        if ordered:
+            turn = ordered[0].queue.turn
+            turn.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER, turn.now)
 
     def rules_changed(self) -> None:
         """Notify all consumers that the queue's effective options have changed."""
@@ -512,6 +521,19 @@ class Consumers:
 
 def _sequence_of(consumer: Consumer) -> int:
     return consumer.sequence
+
+
+def _in_cancel_order(consumers: list[Consumer]) -> list[Consumer]:
+    """Sort the consumers that share a channel by tag. Sorting the others would only cost time."""
+    keys = [consumer.channel_key() for consumer in consumers]
+    is_shared: dict[int, bool] = {}
+    for key in keys:
+        is_shared[key] = key in is_shared
+    alone: list[Consumer] = []
+    sharing: list[Consumer] = []
+    for position, consumer in enumerate(consumers):
+        (sharing if is_shared[keys[position]] else alone).append(consumer)
+    return alone + sorted(sharing, key=_tag_of)
 
 
 def _tag_of(consumer: Consumer) -> str:

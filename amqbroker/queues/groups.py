@@ -53,6 +53,8 @@ NO_KEY: Final = b""
 BLOCK_BATCH_SIZE: Final = 4096
 # The maximum number of groups whose messages are unblocked in one step.
 SWEEP_BATCH_SIZE: Final = 4096
+# Freeing a group, or its list of blocked messages, costs as much as dropping this many references.
+REFERENCES_PER_GROUP: Final = 8
 
 
 def key_of(message: Message, name: str) -> bytes:
@@ -87,6 +89,7 @@ def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | No
         return groups
     if groups is not None:
         groups.set_rate(None)
+        groups.dispose()
         if not return_gradually(queue, groups):
             queue.line.put_back(groups.take_all())
     # End all retry delays. Delayed messages hold no slots under the new group header, and their
@@ -610,14 +613,23 @@ class MessageGroups(WaitingMessages):
         """Remove a blocked message that has expired."""
         self._remove_if_idle(self._unblock(entry))
 
+    def dispose(self) -> None:
+        """Have the groups freed gradually, because the queue is about to drop this object."""
+        turn, groups = self._queue.turn, self._groups_by_key
+        turn.disposal.add(groups.values(), len(groups) * REFERENCES_PER_GROUP, turn.now)
+
     def detach_entries(self) -> SortedEntries:
+        turn, expiring = self._queue.turn, self.expiring_entries
+        lists: list[object] = []
         for group in self._groups_by_number.values():
+            lists.append(group.blocked_entries)
             group.blocked_entries = None
             self._remove_if_idle(group)
+        turn.disposal.add(lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP, turn.now)
+        turn.disposal.add(expiring.chunks(), expiring.count, turn.now)
         self._groups_by_number = {}
         self.is_stalled = False
         self.expiring_entries = SortedEntries(BY_EXPIRY)
-        turn = self._queue.turn
         turn.blocked_groups.pop(self._queue.id, None)
         turn.blocked_quota.release(self.entries.count)
         return super().detach_entries()

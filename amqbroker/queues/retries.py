@@ -312,9 +312,12 @@ class Retries(WaitingMessages):
         self._queue.turn.delayed_quota.release(1)
 
     def _clear_indexes(self) -> None:
+        turn = self._queue.turn
+        chunks = self._by_due_time.chunks() + self._hastened.chunks()
+        turn.disposal.add(chunks, self.entries.count, turn.now)
         self._by_due_time = SortedEntries(BY_TAG)
         self._hastened = SortedEntries()
-        self._queue.turn.delayed_quota.release(self.entries.count)
+        turn.delayed_quota.release(self.entries.count)
 
 
 @final

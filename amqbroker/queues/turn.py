@@ -21,6 +21,7 @@ from amqbroker.queues.discard import (
     PENDING_DEAD_LETTERS_MAX,
     REASONS,
 )
+from amqbroker.queues.disposal import Disposal
 from amqbroker.queues.ledger import NodeLedger
 from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.memory import Memory
@@ -93,6 +94,7 @@ class Turn:
     ) -> None:
         self.memory = memory if memory is not None else Memory(SegmentOutbox(bytes(8)))
         self.timers = Timers()
+        self.disposal = Disposal(self.timers)
         self.forwarder: Forwarder | None = None
         # Has the reference cycles of a deleted queue broken (core/cleanup.py).
         self.free_queue = free_queue if free_queue is not None else _leave_to_collector

@@ -56,6 +56,9 @@ class ChannelConsumer(Consumer):
         # Emit the event last, because publishing the event may trigger a delivery from this queue.
         events.consumer_deleted(self)
 
+    def channel_key(self) -> int:
+        return id(self.channel)
+
     def can_take(self) -> bool:
         channel = self.channel
         if self.is_standby or not channel.client.has_buffer_space():

@@ -3,7 +3,7 @@
 The few queues of a run then fill the backlogs as thousands do in a real cluster, and faults strike
 while a failover, a handover or the loss of a connection has reached only some of the queues. The
 search for the entries to compact likewise visits one queue or holder per turn, and a purge releases
-one held message per turn.
+one held message per turn. In the interpreted build, paging skips held messages two at a time.
 """
 
 from functools import partial
@@ -31,11 +31,16 @@ KINDS = (
 def _smallest_budget(_cluster, node):
     node.node.compaction.visits_per_turn = 1
     node.node.broker.cleanup.releases_per_turn = 1
+    node.node.broker.turn.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
     return 1 + len(node.node.broker.queues_by_id) // 8
 
 
 def play(seed):
     """Play the kind of run that the seed selects, and return the number of confirmed messages."""
-    with patch.object(MemoryCluster, "steps_per_turn", _smallest_budget):
+    with (
+        patch.object(MemoryCluster, "steps_per_turn", _smallest_budget),
+        patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
+        patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),
+    ):
         return KINDS[seed % len(KINDS)](seed)

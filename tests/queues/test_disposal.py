@@ -1,0 +1,66 @@
+"""Large structures that are no longer used are freed in batches."""
+
+import weakref
+
+import pytest
+from pamqp.commands import Basic, Queue
+
+from amqbroker.management.queue_settings import change_queue
+from amqbroker.queues.disposal import REFERENCES_PER_BATCH, Disposal
+from amqbroker.queues.groups import MessageGroup
+from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.timers import Timers
+
+GROUPS = 20
+
+
+class Unused:
+    pass
+
+
+def test_each_timer_frees_one_batch():
+    timers, objects = Timers(), [Unused() for _ in range(12)]
+    alive = weakref.WeakSet(objects)
+    Disposal(timers).add(objects, 3 * REFERENCES_PER_BATCH, 0.0)
+    del objects
+    for now, count in enumerate([12, 8, 4, 0]):
+        timers.fire(float(now))
+        assert len(alive) == count
+    assert timers.next_deadline() is None
+
+
+def test_few_objects_are_not_kept():
+    timers = Timers()
+    Disposal(timers).add([Unused()], REFERENCES_PER_BATCH, 0.0)
+    assert timers.next_deadline() is None
+
+
+@pytest.mark.parametrize("is_purged", [True, False], ids=["purge", "new header"])
+def test_many_groups_are_freed_in_batches(node, ch, is_purged):
+    disposal = node.broker.turn.disposal
+    disposal.references_per_batch = 1
+    ch.declare_queue("q", arguments={"x-group-header": "g"})
+    for number in range(2 * GROUPS):
+        ch.publish(key="q", properties=Basic.Properties(headers={"g": number // 2}))
+    node.channel().consume("q")
+    if is_purged:
+        assert ch.call(Queue.Purge(queue="q"), Queue.PurgeOk).message_count == GROUPS
+    else:
+        change_queue(node.broker, "/", "q", {"x-group-header": "h"})
+    kinds = [type(unused) for (unused,) in disposal.batches]
+    assert kinds.count(SortedEntries) == GROUPS
+    assert kinds.count(MessageGroup) == (0 if is_purged else GROUPS)
+    node.advance(1.0)
+    assert not disposal.batches
+
+
+def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_freed_later(node, ch):
+    disposal = node.broker.turn.disposal
+    disposal.references_per_batch = 1
+    ch.declare_queue("q")
+    for tags in ("z", "ba", "y"):
+        worker = node.channel()
+        for tag in tags:
+            worker.call(Basic.Consume(queue="q", consumer_tag=tag), Basic.ConsumeOk)
+    ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
+    assert [consumer.tag for (consumer,) in disposal.batches] == list("zyab")
