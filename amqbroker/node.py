@@ -44,6 +44,7 @@ from amqbroker.queues.gets import complete_gets
 from amqbroker.queues.memory import FileRead, ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
+from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR
 from amqbroker.queues.waiting import WaitingMessages
 from amqbroker.queues.watermark import advance_watermarks
 from amqbroker.sessions import connection_methods, read_ahead
@@ -588,9 +589,11 @@ class Node:
         return min(timer, batch)
 
     def fire_timers(self, now: float) -> None:
-        """Fire the timers that are due."""
+        """Fire the timers that are due, with the work budget of one connection."""
         self._broker.now = now
-        self._broker.timers.fire(now)
+        turn = self._broker.turn
+        work_max = turn.work + turn.work_max // CONNECTION_SHARE_DIVISOR
+        self._broker.timers.fire(now, lambda: turn.work >= work_max)
 
     def shut_down(self, reason: str, now: float) -> None:
         """Close every connection with 320 (CONNECTION_FORCED). That may take several turns."""

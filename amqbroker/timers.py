@@ -7,6 +7,7 @@ lazily.
 from __future__ import annotations
 
 import heapq
+from collections.abc import Callable
 from typing import Final, final
 
 COMPACT_MIN: Final = 64
@@ -79,8 +80,10 @@ class Timers:
             heapq.heappop(self._heap)
         return self._heap[0].deadline if self._heap else None
 
-    def fire(self, now: float) -> None:
-        """Fire up to TIMERS_PER_CALL due timers. The remaining due timers fire in the next call."""
+    def fire(self, now: float, must_stop: Callable[[], bool] | None = None) -> None:
+        """Fire up to TIMERS_PER_CALL due timers, until `must_stop` returns true. The remaining due
+        timers fire in the next call.
+        """
         left = TIMERS_PER_CALL
         while left > 0 and self._heap and self._heap[0].deadline <= now:
             left -= 1
@@ -89,3 +92,5 @@ class Timers:
                 target = timer.target
                 timer.target = NO_TARGET
                 target.on_timer(timer.kind, now)
+                if must_stop is not None and must_stop():
+                    return

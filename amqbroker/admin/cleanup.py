@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from amqbroker.core.deletions import may_delete
+from amqbroker.core.deletion_jobs import may_delete
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
 from amqbroker.server.runner import Runner
 

@@ -24,6 +24,7 @@ from amqbroker.core.cleanup import Cleanup
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.dead_lettering import DeadLettering
 from amqbroker.core.delay_queues import delay_queue_for
+from amqbroker.core.deletion_jobs import pace_queue_deletion
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import SpellingWarnings
 from amqbroker.core.vhost import RoutingResult, VirtualHost
@@ -404,6 +405,8 @@ class Broker:
 
     def delete_unused_queue(self, vhost: VirtualHost, queue: Queue, reason: str) -> None:
         """Delete a queue although nobody has asked for it, and record the reason."""
+        if pace_queue_deletion(self, vhost, queue, reason=reason) is not None:
+            return
         count, _ = self.delete_queue(vhost, queue)
         self.events.record_removal(DELETE_QUEUE, BROKER, vhost.name, queue, count, reason)
 

@@ -76,6 +76,8 @@ class Cleanup(Work):
         self.dropped: list[DroppedMessages] = []
         # The deletions whose replies are outstanding, by the channel's `id()`.
         self.requested_deletions: dict[int, Work] = {}
+        # The jobs that are deleting a queue or an exchange, by its `id()`.
+        self.running_deletions: dict[int, Work] = {}
         # The ids of closed connections whose exclusive queues remain to be deleted.
         self.closed_owners: dict[int, None] = {}
         # The connections that remain to be closed, as ids with explanations.

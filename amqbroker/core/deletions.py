@@ -18,13 +18,13 @@ from amqbroker.core import definitions
 from amqbroker.core.apply_config import is_configured_user
 from amqbroker.core.broker import Broker
 from amqbroker.core.deletion_intents import DeletionIntents
-from amqbroker.core.names import exchange_resource, queue_resource
-from amqbroker.core.partitions import delete_exchange
-from amqbroker.core.vhost import UNBINDS_PER_TURN, VirtualHost
-from amqbroker.core.work import Work
-from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange
-from amqbroker.queues.queue import Queue
-from amqbroker.releases import DELETION_INTENTS_RELEASE
+from amqbroker.core.deletion_jobs import (
+    Deletion,
+    DestinationDeletion,
+    find_target,
+    may_record_intent,
+)
+from amqbroker.exchanges.base import Exchange
 
 # The kinds of journal records (policies and parameters) that are deleted with their virtual host.
 RULE_RECORD_KINDS: Final = (
@@ -36,76 +36,6 @@ RULE_RECORD_KINDS: Final = (
 EXCHANGE_DELETION_COST: Final = 4
 
 
-def may_delete(broker: Broker) -> bool:
-    """Return whether this node is a single broker or the controller."""
-    return broker.cluster is None or broker.cluster.is_controller()
-
-
-def _may_record_intent(broker: Broker) -> bool:
-    return broker.cluster is None or not broker.cluster.why_unavailable(DELETION_INTENTS_RELEASE)
-
-
-class Deletion(Work):
-    """A job that runs until its object is gone, or this node is no longer the controller."""
-
-    def __init__(self, broker: Broker, vhost: VirtualHost) -> None:
-        self.broker = broker
-        self.vhost = vhost
-        self.is_running = True
-
-    def resume(self) -> None:
-        if may_delete(self.broker) and self.exists():
-            self.step(self.broker.turn.connection_work_limit())
-        self.is_running = may_delete(self.broker) and self.exists()
-        if self.is_running:
-            self.broker.deferred_jobs.append(self)
-
-    def exists(self) -> bool:
-        """Return whether the object still exists. A new object with its name does not count."""
-        raise NotImplementedError
-
-    def step(self, work_max: int) -> None:
-        """Perform part of the deletion: one batch of bindings, or other work until `work_max`."""
-        raise NotImplementedError
-
-    def describe(self) -> str:
-        """Return the object's kind and name, for the log."""
-        raise NotImplementedError
-
-
-@final
-class DestinationDeletion(Deletion):
-    """A job that removes the bindings of a queue or an exchange in batches, and then deletes it."""
-
-    def __init__(self, broker: Broker, vhost: VirtualHost, target: Queue | Exchange) -> None:
-        super().__init__(broker, vhost)
-        self.target = target
-        self._destination = destination_of(target)
-        # The number of messages that were deleted with the queue.
-        self.message_count = 0
-
-    def exists(self) -> bool:
-        return _find(self.vhost, self._destination) is self.target
-
-    def step(self, work_max: int) -> None:
-        broker, vhost, target = self.broker, self.vhost, self.target
-        intended = vhost.deletion_intents.targets
-        if self._destination not in intended and _may_record_intent(broker):
-            intended[self._destination] = None
-            vhost.store_definition()
-        broker.turn.add_work(UNBINDS_PER_TURN)
-        if isinstance(target, Queue):
-            if not vhost.unbind_queue_batch(target):
-                self.message_count, _ = broker.delete_queue(vhost, target)
-        elif not vhost.unbind_exchange_batch(target):
-            delete_exchange(broker, vhost, target)
-
-    def describe(self) -> str:
-        if isinstance(self.target, Queue):
-            return queue_resource(self.target.name, self.vhost.name)
-        return exchange_resource(self.target.name, self.vhost.name)
-
-
 @final
 class VhostDeletion(Deletion):
     """A job that deletes a virtual host with its connections, contents and permissions."""
@@ -115,7 +45,7 @@ class VhostDeletion(Deletion):
 
     def step(self, work_max: int) -> None:
         intents = self.vhost.deletion_intents
-        if not intents.includes_vhost and _may_record_intent(self.broker):
+        if not intents.includes_vhost and may_record_intent(self.broker):
             intents.includes_vhost = True
             self.vhost.store_definition()
         if self._close_connections(work_max) and self._delete_topology(work_max):
@@ -174,7 +104,7 @@ def resume_deletions(broker: Broker) -> None:
     """Continue the deletions of the previous controller in the following turns."""
     for job in _interrupted_deletions(broker):
         _log_resumption(job)
-        broker.deferred_jobs.append(job)
+        job.schedule()
 
 
 def finish_deletions(broker: Broker, *, was_clean: bool) -> None:
@@ -200,7 +130,7 @@ def _interrupted_deletions(broker: Broker) -> list[Deletion]:
     jobs: list[Deletion] = []
     for vhost in broker.vhosts.values():
         for destination in list(vhost.deletion_intents.targets):
-            target = _find(vhost, destination)
+            target = find_target(vhost, destination)
             if target is None:
                 vhost.drop_intent(destination)
             else:
@@ -213,16 +143,6 @@ def _interrupted_deletions(broker: Broker) -> list[Deletion]:
 def _log_resumption(job: Deletion) -> None:
     text = f"finishing the interrupted deletion of {job.describe()}"
     job.broker.log(log.INFO, text, vhost=job.vhost.name)
-
-
-def destination_of(target: Queue | Exchange) -> Destination:
-    return Destination(QUEUE if isinstance(target, Queue) else EXCHANGE, target.name)
-
-
-def _find(vhost: VirtualHost, destination: Destination) -> Queue | Exchange | None:
-    if destination.kind == QUEUE:
-        return vhost.queues.get(destination.name)
-    return vhost.exchanges.get(destination.name)
 
 
 def _is_declared(exchange: Exchange) -> bool:

@@ -12,6 +12,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.broker import Broker
+from amqbroker.core.deletion_jobs import is_being_deleted
 from amqbroker.core.names import queue_resource
 from amqbroker.core.streams import refuse_on_stream
 from amqbroker.errors import AmqpError
@@ -55,9 +56,10 @@ MESSAGE_COLUMNS: Final = (
 
 
 def find_queue(broker: Broker, vhost: str, name: str) -> Queue:
-    """Return the named queue, or raise `ManagementError`."""
-    queue = find_vhost(broker, vhost).queues.get(name)
-    if queue is None:
+    """Return the named queue, or raise `ManagementError` if it is missing or being deleted."""
+    host = find_vhost(broker, vhost)
+    queue = host.queues.get(name)
+    if queue is None or is_being_deleted(broker, host, queue):
         raise ManagementError(NOT_FOUND, f"there is no {queue_resource(name, vhost)}")
     return queue
 
@@ -86,10 +88,18 @@ def purge_queue(broker: Broker, vhost: str, name: str) -> int:
 def delete_queue(
     broker: Broker, vhost: str, name: str, if_empty: bool = False, if_unused: bool = False
 ) -> tuple[int, int]:
-    """Delete a queue, even an exclusive one.
+    """Delete a queue, even an exclusive one, without starting a job on this node.
 
     Return the number of deleted messages, and the journal position to wait for.
     """
+    queue = find_deletable_queue(broker, vhost, name, if_empty, if_unused)
+    return broker.delete_queue(broker.vhosts[vhost], queue, if_empty=if_empty)
+
+
+def find_deletable_queue(
+    broker: Broker, vhost: str, name: str, if_empty: bool, if_unused: bool
+) -> Queue:
+    """Return the named queue, or raise `ManagementError` unless it meets the conditions."""
     queue = find_queue(broker, vhost, name)
     resource = queue_resource(name, vhost)
     if if_empty or if_unused:
@@ -98,7 +108,7 @@ def delete_queue(
         raise ManagementError(REFUSED, f"{resource} is not empty")
     if if_unused and queue.consumers.all:
         raise ManagementError(REFUSED, f"{resource} has consumers")
-    return broker.delete_queue(broker.vhosts[vhost], queue, if_empty=if_empty)
+    return queue
 
 
 def close_connection(broker: Broker, connection: str, reason: str) -> None:

@@ -31,6 +31,7 @@ from amqbroker.sessions.ack_timeouts import (
 from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.commit_wait import defer_until_committed
 from amqbroker.sessions.consumer import ChannelConsumer
+from amqbroker.sessions.deletions import wait_if_being_deleted
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.tracing import trace_delivery
 from amqbroker.sessions.worker_names import note_consumed_queue
@@ -59,6 +60,7 @@ def consume(channel: Channel, frame: Frame) -> None:
     access.check(channel.client, access.READ, access.QUEUE, name)
     note_consumed_queue(channel.client, name)
     queue = channel.find_queue(name)
+    wait_if_being_deleted(channel, queue)
     access.check_owner(channel.client, queue, vhost.name)
     require_leader(queue)
     if defer_until_committed(channel, queue, frame):
@@ -206,6 +208,8 @@ def get(channel: Channel, frame: Frame) -> None:
     client = channel.client
     access.check(client, access.READ, access.QUEUE, name)
     queue = channel.find_queue(name)
+    if client.id != 0:
+        wait_if_being_deleted(channel, queue)
     access.check_owner(client, queue, vhost.name)
     refuse_on_stream(queue, vhost.name, "basic.get", "get messages from")
     require_leader(queue)

@@ -10,7 +10,13 @@ from typing import TYPE_CHECKING, final
 
 from amqbroker.core.audit import DELETE_QUEUE
 from amqbroker.core.cluster_api import require_controller
-from amqbroker.core.deletions import DestinationDeletion, destination_of, may_delete
+from amqbroker.core.deletion_jobs import (
+    DestinationDeletion,
+    is_being_deleted,
+    may_delete,
+    pace_queue_deletion,
+    start_deletion,
+)
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.queues.queue import Queue
@@ -21,14 +27,17 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
-def start_if_large(channel: Channel, target: Queue | Exchange) -> None:
+def start_if_large(channel: Channel, target: Queue | Exchange, *, if_empty: bool = False) -> None:
     """Start a job and raise TurnExhausted if `target` has too many bindings for one turn."""
     broker, vhost = channel.client.broker, channel.vhost
-    count = vhost.binding_count_of(target) if isinstance(target, Queue) else target.binding_count()
-    if count > UNBINDS_PER_TURN and may_delete(broker):
-        request = RequestedDeletion(channel, DestinationDeletion(broker, vhost, target))
+    job: DestinationDeletion | None = None
+    if isinstance(target, Queue):
+        job = pace_queue_deletion(broker, vhost, target, if_empty=if_empty)
+    elif target.binding_count() > UNBINDS_PER_TURN and may_delete(broker):
+        job = start_deletion(broker, vhost, target)
+    if job is not None:
+        request = RequestedDeletion(channel, job)
         broker.cleanup.requested_deletions[id(channel)] = request
-        request.job.resume()
         request.resume()
         raise TurnExhausted
 
@@ -49,18 +58,21 @@ def take_finished(channel: Channel) -> DestinationDeletion | None:
 
 
 def wait_if_being_deleted(channel: Channel, target: Queue | Exchange) -> None:
-    """Make a client's declaration wait until `target` is gone, if it is about to be deleted.
+    """Make a command wait until `target` is gone, if it is about to be deleted.
 
-    That includes an exclusive queue whose connection has ended. Administrative commands never wait.
+    That includes an exclusive queue whose connection has ended. An administrative command waits
+    only for a job.
     """
-    if channel.client.id == 0:
-        return
-    intended = channel.vhost.deletion_intents.targets
-    if intended and destination_of(target) in intended:
-        require_controller(channel.client.broker.cluster)
+    broker = channel.client.broker
+    if is_being_deleted(broker, channel.vhost, target):
+        require_controller(broker.cluster)
         raise TurnExhausted
-    if isinstance(target, Queue) and _has_lost_owner(channel, target):
-        raise TurnExhausted
+    if isinstance(target, Queue) and channel.client.id != 0:
+        if broker.cluster is not None and broker.cluster.is_being_deleted(target):
+            # The controller may have started a job whose intent has not arrived yet.
+            require_controller(broker.cluster)
+        if _has_lost_owner(channel, target):
+            raise TurnExhausted
 
 
 def _has_lost_owner(channel: Channel, queue: Queue) -> bool:

@@ -81,8 +81,8 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: s
         return
     if method.passive:
         queue = channel.find_queue(name)
-        require_live_queue(channel.client.broker.cluster, queue)
         wait_if_being_deleted(channel, queue)
+        require_live_queue(channel.client.broker.cluster, queue)
         access.check_owner(channel.client, queue, channel.vhost.name)
         require_leader(queue)
         _finish_declare(channel, queue, method.nowait, 0)
@@ -106,8 +106,8 @@ def _declare(channel: Channel, method: m.QueueDeclare, name: str, client_node: s
     access.check(channel.client, access.CONFIGURE, access.QUEUE, name)
     existing = channel.vhost.queues.get(name)
     if existing is not None:
-        require_live_queue(channel.client.broker.cluster, existing)
         wait_if_being_deleted(channel, existing)
+        require_live_queue(channel.client.broker.cluster, existing)
         access.check_owner(channel.client, existing, channel.vhost.name)
         _check_equivalent(
             channel, existing, method.exclusive, durable, method.auto_delete, arguments
@@ -212,6 +212,7 @@ def bind(channel: Channel, frame: Frame) -> None:
     vhost = channel.vhost
     exchange = vhost.exchange(source)
     queue = channel.find_queue(name)
+    wait_if_being_deleted(channel, queue)
     access.check_owner(channel.client, queue, vhost.name)
     require_controller(channel.client.broker.cluster)
     binding = Binding(Destination(QUEUE, name), key, dict(method.arguments or {}))
@@ -325,9 +326,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     if method.if_unused and queue.consumers.all:
         raise precondition_failed(f"{resource} in use")
     client = channel.client
-    # A message or a consumer could arrive between two turns, so a conditional deletion takes one.
-    if not (method.if_empty or method.if_unused):
-        start_if_large(channel, queue)
+    start_if_large(channel, queue, if_empty=method.if_empty)
     client.cancel_notifier.defer()
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)

@@ -17,6 +17,7 @@ def store_first_step(node, kind, name="v", *, durable=True):
     populate(node.broker, name, durable=durable)
     node.run()
     start_deletion(node.broker, kind, name)
+    node.node._run_deferred()
     assert node._write_journal()
     assert state_of(node.broker, kind, name) == "partial"
 

@@ -9,6 +9,7 @@ import pytest
 from pamqp.commands import Exchange, Queue
 
 from amqbroker.admin.commands.access import AccessCommands
+from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.registry import Commands
 from amqbroker.core.vhost import UNBINDS_PER_TURN
@@ -34,6 +35,7 @@ def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_f
     node.paused = True
     ch.send(DELETIONS[name])
     node.hand_over()
+    node.node._run_deferred()
     assert UNBINDS_PER_TURN < exchange.binding_count() < COUNT
     if is_forced:
         node.broker.cleanup.close_connections(list(node.broker.clients), "closed by an operator")
@@ -68,7 +70,7 @@ def test_a_deletion_succeeds_if_the_permission_is_revoked_after_its_start(node, 
     ch.expect(reply)
 
 
-@pytest.mark.parametrize("kind", ["exchange", "vhost"])
+@pytest.mark.parametrize("kind", ["queue", "exchange", "vhost"])
 def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_durable(node, kind):
     populate(node.broker, "v")
     set_permissions(node.broker, "v", "guest", ".*", ".*", ".*")
@@ -76,9 +78,12 @@ def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_dura
     runner = TurnByTurn(node)
     if kind == "vhost":
         command = AccessCommands(runner, Commands()).delete_vhost("v")
+    elif kind == "queue":
+        command = QueueCommands(runner, Commands()).delete_queue("v", "q")
     else:
         command = TopologyCommands(runner, Commands()).delete_exchange("v", "x", user="guest")
     command.send(None)
+    assert node.vhost("v").exchanges["x"].binding_count() > 3 * UNBINDS_PER_TURN
     set_permissions(node.broker, "v", "guest", "^$", "^$", "^$")
     node.disk_is_slow = True
     node.run()
@@ -88,6 +93,18 @@ def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_dura
     with pytest.raises(StopIteration):
         command.send(None)
     assert state_of(node.broker, kind, "v") == "gone"
+
+
+def test_a_control_command_that_declares_a_queue_waits_for_its_deletion(node, ch):
+    begin(node, ch, DELETIONS["q"])
+    command = TopologyCommands(TurnByTurn(node), Commands()).declare_queue("/", "q")
+    node.paused = False
+    with suppress(StopIteration):
+        while True:
+            command.send(None)
+            node.run()
+    ch.expect(Queue.DeleteOk)
+    assert "q" in node.vhost().queues
 
 
 class TurnByTurn:

@@ -13,13 +13,15 @@ from typing import Annotated, Final, final
 
 import anyio
 
-from amqbroker.admin.cleanup import wait_for_cleanup
+from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
 from amqbroker.admin.searching import parse_selection, run_search
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import queue_key
+from amqbroker.core.deletion_jobs import DestinationDeletion, pace_queue_deletion
 from amqbroker.management import actions, listing
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.lookup import find_vhost
@@ -126,16 +128,16 @@ class QueueCommands:
     ) -> Result:
         """Delete a queue."""
 
-        def delete(broker: Broker) -> tuple[int, int]:
-            return actions.delete_queue(
-                broker,
-                vhost,
-                name,
-                if_empty,
-                if_unused,
-            )
+        def delete(broker: Broker) -> DestinationDeletion | tuple[int, int]:
+            queue = actions.find_deletable_queue(broker, vhost, name, if_empty, if_unused)
+            job = pace_queue_deletion(broker, broker.vhosts[vhost], queue, if_empty=if_empty)
+            return job or actions.delete_queue(broker, vhost, name, if_empty, if_unused)
 
-        messages, position = self._runner.administer(delete)
+        outcome = self._runner.administer(delete)
+        if isinstance(outcome, DestinationDeletion):
+            await wait_for_deletion(self._runner, queue_key(vhost, name), outcome.exists)
+            return {"messages": outcome.message_count}
+        messages, position = outcome
         await self._runner.wait_durable(position)
         return {"messages": messages}
 

@@ -19,6 +19,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
+from amqbroker.core.deletion_jobs import pace_queue_deletion
 from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
 
@@ -86,9 +87,7 @@ class Deletions:
         for queue_id in batch:
             del self._abandoned_queues[queue_id]
         for queue_id in batch:
-            queue = self._broker.queues_by_id.get(queue_id)
-            if queue is not None and queue.vhost is not None:
-                self._broker.delete_queue(self._broker.vhosts[queue.vhost.name], queue)
+            self._delete(queue_id, self._nodes.own_id, ANY_TERM)
         if batch:
             self._window.replicate_applied(len(batch))
 
@@ -184,8 +183,11 @@ class Deletions:
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None or queue.vhost is None or not self._nodes.is_controller:
             return
-        if _is_valid(self._latest_placement(queue), node, term):
-            self._broker.drop_queue(self._broker.vhosts[queue.vhost.name], queue)
+        if term != ANY_TERM and not _is_valid(self._latest_placement(queue), node, term):
+            return
+        vhost = self._broker.vhosts[queue.vhost.name]
+        if pace_queue_deletion(self._broker, vhost, queue, if_empty=term != ANY_TERM) is None:
+            self._broker.drop_queue(vhost, queue)
 
     def _send(self, request: DeletionRequest) -> None:
         request.sent_position = self._broker.journal.position
@@ -199,7 +201,7 @@ class Deletions:
 
 
 def _is_valid(placement: Placement | None, node: str, term: i64) -> bool:
-    """Return whether a request is unconditional, or `node` still leads the queue in that term."""
-    if term == ANY_TERM or placement is None:
+    """Return whether `node` still leads the queue in that term."""
+    if placement is None:
         return True
     return placement.leader == node and placement.term == term

@@ -100,10 +100,13 @@ class LargeDeletions:
         node = run.operator.controller()
         broker = node.node.broker
         name, kind = f"large {len(self.kinds)}", run.random.choice(KINDS)
-        populate(broker, name)
+        # A leader that is not the controller asks the controller to delete its unused queue.
+        leader = run.random.choice(run.cluster.up()) if kind == "unused queue" else node
+        populate(broker, name, leader=leader.node.broker.cluster.node_id)
         yield from faults.wait(1.0)
         self.kinds[name] = kind
-        start_deletion(broker, kind, name)
+        asker = leader.node.broker
+        start_deletion(asker if state_of(asker, kind, name) == "whole" else broker, kind, name)
         for _ in range(run.random.randint(1, 5)):
             yield
         if run.random.random() < 0.25:
