@@ -19,12 +19,16 @@ from typing import Final, final
 
 from amqbroker.core.alarms import MEMORY_HYSTERESIS_DIVISOR, Alarms, format_megabytes
 
-YOUNG_OBJECTS_MAX: Final = 10_000
+YOUNG_OBJECTS_MAX: Final = 4_000
 # Every third collection examines the oldest generation.
 GC_THRESHOLDS: Final = (YOUNG_OBJECTS_MAX, 0, 0)
 OLDEST: Final = 2
 # Fewer survivors than this are not frozen, so that a small broker always finds all its garbage.
 SURVIVORS_MAX: Final = 10_000
+# A few objects can be expensive too, such as a list of a million entries. A collection therefore
+# runs after this much busy time, and its survivors are frozen if it took this much CPU time.
+BUSY_S_PER_COLLECTION: Final = 0.2
+SLOW_COLLECTION_S: Final = 0.002
 # The time that the event loop must have been busy before the young objects are counted again.
 BUSY_S_PER_COUNT: Final = 0.02
 # The interval between the counts while the event loop stays busy.
@@ -50,6 +54,7 @@ class Collector:
 
     def __init__(self) -> None:
         self._counted_at_busy_s = 0.0
+        self._collected_at_busy_s = 0.0
         # The lowest unexplained memory since the last full collection, which is not garbage.
         self._settled_bytes = 0
         self._grown_count = 0
@@ -62,8 +67,10 @@ class Collector:
         gc.callbacks.append(freeze_survivors)
 
     def limit_young_objects(self, busy_s: float) -> bool:
-        """Collect if the youngest generation has grown unnoticed. `busy_s` is the event loop's
-        total busy time. Return whether to call again after `COUNT_INTERVAL_S`.
+        """Collect if the youngest generation has grown unnoticed, or a collection is due.
+
+        `busy_s` is the event loop's total busy time. Return whether to call again after
+        `COUNT_INTERVAL_S`.
 
         Python counts allocations minus deallocations. While queues are being replaced, that count
         stays low, although the generation gains every new queue.
@@ -71,8 +78,13 @@ class Collector:
         if not gc.isenabled() or abs(busy_s - self._counted_at_busy_s) < BUSY_S_PER_COUNT:
             return False
         self._counted_at_busy_s = busy_s
-        if len(gc.get_objects(0)) > YOUNG_OBJECTS_MAX:
+        is_due = abs(busy_s - self._collected_at_busy_s) > BUSY_S_PER_COLLECTION
+        if is_due or len(gc.get_objects(0)) > YOUNG_OBJECTS_MAX:
+            self._collected_at_busy_s = busy_s
+            started_at = time.thread_time()
             gc.collect(OLDEST)
+            if time.thread_time() - started_at > SLOW_COLLECTION_S:
+                gc.freeze()
         return True
 
     def needs_full_collection(self, alarms: Alarms, resident: int, accounted: int) -> bool:

@@ -49,6 +49,14 @@ def test_objects_that_replace_others_do_not_accumulate_in_the_youngest_generatio
     assert max(examined) <= EXAMINED_MAX
 
 
+@pytest.mark.parametrize(("slow_s", "is_frozen"), [(-1, True), (1000, False)])
+def test_few_survivors_are_frozen_after_a_slow_collection(examined, monkeypatch, slow_s, is_frozen):
+    monkeypatch.setattr(garbage, "SLOW_COLLECTION_S", slow_s)
+    entries = [None]
+    Collector().limit_young_objects(2 * garbage.BUSY_S_PER_COLLECTION)
+    assert all(each is not entries for each in gc.get_objects()) is is_frozen
+
+
 def alarms_with(watermark):
     alarms = Alarms()
     alarms.memory_watermark = watermark
