@@ -72,6 +72,7 @@ class Relay:
         self._awake: dict[Link, None] = {}
         # The routing version at the last scan, for each virtual host that has parameters.
         self._versions: dict[str, int] = {}
+        self._parameter_count = 0
         self._needs_scan = False
         self._scan: DefinitionScan | None = None
         self._scan_slice = LINKS_PER_TURN
@@ -172,6 +173,10 @@ class Relay:
     def on_definitions_changed(self) -> None:
         """Note that a parameter or a policy has changed."""
         self.is_active = self._needs_scan = True
+        before = self._parameter_count
+        self._parameter_count = sum(len(vhost.parameters) for vhost in self._broker.vhosts.values())
+        if self._parameter_count <= before and len(self._specs) > LINKS_PER_TURN:
+            self._stop_deleted_links()
 
     def on_client_output(self, clients: list[Client]) -> None:
         """Wake the links whose local ends are among the clients that have output."""
@@ -316,6 +321,14 @@ class Relay:
         for link_id, link in self._links.items():
             if before.get(link_id.vhost) != self._versions.get(link_id.vhost):
                 link.on_topology_changed()
+
+    def _stop_deleted_links(self) -> None:
+        """Stop the links whose parameters are gone, without waiting for the next scan."""
+        for link_id, link in self._links.items():
+            vhost = self._broker.vhosts.get(link_id.vhost)
+            if vhost is not None and link.spec.parameter not in vhost.parameters:
+                self._specs.pop(link_id, None)
+                link.stop(is_removed=True)
 
     def _place_links(self) -> None:
         """Stop the links that should not run here, and start those that should."""

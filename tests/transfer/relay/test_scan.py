@@ -72,6 +72,18 @@ def test_constant_changes_do_not_starve_a_scan(node: MemoryNode):
     node.advance(1)
 
 
+def test_a_deleted_link_stops_before_the_next_scan(node: MemoryNode, ch):
+    for number in range(COUNT):
+        add(node, number, paused=number > 0)
+    node.run()
+    assert node.queue("s0").consumers.all
+    clear_parameter(node.broker, "/", "shovel", "l0")
+    node.run()
+    ch.publish(b"late", key="s0")
+    node.advance(1)
+    assert (ch.get_bodies("s0"), ch.get_bodies("d0")) == ([b"late"], [])
+
+
 def test_a_turn_connects_and_ticks_a_limited_number_of_links(node: MemoryNode, monkeypatch):
     count = LINKS_PER_TURN + 10
     for number in range(count):
