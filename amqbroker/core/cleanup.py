@@ -126,13 +126,13 @@ class Cleanup(Work):
 
     def close_connections(self, connection_ids: list[int], explanation: str) -> None:
         """Close connections with code 320: the first ones now, and the others in later turns."""
-        for connection_id in connection_ids[CLOSES_PER_TURN:]:
+        for connection_id in connection_ids:
             # It must not receive the messages that the earlier connections return.
             self._broker.clients[connection_id].suspend_deliveries(True)
             self._closings.append((connection_id, explanation))
+        self._close_some()
+        if self._closings:
             self._schedule()
-        for connection_id in connection_ids[:CLOSES_PER_TURN]:
-            self._close(connection_id, explanation)
 
     def queue_deleted(self, queue: Queue) -> None:
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""
@@ -152,9 +152,7 @@ class Cleanup(Work):
     def resume(self) -> None:
         """Perform one turn's share of each kind of cleanup."""
         self._is_scheduled = False
-        for _ in range(min(len(self._closings), CLOSES_PER_TURN)):
-            connection_id, explanation = self._closings.popleft()
-            self._close(connection_id, explanation)
+        self._close_some()
         if self.dropped:
             self._broker.turn.add_work(self.dropped[0].release_some(self.releases_per_turn))
             if self.dropped[0].entries.count == 0:
@@ -175,10 +173,15 @@ class Cleanup(Work):
             self._is_scheduled = True
             self._broker.deferred_jobs.append(self)
 
-    def _close(self, connection_id: int, explanation: str) -> None:
-        client = self._broker.clients.get(connection_id)
-        if client is not None:
-            client.force_close(explanation)
+    def _close_some(self) -> None:
+        """Close one turn's share of connections. Each counts once for each of its channels."""
+        count = 0
+        while self._closings and count < CLOSES_PER_TURN:
+            connection_id, explanation = self._closings.popleft()
+            client = self._broker.clients.get(connection_id)
+            if client is not None:
+                count += max(1, len(client.channels))
+                client.force_close(explanation)
 
     def _free_queues(self) -> None:
         broker = self._broker

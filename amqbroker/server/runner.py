@@ -267,6 +267,7 @@ class Runner:
         self.pauses.switch_to(DISCONNECTS)
         del self.connections[connection_id]
         self.paused_connections.pop(connection_id, None)
+        self._disconnects.charge(max(0, len(self.node.broker.clients[connection_id].channels) - 1))
         self.node.client_lost(connection_id, reason, self.now, unread)
         self._connection_lost.set()
         self._connection_lost = anyio.Event()

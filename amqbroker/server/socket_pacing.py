@@ -49,6 +49,10 @@ class PacedCalls(Rounds):
         self._used += 1
         return self._used <= CALLS_PER_ROUND and not self._waiting
 
+    def charge(self, calls: int) -> None:
+        """Count the current call as this many more, because it is expensive."""
+        self._used += calls
+
     def defer(self, call: Callable[[], None]) -> None:
         """Run a call in a later iteration."""
         self._waiting.append(call)
@@ -57,9 +61,11 @@ class PacedCalls(Rounds):
     def _run_round(self) -> None:
         self._used = 0
         try:
-            for _ in range(min(len(self._waiting), CALLS_PER_ROUND)):
+            while self._waiting and self._used < CALLS_PER_ROUND:
+                self._used += 1
                 self._waiting.popleft()()
         finally:
+            self._used = 0
             if self._waiting:
                 self._schedule()
 

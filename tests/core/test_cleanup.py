@@ -153,3 +153,14 @@ def test_ending_all_delays_keeps_the_delivery_order_and_visits_one_batch(node, c
     assert queue.line.first_index() < queue.retries.entries.first().index
     node.advance(0.1)
     assert queue.retrying_count() == 0
+
+
+def test_fewer_connections_are_closed_per_turn_if_they_have_many_channels(node):
+    for _ in range(3):
+        peer = node.connect()
+        for _ in range(CLOSES_PER_TURN // 2):
+            peer.open_channel()
+    node.broker.cleanup.close_connections(list(node.broker.clients), "maintenance")
+    assert node.broker.open_connections == 1
+    node.run()
+    assert node.broker.open_connections == 0

@@ -32,6 +32,18 @@ def test_deferred_calls_run_in_order_and_in_rounds():
     assert calls.admit()
 
 
+def test_expensive_calls_shorten_a_round():
+    scheduled, done = [], []
+    calls = PacedCalls(scheduled.append)
+    for _ in range(5):
+        calls.defer(lambda: done.append(calls.charge(CALLS_PER_ROUND // 2)))
+    sizes = []
+    while scheduled:
+        scheduled.pop()()
+        sizes.append(len(done))
+    assert sizes == [2, 4, 5]
+
+
 def test_a_scan_that_is_requested_during_a_pass_is_followed_by_a_complete_pass():
     scheduled, rounds = [], []
     ids = list(range(COUNT))
