@@ -5,6 +5,9 @@
                   nodes. It replies (RESIGNED) once its mirrors have all messages and settlements
     controller    appoints the next leader, as in a failover
 
+The leader first lets the queue's dead letters in flight arrive. The next leader would otherwise
+deliver rejected messages again, and duplicate dead letters.
+
 Clients do not have to republish anything, and notice only a pause. Of many queues, only some
 hundreds are handed over at a time, and the others are served until their turn comes.
 """
@@ -32,6 +35,8 @@ from amqbroker.queues.queue import Queue
 RESEND_INTERVAL_S: Final = 0.5
 # The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
 HANDOVER_WINDOW_TURNS: Final = 4
+# A leader resigns despite dead letters in flight if their number has not fallen for this long.
+DEAD_LETTER_WAIT_S: Final = 2.0
 
 
 @final
@@ -67,6 +72,23 @@ class Resignation:
 
 
 @final
+class DeadLetterWait:
+    """A resignation that waits for the queue's dead letters in flight."""
+
+    def __init__(self, version: int, count: int, now: float) -> None:
+        self.version = version
+        self._lowest_count = count
+        self._deadline = now + DEAD_LETTER_WAIT_S
+
+    def is_over(self, count: int, now: float) -> bool:
+        """Note the current number of dead letters in flight, and return whether to resign now."""
+        if count < self._lowest_count and now < self._deadline:
+            self._lowest_count = count
+            self._deadline = now + DEAD_LETTER_WAIT_S
+        return count == 0 or now >= self._deadline
+
+
+@final
 class Handovers:
     """Runs planned transfers of queue leadership, both on the controller and on the resigning
     leader.
@@ -90,6 +112,7 @@ class Handovers:
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
         self._resignations: dict[int, Resignation] = {}
+        self._dead_letter_waits: dict[int, DeadLetterWait] = {}
         # The backlogs, by queue id: the new leaders that the last rebalance has chosen, the
         # placement versions in RESIGN requests, and the senders and versions of RESIGNED replies.
         self._planned_leaders: dict[int, str] = {}
@@ -100,6 +123,9 @@ class Handovers:
         """Continue with the backlogs."""
         if self._resigned_leaders:
             self._appoint_next_leaders()
+        for queue_id, wait in self._dead_letter_waits.items():
+            if wait.is_over(self._dead_letters_in_flight(queue_id), self._broker.now):
+                self._resign_requests.setdefault(queue_id, wait.version)
         if self._resign_requests:
             self._resign_as_requested()
         if self._planned_leaders:
@@ -259,7 +285,12 @@ class Handovers:
         if self._resign_requests:
             pace.postpone()
 
+    def _dead_letters_in_flight(self, queue_id: int) -> int:
+        queue = self._broker.queues_by_id.get(queue_id)
+        return 0 if queue is None else self._broker.dead_letters.count_in_flight(queue)
+
     def _resign(self, queue_id: i64, version: i64) -> None:
+        wait = self._dead_letter_waits.pop(queue_id, None)
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if (
@@ -268,6 +299,12 @@ class Handovers:
             or queue.role == REMOTE_LEADER
             or placement.version != version
         ):
+            return
+        count, now = self._dead_letters_in_flight(queue_id), self._broker.now
+        wait = wait or DeadLetterWait(version, count, now)
+        if not wait.is_over(count, now):
+            wait.version = version
+            self._dead_letter_waits[queue_id] = wait
             return
         self._failover.stop_serving(queue)
         self._queue_leaders.queues[queue.id].flush_for_handover()

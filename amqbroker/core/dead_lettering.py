@@ -70,6 +70,8 @@ from amqbroker.queues.link_ids import without_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.retries import attempts_of
 from amqbroker.queues.rules import REJECT_PUBLISH_DLX
+from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.states import count_in
 from amqbroker.timers import TimerTarget
 from amqbroker.wire.escaped_headers import may_have_escaped_headers
 
@@ -202,6 +204,11 @@ class DeadLettering(TimerTarget):
         store_record(queue, b"")
         self.should_retry = self.should_retry or queue.id in self.blocked_letters
         return len(entries)
+
+    def count_in_flight(self, queue: Queue) -> int:
+        """Return the number of a queue's dead letters that wait only for routing or for disks."""
+        waiting = self.unroutable.count_of(queue) + queue.blocked_dead_letters()
+        return max(0, count_in(queue, DEAD_LETTERING) - int(waiting))
 
     def count_to_delete(self, queue: Queue) -> int:
         """Return the number of dead letters that `queue_deleted` would drop."""
