@@ -65,7 +65,7 @@ from amqbroker.timers import Timer, TimerTarget
 from amqbroker.traffic import SocketCounters
 from amqbroker.wire import frames, handshake
 from amqbroker.wire import methods as m
-from amqbroker.wire.commands import Ack, Method
+from amqbroker.wire.commands import Ack, Method, is_settlement
 from amqbroker.wire.handshake import ClientHello, Handshake
 from amqbroker.wire.outbox import Outbox, Piece
 from amqbroker.wire.parser import Parser
@@ -307,7 +307,7 @@ class Client(TimerTarget):
             self.parser.commands_after_error = []
         return commands
 
-    def run(self, commands: list[object]) -> None:
+    def run(self, commands: list[object], ignores_budget: bool = False) -> None:
         """Execute commands in order until the turn's work budget is used up.
 
         Execution also stops while a password or a permission is being checked, and at a publish
@@ -320,7 +320,7 @@ class Client(TimerTarget):
         count: i64 = len(commands)
         while done < count:
             command = commands[done]
-            if turn.work >= work_max:
+            if turn.work >= work_max and not ignores_budget:
                 self.pending_commands.prepend(commands[done:])
                 return
             done += 1
@@ -450,11 +450,7 @@ class Client(TimerTarget):
 
         Such commands are dropped, as in LavinMQ.
         """
-        if number not in self._closed_channels:
-            return False
-        if isinstance(command, Method):
-            return isinstance(command.frame, (m.BasicNack, m.BasicReject))
-        return isinstance(command, Ack)
+        return number in self._closed_channels and is_settlement(command)
 
     def _handle_channel_method(self, command: Method) -> None:
         frame = command.frame

@@ -16,6 +16,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.sessions.client import UNLIMITED_PAYLOAD, Client
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
+from amqbroker.wire.commands import is_settlement
 from amqbroker.wire.handshake import ClientHello
 
 if TYPE_CHECKING:
@@ -62,6 +63,22 @@ def open_proxy(
     proxy.skip_handshake()
     broker.clients[client_id] = proxy
     return proxy
+
+
+def run_pending_settlements(proxy: Client) -> bool:
+    """Execute the settlements that the turn's budget did not cover. Return whether there were any.
+
+    Settlements have no reply, so the client's node regards them as applied once their packet has
+    been processed. A later publish, a handover or the end of the session must not overtake them.
+    Other commands can wait, because their channels send nothing that depends on them meanwhile.
+    """
+    pending = proxy.pending_commands
+    settlements = [each for each in pending.commands if is_settlement(each)]
+    if not settlements:
+        return False
+    pending.commands = [each for each in pending.commands if not is_settlement(each)]
+    proxy.run(settlements, ignores_budget=True)
+    return True
 
 
 def take_output(proxy: Client) -> bytes:

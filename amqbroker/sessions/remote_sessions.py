@@ -35,6 +35,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
+from amqbroker.queues.turn import METHOD_WORK
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_confirms import ChannelPublisher
 from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
@@ -677,7 +678,10 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         if entry.counts_in_global_prefetch:
             entry.counts_in_global_prefetch = False
             released += 1
-    if len(local_entries) < len(entries):
+    remote_count = len(entries) - len(local_entries)
+    if remote_count > 0:
+        # This also bounds the leader's turns, which apply the settlements of a whole packet.
+        channel.client.broker.turn.add_work(remote_count * (1 if outcome == ACK else METHOD_WORK))
         for session in channel.client.remote_sessions.values():
             session.send_acks()
     if released > 0:

@@ -12,6 +12,8 @@ from typing import final
 from mypy_extensions import i64, mypyc_attr
 from pamqp.base import Frame
 
+from amqbroker.wire import methods as m
+
 
 @final
 class Ack:
@@ -54,3 +56,10 @@ class Method:
     def __init__(self, channel: i64, frame: Frame) -> None:
         self.channel: i64 = channel
         self.frame = frame
+
+
+def is_settlement(command: object) -> bool:
+    """Return whether a command is an ack, a nack or a reject."""
+    if isinstance(command, Method):
+        return isinstance(command.frame, (m.BasicNack, m.BasicReject))
+    return isinstance(command, Ack)

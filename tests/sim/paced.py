@@ -4,11 +4,13 @@ The few queues of a run then fill the backlogs as thousands do in a real cluster
 while a failover, a handover or the loss of a connection has reached only some of the queues. The
 search for the entries to compact likewise visits one queue or holder per turn, and a purge releases
 one held message per turn. In the interpreted build, paging skips held messages two at a time.
+A turn runs only a few of the clients' commands, but must not leave a remote settlement waiting.
 """
 
 from functools import partial
 from unittest.mock import patch
 
+from amqbroker.wire.commands import is_settlement
 from tests.sim import broken_links, messages, mixed
 from tests.sim.bad_disks import runs as disk_runs
 from tests.sim.features import runs
@@ -28,8 +30,17 @@ KINDS = (
 )
 
 
+def _check_settlements(broker):
+    """Assert that no settlement waits in a proxy, where a peer's later messages overtake it."""
+    for client in broker.clients.values():
+        is_waiting = any(map(is_settlement, client.pending_commands.commands))
+        assert not (client.proxy_for and is_waiting), f"a settlement waits on {broker.name}"
+
+
 def _smallest_budget(_cluster, node):
+    _check_settlements(node.node.broker)
     node.node.compaction.visits_per_turn = 1
+    node.node.broker.turn.work_max = 4
     node.node.broker.cleanup.releases_per_turn = 1
     node.node.broker.turn.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.

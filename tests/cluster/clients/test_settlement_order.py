@@ -1,0 +1,94 @@
+"""A leader applies a remote client's settlements before anything that the client sent later."""
+
+import pytest
+from pamqp.commands import Basic, Connection, Tx
+from pamqp.frame import marshal
+
+from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.replicas import declared
+
+COUNT = 40
+DIES = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+CLOSE = marshal(Connection.Close(200, "", 0, 0), 0)
+
+
+def holding_worker(cluster, count=COUNT):
+    """Return a channel on `c` that holds all messages of `q`. Its leader `b` has short turns."""
+    owner = declared(cluster, "b", **DIES)
+    owner.declare_queue("dead", durable=True, arguments={"x-queue-type": "quorum"})
+    owner.fill("q", *[b"old"] * count)
+    worker = channel(cluster, "c")
+    worker.consume("q", "worker")
+    for _ in range(count):
+        worker.expect_delivery()
+    worker.cancel("worker")
+    broker(cluster, "b").turn.work_max = 16
+    return worker
+
+
+def ready_counts(cluster):
+    """Return the numbers of ready messages in `q` and `dead`, once the cluster is idle."""
+    cluster.advance(2)
+    ch = channel(cluster, "a")
+    return [ch.declare_queue(name, passive=True).message_count for name in ("q", "dead")]
+
+
+def test_a_close_does_not_overtake_settlements(cluster):
+    worker = holding_worker(cluster)
+    methods = (Basic.Nack(COUNT - 5, multiple=True, requeue=False), Basic.Ack(COUNT, multiple=True))
+    worker.peer.send_raw(b"".join(marshal(each, worker.number) for each in methods) + CLOSE)
+    assert ready_counts(cluster) == [0, COUNT - 5]
+
+
+def test_a_close_does_not_undo_a_commit(cluster):
+    worker = holding_worker(cluster)
+    worker.call(Tx.Select(), Tx.SelectOk)
+    worker.nack(COUNT, multiple=True, requeue=False)
+    cluster.late = {("c", "b")}
+    worker.call(Tx.Commit(), Tx.CommitOk)
+    worker.peer.close()
+    cluster.late = set()
+    assert ready_counts(cluster) == [0, COUNT]
+
+
+def test_a_publish_does_not_overtake_requeues(cluster):
+    worker = holding_worker(cluster)
+    other = channel(cluster, "b")
+    other.consume("q", no_ack=True)
+    cluster.late = {("c", "b")}
+    worker.nack(COUNT, multiple=True)
+    worker.publish(b"new", key="q")
+    cluster.late = set()
+    cluster.advance(0.1)
+    assert [other.expect_delivery().body for _ in range(COUNT + 1)] == [b"old"] * COUNT + [b"new"]
+
+
+def test_a_handover_neither_returns_nor_duplicates_rejected_messages(cluster):
+    worker = holding_worker(cluster)
+    cluster.slow_disks = {"c"}
+    worker.nack(COUNT, multiple=True, requeue=False)
+    cluster.advance(0.1)
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.advance(0.2)
+    cluster.slow_disks = set()
+    assert ready_counts(cluster) == [0, COUNT]
+    assert queue(cluster, "a").leader == "a"
+
+
+@pytest.mark.parametrize("node", "cb", ids=["the client's node", "the leader"])
+def test_many_remote_rejections_take_several_turns(cluster, node):
+    count = 2 * SETTLE_BATCH_SIZE + 1
+    worker = holding_worker(cluster, count)
+    (client,) = [each for each in broker(cluster, node).clients.values() if is_holding(each)]
+    unacked = client.channels[worker.number].unacked
+    broker(cluster, "c").clients[client.id].receive(
+        marshal(Basic.Nack(count, multiple=True, requeue=False), worker.number)
+    )
+    cluster.until(lambda: unacked.count < count)
+    assert unacked.count > 0
+    assert ready_counts(cluster) == [0, count]
+
+
+def is_holding(client):
+    return any(each.unacked.count for each in client.channels.values())
