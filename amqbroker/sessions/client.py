@@ -438,7 +438,8 @@ class Client(TimerTarget):
             self._channel = channel
         if channel.closing:
             return None
-        if channel.waiting_position != 0:
+        # A proxy never delays a settlement (see proxies.py).
+        if channel.waiting_position != 0 and not (self.proxy_for and is_settlement(command)):
             if channel.committing:
                 raise channel_error("unexpected command while processing 'tx.commit'")
             channel.defer(command)

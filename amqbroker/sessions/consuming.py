@@ -173,7 +173,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
     tag = method.consumer_tag or ""
     remote_sessions.redirect_if_remote(channel, tag)
     consumer = channel.consumers.get(tag)
-    if consumer is not None and defer_until_committed(channel, consumer.queue, frame):
+    # A node sends no-wait only for a consumer that it has abandoned, and may requeue right away.
+    may_wait = not (method.nowait and channel.client.proxy_for)
+    if consumer is not None and may_wait and defer_until_committed(channel, consumer.queue, frame):
         return
     channel.detached_consumers.pop(tag, None)
     if consumer is not None:

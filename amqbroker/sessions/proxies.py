@@ -70,12 +70,14 @@ def run_pending_settlements(proxy: Client) -> bool:
 
     Settlements have no reply, so the client's node regards them as applied once their packet has
     been processed. A later publish, a handover or the end of the session must not overtake them.
-    Other commands can wait, because their channels send nothing that depends on them meanwhile.
+    The commands before them run first, unless those wait for a job such as a large deletion.
     """
     pending = proxy.pending_commands
-    settlements = [each for each in pending.commands if is_settlement(each)]
-    if not settlements:
+    if not any(is_settlement(each) for each in pending.commands):
         return False
+    commands, pending.commands = pending.commands, []
+    proxy.run(commands, ignores_budget=True)
+    settlements = [each for each in pending.commands if is_settlement(each)]
     pending.commands = [each for each in pending.commands if not is_settlement(each)]
     proxy.run(settlements, ignores_budget=True)
     return True

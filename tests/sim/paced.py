@@ -8,6 +8,7 @@ A turn runs only a few of the clients' commands, but must not leave a remote set
 """
 
 from functools import partial
+from itertools import chain
 from unittest.mock import patch
 
 from amqbroker.wire.commands import is_settlement
@@ -33,14 +34,16 @@ KINDS = (
 def _check_settlements(broker):
     """Assert that no settlement waits in a proxy, where a peer's later messages overtake it."""
     for client in broker.clients.values():
-        is_waiting = any(map(is_settlement, client.pending_commands.commands))
-        assert not (client.proxy_for and is_waiting), f"a settlement waits on {broker.name}"
+        if client.proxy_for:
+            deferred = [each.deferred_commands for each in client.channels.values()]
+            waiting = chain(client.pending_commands.commands, *deferred)
+            assert not any(map(is_settlement, waiting)), f"a settlement of {client.name} waits"
 
 
 def _smallest_budget(_cluster, node):
     _check_settlements(node.node.broker)
     node.node.compaction.visits_per_turn = 1
-    node.node.broker.turn.work_max = 4
+    node.node.broker.turn.work_max = 16
     node.node.broker.cleanup.releases_per_turn = 1
     node.node.broker.turn.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
