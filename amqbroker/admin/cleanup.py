@@ -15,6 +15,14 @@ async def wait_for_cleanup(runner: Runner) -> None:
         await runner.wait_turn()
 
 
+async def wait_for_running_deletions(runner: Runner) -> None:
+    """Wait until the queues and exchanges that are being deleted now are gone."""
+    running = runner.node.broker.cleanup.running_deletions
+    for key, job in list(running.items()):
+        while running.get(key) is job:
+            await runner.wait_turn()
+
+
 async def wait_for_deletion(runner: Runner, key: bytes, exists: Callable[[], bool]) -> None:
     """Wait until the object with this definition key is gone, and its deletion is durable.
 

@@ -189,6 +189,11 @@ class VirtualHost(QueueHost):
             raise not_found(f"no {exchange_resource(name, self.name)}")
         return exchange
 
+    def is_deleting(self, exchange: Exchange) -> bool:
+        """Return whether an exchange must not route, because some of its bindings may be gone."""
+        intended = self.deletion_intents.targets
+        return bool(intended) and Destination(EXCHANGE, exchange.name) in intended
+
     def queue(self, name: str) -> Queue:
         """Return the named queue, or raise 404."""
         queue = self.queues.get(name)
@@ -564,7 +569,7 @@ class VirtualHost(QueueHost):
         must be routed with `find_queues`. The caller must not modify the list.
         """
         names = exchange.routed_headers()
-        if names is None:
+        if names is None or self.is_deleting(exchange):
             return None
         headers_class = select_headers(header, names)
         if len(headers_class) > CLASS_BYTES_MAX:
@@ -603,6 +608,8 @@ class VirtualHost(QueueHost):
         to_visit = [exchange]
         while to_visit:
             current = to_visit.pop()
+            if self.is_deleting(current):
+                continue
             if current.delays and headers is not None:
                 result.delay_ms = delay_ms(headers)
                 if result.delay_ms > 0:

@@ -24,7 +24,13 @@ from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.names import REPLY_QUEUE, decode_name, exchange_resource
 from amqbroker.core.unroutable import record_unroutable
 from amqbroker.core.vhost import Route
-from amqbroker.errors import NO_ROUTE, access_refused, not_implemented, precondition_failed
+from amqbroker.errors import (
+    NO_ROUTE,
+    access_refused,
+    not_found,
+    not_implemented,
+    precondition_failed,
+)
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.exchanges.terms import field_type
@@ -172,6 +178,8 @@ def _find_route(channel: Channel, address: bytes) -> Route:
         name = decode_name(address[1 : 1 + address[0]])
         access.check(channel.client, access.WRITE, access.EXCHANGE, name)
     route = channel.vhost.route(address, exchange)
+    if not route.queues and channel.vhost.is_deleting(route.exchange):
+        raise not_found(f"no {exchange_resource(route.exchange.name, channel.vhost.name)}")
     if route.exchange.internal:
         resource = exchange_resource(route.exchange.name, channel.vhost.name)
         raise access_refused(f"cannot publish to internal {resource}")

@@ -9,6 +9,7 @@ import pytest
 from pamqp.commands import Exchange, Queue
 
 from amqbroker.admin.commands.access import AccessCommands
+from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.registry import Commands
@@ -47,6 +48,15 @@ def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_f
     node.restart(clean=True)
     remaining = DELETIONS.keys() & {*node.vhost().queues, *node.vhost().exchanges}
     assert remaining == DELETIONS.keys() - {name}
+
+
+def run_to_end(node, command):
+    """Run a control command, and the node whenever the command waits."""
+    node.paused = False
+    with suppress(StopIteration):
+        while True:
+            command.send(None)
+            node.run()
 
 
 def begin(node, ch, frame):
@@ -95,14 +105,42 @@ def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_dura
     assert state_of(node.broker, kind, "v") == "gone"
 
 
+@pytest.mark.parametrize("exchange", ["x", "amq.fanout"])
+def test_an_exchange_routes_nothing_during_its_deletion(node, ch, exchange):
+    publisher = node.channel()
+    populate(node.broker)
+    publisher.bind_exchange("x", "amq.fanout")
+    node.paused = True
+    ch.send(DELETIONS["x"])
+    node.hand_over()
+    node.node._run_deferred()
+    (remaining,) = node.vhost().exchanges["x"].some_bindings(1)
+    publisher.publish(exchange=exchange, key=remaining.key, mandatory=True)
+    node.hand_over()
+    node.paused = False
+    node.run()
+    assert node.queue("q").ready_count() == 0
+    if exchange == "x":
+        publisher.expect_channel_close(404)
+    else:
+        publisher.expect_return()
+
+
+def test_an_import_waits_for_the_deletion_of_its_queue(node, ch, monkeypatch):
+    monkeypatch.setattr("amqbroker.admin.commands.definitions.SLICE_S", 1000)
+    begin(node, ch, DELETIONS["q"])
+    runner = TurnByTurn(node)
+    runner.running_imports = 0
+    document = {"queues": [{"name": "q", "durable": True}]}
+    run_to_end(node, DefinitionsCommands(runner, Commands()).import_definitions(document, "/"))
+    ch.expect(Queue.DeleteOk)
+    assert "q" in node.vhost().queues
+
+
 def test_a_control_command_that_declares_a_queue_waits_for_its_deletion(node, ch):
     begin(node, ch, DELETIONS["q"])
     command = TopologyCommands(TurnByTurn(node), Commands()).declare_queue("/", "q")
-    node.paused = False
-    with suppress(StopIteration):
-        while True:
-            command.send(None)
-            node.run()
+    run_to_end(node, command)
     ch.expect(Queue.DeleteOk)
     assert "q" in node.vhost().queues
 

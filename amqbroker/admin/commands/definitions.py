@@ -13,6 +13,7 @@ from typing import Annotated, Final, final
 import anyio.lowlevel
 
 from amqbroker import __version__
+from amqbroker.admin.cleanup import wait_for_running_deletions
 from amqbroker.admin.registry import BAD_DATA, FAILED, SLICE_S, Commands, On, Result, Rows, Since
 from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
@@ -68,6 +69,8 @@ class DefinitionsCommands:
             await _run_in_slices(importer.release())
 
     async def _import(self, importer: DefinitionsImport, strict: bool, dry_run: bool) -> Result:
+        # The import would take an object that is being deleted for an existing one.
+        await wait_for_running_deletions(self._runner)
         await _run_in_slices(importer.check())
         if importer.problems:
             raise ManagementError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
