@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.work import Work
+from amqbroker.wire import methods as m
+from amqbroker.wire.commands import Method, is_settlement
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
@@ -35,6 +37,9 @@ class PendingCommands(Work):
     def prepend(self, commands: list[object]) -> None:
         """Insert commands at the front of the list."""
         self.commands = commands + self.commands
+        if self._client is not None and _is_about_to_close(self.commands):
+            # Each message that it received from other closing connections would lose an attempt.
+            self._client.suspend_deliveries(True)
         self.schedule()
 
     def schedule(self) -> None:
@@ -89,3 +94,11 @@ class PendingCommands(Work):
             client.authorization.release_finished()
         if client.read_ahead is not None:
             client.read_ahead.resume()
+
+
+def _is_about_to_close(commands: list[object]) -> bool:
+    """Return whether the commands are a connection.close, preceded only by settlements."""
+    last = commands[-1] if commands else None
+    if not (isinstance(last, Method) and isinstance(last.frame, m.ConnectionClose)):
+        return False
+    return all(each is last or is_settlement(each) for each in commands)

@@ -152,3 +152,19 @@ def test_a_flood_of_methods_is_executed_in_small_steps():
     assert 0 < len(queues) <= WORK_PER_TURN // CONNECTION_SHARE_DIVISOR // METHOD_WORK
     node.run()
     assert len(queues) == 2000
+
+
+def test_a_connection_whose_close_is_pending_gets_no_requeued_messages(node, ch) -> None:
+    ch.declare_queue("q")
+    ch.fill("q", b"m")
+    workers = [node.channel() for _ in range(10)]
+    for worker in workers:
+        worker.consume("q")
+    node.broker.turn.work_max = 2 * METHOD_WORK
+    node.paused = True
+    for worker in workers:
+        worker.peer.send(0, Connection.Close(200, "", 0, 0))
+    node.hand_over()
+    node.paused = False
+    node.run()
+    assert (node.queue("q").ready_count(), node.queue("q").traffic.delivered) == (1, 1)
