@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from pamqp.commands import Basic
 
+from amqbroker.cluster.handover import DEAD_LETTER_WAIT_S
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
 from amqbroker.queues.gets import is_head_known
@@ -25,10 +26,10 @@ def without_flags(seen: list[str]) -> list[str]:
     return [line.replace("redelivered=True", "redelivered=False") for line in seen]
 
 
-def move(cluster: MemoryCluster, name: str, node: str) -> None:
+def move(cluster: MemoryCluster, name: str, node: str, delay_s: float = 0.0) -> None:
     """Hand the queue's leadership over to `node`."""
     cluster.administered.cluster.handovers.move(queue(cluster, "a", name), node)
-    cluster.advance(0.2)
+    cluster.advance(delay_s + 0.2)
     assert {queue(cluster, each, name).leader for each in "abc"} == {node}
 
 
@@ -120,7 +121,7 @@ def test_a_handover_loses_no_dead_letter_that_is_being_paged_in() -> None:
     leader._read = lambda request: None  # reads never complete
     ch.nack(tags[-1], multiple=True, requeue=False)
     cluster.advance(0.2)
-    move(cluster, "q", "b")
+    move(cluster, "q", "b", DEAD_LETTER_WAIT_S)
     cluster.advance(1.0)
     found = [*ch.get_bodies("dead"), *ch.get_bodies("q")]
     assert sorted(found) == bodies

@@ -230,20 +230,18 @@ def test_nowait_commands_with_an_empty_queue_name_reach_the_leader() -> None:
 def test_forwarded_commands_are_queued_on_a_busy_leader() -> None:
     cluster = MemoryCluster()
     channel(cluster, "b").declare_queue("q")
-    ch = channel(cluster, "c")
-    ch.fill("q", *[b"m"] * 100)
-    ch.consume("q")
-    tags = [ch.expect_delivery().tag for _ in range(100)]
+    first = channel(cluster, "c")
+    first.fill("q", *[b"m"] * 100)
+    channels = [first.peer.open_channel() for _ in range(100)]
     broker(cluster, "b").turn.work_max = 8
     cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
-    for first in (0, 50):
-        for tag in tags[first : first + 50]:
-            ch.ack(tag)
-        cluster.turn()
-    assert queue(cluster, "b").unacked_count > 50
+    for ch in channels:
+        ch.send(Basic.Get(queue="q", no_ack=True))
+    cluster.until(lambda: queue(cluster, "b").ready_count() < 100)
+    assert queue(cluster, "b").ready_count() > 50
     cluster.is_busy = False
     cluster.run()
-    assert queue(cluster, "b").unacked_count == 0
+    assert queue(cluster, "b").ready_count() == 0
 
 
 def test_credit_reopens_an_exactly_full_flow_control_window() -> None:
