@@ -5,8 +5,8 @@
                   nodes. It replies (RESIGNED) once its mirrors have all messages and settlements
     controller    appoints the next leader, as in a failover
 
-The leader first lets the queue's dead letters in flight arrive. The next leader would otherwise
-deliver rejected messages again, and duplicate dead letters.
+The leader first drains the queue's dead letters (queues/dead_letter_backlog.py). The next leader
+would otherwise deliver rejected messages again, and duplicate dead letters.
 
 Clients do not have to republish anything, and notice only a pause. Of many queues, only some
 hundreds are handed over at a time, and the others are served until their turn comes.
@@ -35,7 +35,7 @@ from amqbroker.queues.queue import Queue
 RESEND_INTERVAL_S: Final = 0.5
 # The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
 HANDOVER_WINDOW_TURNS: Final = 4
-# A leader resigns despite dead letters in flight if their number has not fallen for this long.
+# A leader resigns despite dead letters in flight if it has made no progress for this long.
 DEAD_LETTER_WAIT_S: Final = 2.0
 
 
@@ -75,17 +75,27 @@ class Resignation:
 class DeadLetterWait:
     """A resignation that waits for the queue's dead letters in flight."""
 
-    def __init__(self, version: int, count: int, now: float) -> None:
+    def __init__(self, broker: Broker, queue: Queue, version: int) -> None:
+        self._broker = broker
+        self._queue = queue
         self.version = version
-        self._lowest_count = count
-        self._deadline = now + DEAD_LETTER_WAIT_S
+        self._fewest_unsettled = self._count_unsettled()
+        self._deadline = broker.now + DEAD_LETTER_WAIT_S
 
-    def is_over(self, count: int, now: float) -> bool:
-        """Note the current number of dead letters in flight, and return whether to resign now."""
-        if count < self._lowest_count and now < self._deadline:
-            self._lowest_count = count
+    def _count_unsettled(self) -> int:
+        """Count the dead letters in flight, and the deliveries that may still be rejected."""
+        queue = self._queue
+        return self._broker.dead_letters.count_in_flight(queue) + int(queue.unacked_count)
+
+    def is_over(self) -> bool:
+        """Note any progress, and return whether to resign now."""
+        now, unsettled = self._broker.now, self._count_unsettled()
+        if now >= self._deadline:
+            return True
+        if unsettled < self._fewest_unsettled:
+            self._fewest_unsettled = unsettled
             self._deadline = now + DEAD_LETTER_WAIT_S
-        return count == 0 or now >= self._deadline
+        return self._broker.dead_letters.count_in_flight(self._queue) == 0
 
 
 @final
@@ -124,7 +134,7 @@ class Handovers:
         if self._resigned_leaders:
             self._appoint_next_leaders()
         for queue_id, wait in self._dead_letter_waits.items():
-            if wait.is_over(self._dead_letters_in_flight(queue_id), self._broker.now):
+            if wait.is_over():
                 self._resign_requests.setdefault(queue_id, wait.version)
         if self._resign_requests:
             self._resign_as_requested()
@@ -285,24 +295,19 @@ class Handovers:
         if self._resign_requests:
             pace.postpone()
 
-    def _dead_letters_in_flight(self, queue_id: int) -> int:
-        queue = self._broker.queues_by_id.get(queue_id)
-        return 0 if queue is None else self._broker.dead_letters.count_in_flight(queue)
-
     def _resign(self, queue_id: i64, version: i64) -> None:
         wait = self._dead_letter_waits.pop(queue_id, None)
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
-        if (
-            queue is None
-            or placement is None
-            or queue.role == REMOTE_LEADER
-            or placement.version != version
-        ):
+        if queue is None or queue.role == REMOTE_LEADER:
             return
-        count, now = self._dead_letters_in_flight(queue_id), self._broker.now
-        wait = wait or DeadLetterWait(version, count, now)
-        if not wait.is_over(count, now):
+        if placement is None or placement.version != version:
+            if queue.dead_letters is not None:
+                queue.dead_letters.stop_draining()
+            return
+        wait = wait or DeadLetterWait(self._broker, queue, version)
+        if not wait.is_over():
+            queue.ensure_dead_letters().is_draining = True
             wait.version = version
             self._dead_letter_waits[queue_id] = wait
             return

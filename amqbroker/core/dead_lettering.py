@@ -195,6 +195,8 @@ class DeadLettering(TimerTarget):
         """Drop the waiting dead letters of a queue that is being deleted, and return their number.
         Without `at-least-once`, those that have a target are still routed.
         """
+        if queue.dead_letters is not None:
+            queue.dead_letters.stop_draining()
         if queue.rules.keeps_dead_letters:
             entries = self._take_waiting(queue)
         else:
@@ -207,8 +209,11 @@ class DeadLettering(TimerTarget):
 
     def count_in_flight(self, queue: Queue) -> int:
         """Return the number of a queue's dead letters that wait only for routing or for disks."""
-        waiting = self.unroutable.count_of(queue) + queue.blocked_dead_letters()
-        return max(0, count_in(queue, DEAD_LETTERING) - int(waiting))
+        backlog = queue.dead_letters
+        if backlog is None:
+            return 0
+        waiting = int(backlog.blocked_dead_letters + backlog.postponed_count)
+        return max(0, count_in(queue, DEAD_LETTERING) - waiting - self.unroutable.count_of(queue))
 
     def count_to_delete(self, queue: Queue) -> int:
         """Return the number of dead letters that `queue_deleted` would drop."""
@@ -228,6 +233,8 @@ class DeadLettering(TimerTarget):
     def _take_waiting(self, queue: Queue) -> list[QueueEntry]:
         if queue.dead_letters is None:
             return []
+        # The next leader would make the postponed dead letters ready again.
+        queue.dead_letters.schedule_postponed()
         entries = self.unroutable.take_all(queue)
         taken: dict[PendingDeadLetter, bool] = {}
         for letter in self._take_blocked(queue):
@@ -263,6 +270,8 @@ class DeadLettering(TimerTarget):
         entries = [pending.entry for _, pending in self._unsynced_entries]
         for discard in self._broker.turn.discards:
             entries.extend(discard.entries[discard.position :])
+        for postponed in self._broker.turn.postponed_discards.values():
+            entries.extend([entry for discard in postponed for entry in discard.entries])
         entries.extend([letter.pending.entry for letter in self._overflowed_letters])
         for letters in self.blocked_letters.values():
             entries.extend([letter.pending.entry for letter in letters])
@@ -276,6 +285,8 @@ class DeadLettering(TimerTarget):
         """
         entries: list[QueueEntry] = []
         turn = self._broker.turn
+        if queue.dead_letters is not None:
+            queue.dead_letters.schedule_postponed()
         kept: list[DiscardBatch] = []
         for discard in turn.discards:
             if discard.queue is queue:
@@ -318,6 +329,7 @@ class DeadLettering(TimerTarget):
         self._overflowed_letters = []
         self._unsynced_entries = []
         self._broker.turn.discards = []
+        self._broker.turn.postponed_discards = {}
 
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""

@@ -11,6 +11,10 @@ They pass through these stages again when they get one.
 
 Too many unrouted or blocked dead letters stop deliveries from the source queue, so that consumers
 that reject everything cannot fill the memory.
+
+Before a handover, the backlog is *drained*, because the next leader would duplicate a dead letter
+in flight. The queue then delivers nothing, so that rejections come to an end. Messages that expire
+or overflow meanwhile stay unrouted, and the next leader discards them again.
 """
 
 from __future__ import annotations
@@ -20,8 +24,8 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 
 from amqbroker.queues.dead_letter_checkpoint import DIED, DeadLetterCheckpoint
-from amqbroker.queues.discard import DiscardBatch
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.discard import EXPIRED, MAXLEN, DiscardBatch
+from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.page_in import DeadLetterLoader, any_paged_out
 
 if TYPE_CHECKING:
@@ -38,8 +42,10 @@ class DeadLetterBacklog:
     __slots__ = (
         "blocked_dead_letter_bytes",
         "blocked_dead_letters",
+        "is_draining",
         "is_resuming",
         "loader",
+        "postponed_count",
         "queue",
         "restored",
         "unrouted_bytes",
@@ -57,6 +63,9 @@ class DeadLetterBacklog:
         self.restored: DeadLetterCheckpoint | None = None
         # Whether some ready messages may be dead letters according to that checkpoint.
         self.is_resuming = False
+        self.is_draining = False
+        # The number of unrouted dead letters that are left to the next leader.
+        self.postponed_count: i64 = 0
 
     def add(self, entries: list[QueueEntry], reason: int) -> None:
         """Dead-letter entries in order."""
@@ -83,11 +92,38 @@ class DeadLetterBacklog:
         """Schedule entries whose messages are in memory for routing at the end of the turn."""
         queue = self.queue
         turn = queue.turn
-        turn.discards.append(DiscardBatch(queue, entries, reason))
-        turn.discarded_count += len(entries)
+        batch = DiscardBatch(queue, entries, reason)
+        if self.is_draining and _recurs_after_handover(batch):
+            turn.postponed_discards.setdefault(queue.id, []).append(batch)
+            self.postponed_count += len(entries)
+        else:
+            turn.discards.append(batch)
+            turn.discarded_count += len(entries)
         self.unrouted_count += len(entries)
         for entry in entries:
             self.unrouted_bytes += entry.message.cost
+
+    def schedule_postponed(self) -> None:
+        """Have this node route the dead letters that it had left to the next leader."""
+        turn = self.queue.turn
+        turn.discards.extend(turn.postponed_discards.pop(self.queue.id, []))
+        turn.discarded_count += self.postponed_count
+        self.postponed_count = 0
+
+    def stop_draining(self) -> None:
+        """Resume deliveries and routing, because the handover was cancelled."""
+        if self.is_draining:
+            self.is_draining = False
+            self.schedule_postponed()
+            self.queue.wake()
+
+    def allows_direct_delivery(self) -> bool:
+        """Return whether a new message may reach a consumer without a delivery pass."""
+        return self.unrouted_count == 0 and not self.is_draining
+
+    def stops_deliveries(self) -> bool:
+        """Return whether the queue must deliver nothing, because consumers may reject it."""
+        return self.is_draining or self.is_full()
 
     def is_full(self) -> bool:
         """Return whether the unrouted dead letters have reached their count or size limit."""
@@ -176,7 +212,16 @@ class DeadLetterBacklog:
             self.loader.close()
         self.restored = None
         self.is_resuming = False
+        self.is_draining = False
         self.unrouted_count = 0
         self.unrouted_bytes = 0
         self.blocked_dead_letters = 0
         self.blocked_dead_letter_bytes = 0
+
+
+def _recurs_after_handover(batch: DiscardBatch) -> bool:
+    """Return whether the queue's rules would make its next leader discard these entries too."""
+    if batch.reason == MAXLEN:
+        # A refused publish is not replicated.
+        return all(entry.delivery_tag != NEVER_ENQUEUED for entry in batch.entries)
+    return batch.reason == EXPIRED

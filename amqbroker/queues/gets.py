@@ -15,9 +15,11 @@ if TYPE_CHECKING:
 
 
 def is_head_known(queue: Queue, is_administrator: bool) -> bool:
-    """Return whether `take_next` can give a result now, without waiting for a disk read or pending
-    drops.
+    """Return whether `take_next` can give a result now, without waiting for a disk read, pending
+    drops or a handover.
     """
+    if queue.is_draining_dead_letters() and not is_administrator:
+        return False
     if not queue.has_unclaimed_messages():
         return True
     is_caught_up = _bring_next_to_head(queue, is_administrator)

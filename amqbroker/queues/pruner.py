@@ -48,7 +48,9 @@ class Pruner(TimerTarget):
         queue = self._queue
         if queue.rules.dead_letter_exchange is None:
             return DROPS_PER_TURN
-        return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - queue.turn.discarded_count))
+        postponed: i64 = 0 if queue.dead_letters is None else queue.dead_letters.postponed_count
+        unrouted = queue.turn.discarded_count + postponed
+        return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
 
     def has_surplus(self) -> bool:
         """Return whether messages must be dropped before the next delivery."""

@@ -404,7 +404,7 @@ class Queue:
             line.ready.count == 0
             and not self.needs_message_checks
             and self.priority_lines is None
-            and (self.dead_letters is None or self.dead_letters.unrouted_count == 0)
+            and (self.dead_letters is None or self.dead_letters.allows_direct_delivery())
             and not self.is_suspended
             and self.watermark is None
         ):
@@ -491,8 +491,9 @@ class Queue:
         has_more_work = self._run_delivery_pass()
         pruner = self.pruner
         if pruner is not None and pruner.is_overdue and pruner.drop_budget() == 0:
-            # The queue is woken again when dead-letter routing has caught up.
-            self.turn.stalled_queues[self.id] = self
+            # The queue is woken again when dead-letter routing has caught up, or draining ends.
+            if not self.is_draining_dead_letters():
+                self.turn.stalled_queues[self.id] = self
             return False
         return has_more_work
 
@@ -561,9 +562,8 @@ class Queue:
         has_priorities = self.priority_lines is not None
         consumers = self.consumers
         groups = self.groups
-        # Consumers may reject messages, so deliver none while the dead-letter backlog is full.
         backlog = self.dead_letters
-        is_held_back = self.is_suspended or (backlog is not None and backlog.is_full())
+        is_held_back = self.is_suspended or (backlog is not None and backlog.stops_deliveries())
         limit: i64 = 0 if is_held_back else DELIVERIES_PER_TURN
         self.is_delivering = True
         if self.pruner is not None:
@@ -685,6 +685,10 @@ class Queue:
     def blocked_dead_letters(self) -> i64:
         """Return how many of this queue's dead letters wait for a full or unreachable target."""
         return 0 if self.dead_letters is None else self.dead_letters.blocked_dead_letters
+
+    def is_draining_dead_letters(self) -> bool:
+        """Return whether a handover waits for this queue's dead letters in flight."""
+        return self.dead_letters is not None and self.dead_letters.is_draining
 
     def loading_dead_letters(self) -> list[QueueEntry]:
         """Return the dead letters that wait for a read from disk, in order."""

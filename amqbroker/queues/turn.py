@@ -122,6 +122,8 @@ class Turn:
         self.pending_watermarks: list[Watermark] = []
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
         self.stalled_queues: dict[int, Queue] = {}
+        # The dead letters that are left to a queue's next leader, by queue id.
+        self.postponed_discards: dict[int, list[DiscardBatch]] = {}
         # The messages that wait for a delayed retry, by queue id.
         self.retries: dict[int, Retries] = {}
         # The message groups of each queue that has blocked messages, by queue id.

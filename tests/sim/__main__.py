@@ -5,6 +5,8 @@ The main kinds of run:
     members       definitions, the controller and the register (members.py)
     messages      complete nodes, with clients of replicated queues (messages.py)
     handovers     like messages, with leader changes but no failures
+    discard-handovers
+                  like handovers, with a steady flow of dead letters (discard_handovers.py)
     broken-links  like messages, but only peer connections fail (broken_links.py)
     local-clients like messages, with classic queues and clients on the leader (local_clients.py)
     mixed         like messages, plus several of the parts listed in mixed.py; each part can
@@ -43,6 +45,7 @@ from itertools import count
 from tests.sim import (
     breaks,
     broken_links,
+    discard_handovers,
     hashes,
     local_clients,
     members,
@@ -61,6 +64,7 @@ RUNS = {
     "members": members.play,
     "messages": messages.play,
     "handovers": messages.hand_over,
+    "discard-handovers": discard_handovers.play,
     "broken-links": broken_links.play,
     "local-clients": local_clients.play,
     "one-by-one": returning_clients.one_by_one,
