@@ -37,7 +37,7 @@ INTERVAL_S: Final = 1.0
 TRIM_INTERVALS: Final = 10
 # Trimming a large heap is slow. It happens only after unaccounted memory has grown by at least
 # TRIM_BYTES, and by at least 1/TRIM_DIVISOR of the accounted memory.
-TRIM_BYTES: Final = 4 * 1024 * 1024
+TRIM_BYTES: Final = 1024 * 1024
 TRIM_DIVISOR: Final = 16
 # Queues page out at no more than 1/QUEUES_DIVISOR of the high watermark.
 QUEUE_MEMORY_DIVISOR: Final = 2

@@ -167,6 +167,12 @@ class Run:
             for name, samples in self.monitor.usage.items():
                 medians = growth.quarter_medians(resource, samples)
                 print(f"{resource.title:<18}{name}", *(f"{median:8.1f}" for median in medians))
+        print("\nmemory (MiB) in the four quarters of each node's longest process")
+        for name, samples in self.monitor.usage.items():
+            if longest := growth.longest_process(samples):
+                title = f"{(longest[-1].at_s - longest[0].at_s) / 60:.0f} minutes"
+                medians = growth.quarter_medians(growth.MEMORY, longest)
+                print(f"{title:<18}{name}", *(f"{median:8.1f}" for median in medians))
 
 
 def main() -> int:

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-# Caches fill and retention starts in this time. Growth in a shorter run is judged less strictly.
-WARM_UP_S: Final = 600.0
+# A process that ran for less than this is judged less strictly. Its caches are still filling in its
+# last quarter: the rate samples, for example, cover an hour.
+WARM_UP_S: Final = 3000.0
 WARM_UP_FACTOR: Final = 10
 # Growth has levelled off if it fell to this fraction of the previous quarter's growth.
 LEVELLING: Final = 0.5
@@ -40,8 +41,9 @@ class Resource:
         return getattr(sample, self.field)
 
 
+MEMORY: Final = Resource("memory_mib", "memory (MiB)", noise=2)
 RESOURCES: Final = (
-    Resource("memory_mib", "memory (MiB)", noise=2),
+    MEMORY,
     Resource("descriptors", "file descriptors", noise=15),
     # Two journal files.
     Resource("disk_mib", "disk use (MiB)", noise=8, survives_restarts=True),
@@ -51,6 +53,11 @@ RESOURCES: Final = (
 def by_process(samples: Sequence[Usage]) -> list[list[Usage]]:
     """Split the samples of one node at its restarts."""
     return [list(group) for _, group in groupby(samples, key=lambda sample: sample.pid)]
+
+
+def longest_process(samples: Sequence[Usage]) -> list[Usage]:
+    """Return the samples of the node's process that ran longest."""
+    return max(by_process(samples), key=len, default=[])
 
 
 def quarter_medians(resource: Resource, samples: Sequence[Usage]) -> list[float]:
@@ -67,13 +74,13 @@ def unbounded_growth(samples: Sequence[Usage]) -> Iterator[str]:
 
     A restart frees memory and descriptors, so they are judged in the process that ran longest.
     """
-    longest = max(by_process(samples), key=len, default=[])
+    longest = longest_process(samples)
     for resource in RESOURCES:
         judged = samples if resource.survives_restarts else longest
         medians = quarter_medians(resource, judged)
         if not medians:
             continue
-        is_warm = judged[-1].at_s - judged[0].at_s >= 2 * WARM_UP_S
+        is_warm = judged[-1].at_s - judged[0].at_s >= WARM_UP_S
         noise = resource.noise * (1 if is_warm else WARM_UP_FACTOR)
         *_, second, third, last = medians
         if last - third > max(noise, LEVELLING * (third - second)):
