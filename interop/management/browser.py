@@ -99,7 +99,8 @@ class Page:
             )
         except WebDriverException:
             shown = self.browser.find_element(By.TAG_NAME, "body").text
-            raise AssertionError(f"{text!r} not found in {selector}: {shown[:1500]}") from None
+            # One line, so that the end of a log includes the traceback.
+            raise AssertionError(f"{text!r} not found in {selector}: {shown[:1500]!r}") from None
 
     def field(self, label: str) -> WebElement:
         """Return the input with this label, or with this option key in its label."""

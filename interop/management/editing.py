@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from selenium.webdriver.common.keys import Keys
+from selenium.webdriver.support.select import Select
 
 from interop.management.api import Api
 from interop.management.browser import Page
@@ -187,6 +188,17 @@ def discarding_policy(page: Page, api: Api) -> None:
     api.ask("DELETE", "policies/%2F/cap")
 
 
+def steady_policy_form(page: Page, _api: Api) -> None:
+    """The preview of matching queues never moves the Save button, which would lose a click."""
+    page.show("policies/new")
+    page.see("Matches", "#policy-matches")
+    position = "document.querySelector('main .form-footer').offsetTop"
+    before = page.evaluate(position)
+    Select(page.field("Applies to")).select_by_value("exchanges")
+    page.wait("!document.getElementById('policy-matches').textContent")
+    assert page.evaluate(position) == before, (page.evaluate(position), before)
+
+
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     saved_policies,
     saved_arguments,
@@ -194,4 +206,5 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     options_editor,
     existing_names,
     discarding_policy,
+    steady_policy_form,
 )
