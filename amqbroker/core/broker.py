@@ -56,7 +56,8 @@ if TYPE_CHECKING:
 # Publishers are paused while more entries than this await the next journal write, because a single
 # batch has to encode them all.
 PENDING_COUNT_MAX: Final = 32_768
-# The work units charged to the turn for deleting a queue. Handling one message costs one unit.
+# The work units charged to the turn for a queue. Handling one message costs one unit.
+QUEUE_CREATION_COST: Final = 16
 QUEUE_DELETION_COST: Final = 8
 
 
@@ -317,6 +318,7 @@ class Broker:
             self.queues_by_id[queue.id] = queue
         if queue.owner != 0:
             self.exclusive_queues.setdefault(queue.owner, {})[queue.id] = queue
+        self.turn.add_work(QUEUE_CREATION_COST)
         position = vhost.add_queue(queue)
         if self.cluster is not None:
             self.cluster.queue_created(queue, from_snapshot)
@@ -328,7 +330,7 @@ class Broker:
 
     def target_queues(self, vhost: VirtualHost, result: RoutingResult) -> list[Queue]:
         """Return the queues that a message is routed to, including any delay queues."""
-        queues = list(result.queues.values())
+        queues = result.queues
         if result.delaying_exchanges:
             queues.extend(
                 [

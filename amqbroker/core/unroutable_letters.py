@@ -75,7 +75,9 @@ class FailedRoute:
         if exchange is None:
             return False
         result = vhost.find_queues(exchange, self.keys, None)
-        return result.depends_on_headers or any(name not in self.cyclic for name in result.queues)
+        return result.depends_on_headers or any(
+            queue.name not in self.cyclic for queue in result.queues
+        )
 
 
 @final

@@ -108,13 +108,18 @@ class RoutingResult:
     """The queues found by routing one message through the exchanges."""
 
     def __init__(self) -> None:
-        self.queues: dict[str, Queue] = {}
+        self.queues: list[Queue] = []
         self.depends_on_headers = False
         # Whether the message was passed on to a bound or alternate exchange.
         self.is_indirect = False
         # Exchanges that hold the message for `delay_ms` before routing it.
         self.delaying_exchanges: list[Exchange] = []
         self.delay_ms = 0
+
+    def remove_duplicates(self) -> None:
+        """Keep only the first occurrence of a queue that several keys or exchanges have reached."""
+        if len(self.queues) > 1:
+            self.queues = list(dict.fromkeys(self.queues))
 
 
 @final
@@ -332,8 +337,7 @@ class VirtualHost(QueueHost):
             return self.last_change_position(
                 definitions.binding_key(self.name, source.name, binding)
             )
-        sources = self._binding_counts.setdefault(binding.destination, {})
-        sources[source.name] = sources.get(source.name, 0) + 1
+        self._record_bind(source, binding.destination)
         self.invalidate_routes()
         if self._events is not None:
             self._events.binding_created(self.name, source.name, binding)
@@ -349,8 +353,21 @@ class VirtualHost(QueueHost):
         """Add a binding from the journal. Both endpoints must have been restored already."""
         source = self.exchanges[source_name]
         source.bind(binding.destination, binding.key, binding.arguments)
-        sources = self._binding_counts.setdefault(binding.destination, {})
-        sources[source_name] = sources.get(source_name, 0) + 1
+        self._record_bind(source, binding.destination)
+
+    def _record_bind(self, source: Exchange, destination: Destination) -> None:
+        sources = self._binding_counts.setdefault(destination, {})
+        sources[source.name] = sources.get(source.name, 0) + 1
+        if destination.kind == QUEUE:
+            destination.queue = self.queues.get(destination.name)
+
+    def _bound_queue(self, destination: Destination) -> Queue:
+        """Return the queue of a binding. Looking up 100,000 names would be a long pause.
+
+        The cached queue cannot be out of date, because deleting a queue removes its bindings.
+        """
+        queue = destination.queue
+        return queue if isinstance(queue, Queue) else self.queues[destination.name]
 
     def unbind(self, source: Exchange, binding: Binding) -> int:
         """Remove a binding if it exists, and return the journal position to wait for."""
@@ -549,7 +566,7 @@ class VirtualHost(QueueHost):
         is_cached = True
         if queues is None:
             result = self.find_queues(exchange, [decode_name(address[end + 1 :])], None)
-            queues = list(result.queues.values())
+            queues = result.queues
             needs_per_message_routing = needs_per_message_routing or result.depends_on_headers
             if key_class is not None and not result.is_indirect:
                 self.class_routes.add(exchange, key_class, queues)
@@ -580,7 +597,7 @@ class VirtualHost(QueueHost):
             for destination in exchange.route("", dict(headers_of(header) or {})):
                 if destination.kind != QUEUE:
                     return None
-                queues.append(self.queues[destination.name])
+                queues.append(self._bound_queue(destination))
             if not queues and exchange.alternate is not None:
                 return None
             self.class_routes.add(exchange, headers_class, queues)
@@ -602,7 +619,9 @@ class VirtualHost(QueueHost):
             for name in routing_keys:
                 queue = self.queues.get(name)
                 if queue is not None:
-                    result.queues[name] = queue
+                    result.queues.append(queue)
+            if len(routing_keys) > 1:
+                result.remove_duplicates()
             return result
         visited = {exchange.name: True}
         to_visit = [exchange]
@@ -626,13 +645,15 @@ class VirtualHost(QueueHost):
                     destinations = [Destination(EXCHANGE, alternate)]
             for destination in destinations:
                 if destination.kind == QUEUE:
-                    result.queues[destination.name] = self.queues[destination.name]
+                    result.queues.append(self._bound_queue(destination))
                 elif destination.name not in visited:
                     visited[destination.name] = True
                     result.is_indirect = True
                     target = self.exchanges.get(destination.name)
                     if target is not None:
                         to_visit.append(target)
+        if result.is_indirect or len(routing_keys) > 1:
+            result.remove_duplicates()
         return result
 
 

@@ -40,12 +40,14 @@ class Destination:
     Instances compare by value.
     """
 
-    __slots__ = ("_hash", "kind", "name")
+    __slots__ = ("_hash", "kind", "name", "queue")
 
     def __init__(self, kind: int, name: str) -> None:
         self.kind = kind
         self.name = name
         self._hash = hash((kind, name))
+        # The virtual host caches the bound queue here. Exchanges do not use it.
+        self.queue: object = None
 
     def __eq__(self, other: object) -> bool:
         return (
@@ -273,8 +275,8 @@ class Exchange:
         """Return the destinations of a message with several routing keys.
 
         `routing_keys` has the message's own key first, followed by its CC and BCC keys.
-        `property_text` is the value of the property named by `needs_property`. The result may
-        contain duplicates, and the caller may modify it.
+        `property_text` is the value of the property named by `needs_property`. The caller may
+        modify the result, which has no duplicates if there is only one key.
         """
         found: list[Destination] = []
         for routing_key in routing_keys:

@@ -94,7 +94,7 @@ def _publish_copy(
     # Truncate the routing key to the maximum length of a short string.
     address = encode_short_string(TRACE_EXCHANGE) + encode_short_string(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
-    for queue in vhost.find_queues(trace, [key], headers, header).queues.values():
+    for queue in vhost.find_queues(trace, [key], headers, header).queues:
         queue.enqueue(copy)
 
 

@@ -51,7 +51,7 @@ def test_cached_topic_routes_equal_uncached_ones(changes, routing_keys):
         toggle(vhost, exchange, Binding(destination, pattern, {}))
         for key in [*routing_keys, "y", "x"]:
             expected = vhost.find_queues(exchange, [key], None).queues
-            assert vhost.route(topic_address(key)).queues == list(expected.values())
+            assert vhost.route(topic_address(key)).queues == expected
 
 
 @given(
@@ -68,7 +68,7 @@ def test_cached_headers_routes_equal_uncached_ones(changes, messages, alternate)
         for headers in messages:
             expected = vhost.find_queues(exchange, ["x"], headers).queues
             found = vhost.route_by_headers_class(exchange, encode_header(0, {"headers": headers}))
-            assert found is None or found == list(expected.values())
+            assert found is None or found == expected
 
 
 def test_keys_that_match_the_same_bindings_share_one_cached_route():

@@ -128,7 +128,7 @@ class VhostAndModel:
             self.kept[address] = (vhost.routing_version, route)
         queues = route.queues
         if route.needs_per_message_routing:
-            queues = list(vhost.find_queues(route.exchange, [key], {}).queues.values())
+            queues = vhost.find_queues(route.exchange, [key], {}).queues
         assert sorted(queue.name for queue in queues) == sorted(wanted), (exchange, key)
         assert all(queue is vhost.queues[queue.name] for queue in queues)
 
@@ -233,6 +233,15 @@ def test_a_long_chain_of_auto_delete_exchanges_is_deleted_without_recursion() ->
     assert len(vhost.find_queues(vhost.exchange("x2999"), [""], None).queues) == 1
     vhost.remove_queue(queue)
     assert not [name for name in vhost.exchanges if name.startswith("x")]
+
+
+def test_routing_looks_up_no_bound_queue_by_name() -> None:
+    vhost = VirtualHost("/", None)
+    queue, exchange = make_queue(), _fanout(vhost, "x")
+    vhost.add_queue(queue)
+    vhost.bind(exchange, Binding(Destination(QUEUE, "q"), "", {}))
+    vhost.queues = {}  # Any lookup would fail.
+    assert vhost.find_queues(exchange, ["a", "b"], None).queues == [queue]
 
 
 def test_a_cycle_of_auto_delete_exchanges_is_deleted_entirely() -> None:
