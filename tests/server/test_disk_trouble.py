@@ -118,9 +118,12 @@ def fill_disk(broker: BrokerProcess) -> tuple[Channel, int, int]:
     confirmed = 0
     for number in range(100_000):
         publish(ch, number)
+        # Read once more after the error: the failed write may have followed this message's confirm.
+        has_failed = False
         while not (item := ch.peer.next_item(ch.number, 0.1)):
-            if broker.find_log("ERROR"):
+            if has_failed:
                 return ch, confirmed, number + 1
+            has_failed = bool(broker.find_log("ERROR"))
         if isinstance(item, commands.Basic.Nack):
             return ch, confirmed, number + 1
         assert isinstance(item, commands.Basic.Ack)
