@@ -329,7 +329,7 @@ class DeadLettering(TimerTarget):
         self._overflowed_letters = []
         self._unsynced_entries = []
         self._broker.turn.discards = []
-        self._broker.turn.postponed_discards = {}
+        self._broker.turn.postponed_discards.clear()
 
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""

@@ -91,23 +91,25 @@ class DeadLetterBacklog:
     def schedule(self, entries: list[QueueEntry], reason: int) -> None:
         """Schedule entries whose messages are in memory for routing at the end of the turn."""
         queue = self.queue
-        turn = queue.turn
         batch = DiscardBatch(queue, entries, reason)
         if self.is_draining and _recurs_after_handover(batch):
-            turn.postponed_discards.setdefault(queue.id, []).append(batch)
+            queue.turn.postponed_discards.setdefault(queue.id, []).append(batch)
             self.postponed_count += len(entries)
         else:
-            turn.discards.append(batch)
-            turn.discarded_count += len(entries)
+            self._submit(batch)
         self.unrouted_count += len(entries)
         for entry in entries:
             self.unrouted_bytes += entry.message.cost
 
+    def _submit(self, batch: DiscardBatch) -> None:
+        turn = self.queue.turn
+        turn.discards.append(batch)
+        turn.discarded_count += len(batch.entries)
+
     def schedule_postponed(self) -> None:
         """Have this node route the dead letters that it had left to the next leader."""
-        turn = self.queue.turn
-        turn.discards.extend(turn.postponed_discards.pop(self.queue.id, []))
-        turn.discarded_count += self.postponed_count
+        for batch in self.queue.turn.postponed_discards.pop(self.queue.id, []):
+            self._submit(batch)
         self.postponed_count = 0
 
     def stop_draining(self) -> None:
