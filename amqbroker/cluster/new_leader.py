@@ -579,6 +579,7 @@ class NewLeader:
             channel.next_delivery_tag = tag + 1
             entry.delivery_tag = tag
             entry.consumer = consumer
+            channel.add_source(entry.line.queue)
             channel.unacked.add(entry)
             channel.claimed_tags[key] = int(tag)
             queue.add_unacked(entry)

@@ -64,12 +64,17 @@ QUEUES_UPDATED_AT_ONCE: Final = 1024
 # committed or released.
 WAITING_FOR_DISK: Final = -1
 
+# The values of `Channel._source_id` that are not queue ids.
+NO_SOURCE: Final = -1
+SEVERAL_SOURCES: Final = -2
+
 
 @final
 class Channel(Holder):
     """An AMQP channel on a client connection."""
 
     __slots__ = (
+        "_source_id",
         "ack_watches",
         "blocked_consumers",
         "claimed_tags",
@@ -121,6 +126,8 @@ class Channel(Holder):
         self.consumers: dict[str, ChannelConsumer] = {}
         # Consumers whose queue has no reachable leader (leader_changes.py).
         self.detached_consumers: dict[str, ChannelConsumer] = {}
+        # The id of the only queue from which the channel has ever consumed or fetched.
+        self._source_id: i64 = NO_SOURCE
         # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
         # keyed by (line id, message index).
         self.claimed_tags: dict[tuple[int, int], int] = {}
@@ -171,6 +178,15 @@ class Channel(Holder):
     def send(self, frame: Frame) -> None:
         """Send a method frame on this channel."""
         self.client.send(self.number, frame)
+
+    def add_source(self, queue: Queue) -> None:
+        """Note that the channel has a consumer of `queue`, or an unacknowledged message from it."""
+        if self._source_id != queue.id:
+            self._source_id = queue.id if self._source_id == NO_SOURCE else SEVERAL_SOURCES
+
+    def may_have_source_in(self, queues: dict[int, Queue]) -> bool:
+        """Return False if none of `queues`, which is keyed by id, has been a source."""
+        return self._source_id == SEVERAL_SOURCES or self._source_id in queues
 
     def sample_delivery_ages(self, now: float) -> None:
         """Take a periodic sample for estimating the age of unacknowledged deliveries."""

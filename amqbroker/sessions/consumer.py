@@ -41,6 +41,7 @@ class ChannelConsumer(Consumer):
     ) -> None:
         super().__init__(queue, tag, no_ack, exclusive, priority, prefetch, arguments)
         self.channel = channel
+        channel.add_source(queue)
         self.deliver_frame_prefix = deliver_prefix(tag)
         self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
 

@@ -300,6 +300,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
         entry.delivery_tag = tag
         entry.consumer = None
         queue.add_unacked(entry)
+        channel.add_source(queue)
         channel.unacked.add(entry)
         track_basic_get_timeout(channel, queue)
     if channel.vhost.is_traced:

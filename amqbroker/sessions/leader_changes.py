@@ -187,6 +187,8 @@ def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: boo
 
 def _may_have_claims(channel: Channel, queues: dict[int, Queue]) -> bool:
     """Return False if a channel has nothing from these queues. This test allocates nothing."""
+    if not channel.may_have_source_in(queues):
+        return False
     if channel.transaction is not None or _consumes_any(channel.detached_consumers, queues):
         return True
     for session in channel.client.remote_sessions.values():

@@ -443,6 +443,7 @@ def _track_delivery(
     if channel.prefetch_global != 0:
         entry.counts_in_global_prefetch = True
         channel.global_prefetch_used += 1
+    channel.add_source(entry.line.queue)
     channel.unacked.add(entry)
 
 

@@ -101,6 +101,21 @@ def test_consumer_timeouts_still_fire_after_a_handover(
     assert other.get_bodies("q") == [b"m"]
 
 
+def test_the_search_for_claims_skips_a_channel_that_uses_another_queue() -> None:
+    cluster = MemoryCluster()
+    declared(cluster, "b").fill("q", b"m")
+    declared(cluster, "b", "other")
+    ch = channel(cluster, "c")
+    ch.consume("other")
+    [local] = [
+        each for one in broker(cluster, "c").clients.values() for each in one.channels.values()
+    ]
+    moved = {queue(cluster, "c").id: queue(cluster, "c")}
+    assert not local.may_have_source_in(moved)
+    ch.must_get("q")
+    assert local.may_have_source_in(moved)
+
+
 def test_a_handover_loses_no_dead_letter_that_is_being_paged_in() -> None:
     cluster = MemoryCluster()
     small_memory(cluster)
