@@ -42,6 +42,10 @@ def test_the_search_benchmark_finds_its_message() -> None:
     assert run("search.py", "--messages", "1500")["messages"] == 1500
 
 
+def test_the_empty_server_benchmark_reports_a_pause() -> None:
+    assert list(run("empty_server.py", "--connections", "5")) == ["pause_ms"]
+
+
 def test_the_pipeline_benchmark_times_every_step() -> None:
     found = run("pipeline.py", "--reads", "1", "--rounds", "1")
     assert found["build"] in ("compiled", "interpreted")
