@@ -311,6 +311,7 @@ class Handovers:
             wait.version = version
             self._dead_letter_waits[queue_id] = wait
             return
+        self._broker.dead_letters.route_refused(queue)
         self._failover.stop_serving(queue)
         self._queue_leaders.queues[queue.id].flush_for_handover()
         self._resignations[queue.id] = Resignation(queue, placement)

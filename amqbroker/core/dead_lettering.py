@@ -277,6 +277,17 @@ class DeadLettering(TimerTarget):
             entries.extend([letter.pending.entry for letter in letters])
         return entries
 
+    def route_refused(self, queue: Queue) -> None:
+        """Route the publishes that a queue has refused while draining, just before its handover.
+
+        They need not pass the barrier, because the next leader does not have them.
+        """
+        backlog = queue.dead_letters
+        if backlog is not None:
+            for entry in backlog.take_refused():
+                backlog.mark_routed(entry)
+                self._send(PendingDeadLetter(queue, entry, MAXLEN))
+
     def abandon(self, queue: Queue) -> list[QueueEntry]:
         """Stop dead-lettering from a queue that another node now leads; return the affected
         entries.

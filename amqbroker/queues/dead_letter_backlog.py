@@ -14,7 +14,8 @@ that reject everything cannot fill the memory.
 
 Before a handover, the backlog is *drained*, because the next leader would duplicate a dead letter
 in flight. The queue then delivers nothing, so that rejections come to an end. Messages that expire
-or overflow meanwhile stay unrouted, and the next leader discards them again.
+or overflow meanwhile stay unrouted, and the next leader discards them again. Refused publishes are
+not replicated, so the old leader routes them at the last moment.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class DeadLetterBacklog:
         """Schedule entries whose messages are in memory for routing at the end of the turn."""
         queue = self.queue
         batch = DiscardBatch(queue, entries, reason)
-        if self.is_draining and _recurs_after_handover(batch):
+        if self.is_draining and reason in (EXPIRED, MAXLEN):
             queue.turn.postponed_discards.setdefault(queue.id, []).append(batch)
             self.postponed_count += len(entries)
         else:
@@ -111,6 +112,17 @@ class DeadLetterBacklog:
         for batch in self.queue.turn.postponed_discards.pop(self.queue.id, []):
             self._submit(batch)
         self.postponed_count = 0
+
+    def take_refused(self) -> list[QueueEntry]:
+        """Remove and return the refused publishes among the postponed dead letters."""
+        refused: list[QueueEntry] = []
+        batches = self.queue.turn.postponed_discards.get(self.queue.id, [])
+        for batch in batches:
+            refused.extend([each for each in batch.entries if each.delivery_tag == NEVER_ENQUEUED])
+            batch.entries = [each for each in batch.entries if each.delivery_tag != NEVER_ENQUEUED]
+        batches[:] = [batch for batch in batches if batch.entries]
+        self.postponed_count -= len(refused)
+        return refused
 
     def stop_draining(self) -> None:
         """Resume deliveries and routing, because the handover was cancelled."""
@@ -219,11 +231,3 @@ class DeadLetterBacklog:
         self.unrouted_bytes = 0
         self.blocked_dead_letters = 0
         self.blocked_dead_letter_bytes = 0
-
-
-def _recurs_after_handover(batch: DiscardBatch) -> bool:
-    """Return whether the queue's rules would make its next leader discard these entries too."""
-    if batch.reason == MAXLEN:
-        # A refused publish is not replicated.
-        return all(entry.delivery_tag != NEVER_ENQUEUED for entry in batch.entries)
-    return batch.reason == EXPIRED

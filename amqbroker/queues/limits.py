@@ -33,7 +33,7 @@ from amqbroker.queues.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.expiry import deadline_of
 from amqbroker.queues.ledger import record
-from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH_DLX
+from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH, REJECT_PUBLISH_DLX
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import bytes_in, count_in
 
@@ -60,7 +60,7 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
         # Pending deliveries and expiry may free enough capacity.
         queue.catch_up()
         if _refuses_arrival(queue, message, flags):
-            _refuse(queue, line, message, flags)
+            refuse(queue, line, message, flags)
             return REFUSED
     return append(queue, line, message)
 
@@ -98,6 +98,17 @@ def refuses_publish(queue: Queue, message: Message) -> bool:
     if not queue.rules.keeps_dead_letters:
         return refuses(queue, message, 0, 0)
     return refuses(queue, message, count_in(queue, DEAD_LETTERING), bytes_in(queue, DEAD_LETTERING))
+
+
+def is_always_refused(queue: Queue, message: Message) -> bool:
+    """Return whether even the empty queue would refuse a publish, without dead-lettering it."""
+    rules = queue.rules
+    return (
+        rules.overflow == REJECT_PUBLISH
+        and rules.max_length_bytes != NO_LIMIT
+        and len(message.body) > rules.max_length_bytes
+        and queue.deduplication is None
+    )
 
 
 def refuses(queue: Queue, message: Message, extra_count: i64, extra_bytes: i64) -> bool:
@@ -188,7 +199,7 @@ def has_capacity_for(queue: Queue, messages: list[Message], are_published: bool)
     return True
 
 
-def _refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
+def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
     """Count a refused message, and dead-letter it if the overflow mode is `reject-publish-dlx`. A
     message that an administrator or a link is moving is not dead-lettered, because it stays in its
     source queue.

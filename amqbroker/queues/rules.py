@@ -159,6 +159,10 @@ class Rules:
         """Return whether the number or the total size of ready messages is limited."""
         return self.max_length != NO_LIMIT or self.max_length_bytes != NO_LIMIT
 
+    def may_refuse(self) -> bool:
+        """Return whether the queue has a length limit at which it rejects publishes."""
+        return self.overflow != DROP_HEAD and self.has_length_limit()
+
     def needs_message_checks(self) -> bool:
         """Return whether each published message must be checked because of a TTL, a length limit,
         a rate limit, message groups or deduplication, or because the queue is a stream.

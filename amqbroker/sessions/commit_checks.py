@@ -23,7 +23,7 @@ from amqbroker.queues.ledger import record
 from amqbroker.queues.limits import has_capacity_for
 from amqbroker.queues.message_ids import is_exempt
 from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
+from amqbroker.queues.rules import NO_LIMIT
 from amqbroker.sessions.ack_timeouts import timeout_ms
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE, supports_claims
@@ -112,7 +112,7 @@ def has_capacity_for_new(
     queue: Queue, messages: list[Message], are_published: bool, channel: Channel | None = None
 ) -> bool:
     """Return whether the queue has capacity for the messages that are not duplicates."""
-    if not messages or not _rejects_when_full(queue):
+    if not messages or not queue.rules.may_refuse():
         return True
     cache = queue.deduplication
     if cache is None:
@@ -142,12 +142,6 @@ def _without_duplicates(
             if held_id and not is_exempt(message):
                 held[held_id] = is_stored
     return new
-
-
-def _rejects_when_full(queue: Queue) -> bool:
-    """Return whether the queue rejects publishes when it is full."""
-    rules = queue.rules
-    return rules.has_length_limit() and rules.overflow != DROP_HEAD
 
 
 def _group_publishes(channel: Channel, transaction: Transaction) -> list[CommitPart]:
@@ -183,7 +177,7 @@ def _remote_checks(
         int(part.queue.id): part
         for part in parts
         if part.queue.role == REMOTE_LEADER
-        and (_rejects_when_full(part.queue) or not cluster.is_up(part.queue.leader))
+        and (part.queue.rules.may_refuse() or not cluster.is_up(part.queue.leader))
     }
     supports_checks = not cluster.why_unsupported(COMMIT_CHECKS_RELEASE)
     checks = uncertain if supports_checks and not is_single else {}

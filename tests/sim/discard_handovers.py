@@ -4,6 +4,7 @@ Every message must be acknowledged or dead-lettered, and only once.
 """
 
 from collections import Counter
+from functools import partial
 
 from amqbroker.management.policies import set_policy
 from tests.sim import messages
@@ -12,16 +13,26 @@ from tests.support.cluster.access import channel
 
 TARGET = "dead"
 ROUTE = {"dead-letter-exchange": "", "dead-letter-routing-key": TARGET}
-RULES = ({}, {"message-ttl": 100}, {"max-length": 2}, {"message-ttl": 300, "max-length": 5})
+REFUSING = {"max-length": 3, "overflow": "reject-publish-dlx", "ha-mode": "all"}
+RULES = (
+    {"message-ttl": 100},
+    {"max-length": 2},
+    REFUSING,
+    {},
+    {"message-ttl": 300, "max-length": 5},
+)
 
 
 class SteadyDiscards(Part):
     """Dead-letters from the run's queues to a queue without consumers."""
 
+    def __init__(self, run, rules):
+        super().__init__(run)
+        self.rules = rules
+
     def declare(self, channel):
         channel.declare_queue(TARGET, durable=True, arguments={"x-queue-type": "quorum"})
-        rules = ROUTE | self.random.choice(RULES)
-        set_policy(self.cluster.administered, "/", "discards", "^q", rules)
+        set_policy(self.cluster.administered, "/", "discards", "^q", ROUTE | self.rules)
 
     def healed(self):
         reader = channel(self.cluster, "a")
@@ -31,13 +42,31 @@ class SteadyDiscards(Part):
         outcomes = Counter([*letters, *self.run.acked])
         repeated = sorted(body for body, count in outcomes.items() if count > 1)
         assert not repeated, f"dead-lettered twice, or also acknowledged: {repeated}"
-        # The run checks that every other message is still in its queue.
+        if self.run.appetite == 0:
+            waiting = len(self.run.confirmed - self.run.arrived)
+            limit = len(messages.QUEUES) * self.rules["max-length"]
+            assert waiting <= limit, f"full queues accepted {waiting} messages"
+        # The run checks that every other message is still in its queue, even if it was nacked.
+        self.run.confirmed.update(self.run.published)
         self.run.acked.update(letters)
 
 
+class ClassicRun(messages.Run):
+    """A run with mirrored classic queues, because quorum queues lack `reject-publish-dlx`."""
+
+    queue_type = "classic"
+
+
 def play(seed):
-    """Play a whole run, and return the number of confirmed messages."""
-    run = messages.Run(seed, parts=[SteadyDiscards])
+    """Play a whole run, and return the number of messages."""
+    rules = RULES[seed % len(RULES)]
+    kind = ClassicRun if rules is REFUSING else messages.Run
+    run = kind(seed, parts=[partial(SteadyDiscards, rules=rules)])
+    if rules is REFUSING and seed % 2 == 0:
+        # Consumers settle nothing, so the queues stay full.
+        run.appetite = 0
+    for client in run.clients[: seed % 3]:
+        client.uses_confirms = False
     run.is_calm = run.has_graves = True
     run.cluster.speed = lambda what: 0.7
     run.faults, run.weights = [run.drain, run.rebalance, run.lead_again], [1, 2, 1]

@@ -207,6 +207,8 @@ class SlowCluster(MemoryCluster):
 class Client:
     """A client that publishes and consumes, and reconnects after losing its connection."""
 
+    uses_confirms = True
+
     def __init__(self, run, name):
         self.run, self.name = run, name
         self.random = run.cluster.random
@@ -229,7 +231,8 @@ class Client:
         self.unacked = []
         send = self.peer.send
         send(1, commands.Channel.Open())
-        send(1, commands.Confirm.Select())
+        if self.uses_confirms:
+            send(1, commands.Confirm.Select())
         send(1, Basic.Qos(prefetch_count=self.random.choice((1, 3, 10))))
         self.consume()
 

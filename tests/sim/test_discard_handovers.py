@@ -5,6 +5,6 @@ import pytest
 from tests.sim import discard_handovers
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_a_handover_duplicates_no_dead_letter(seed):
+@pytest.mark.parametrize("seed", [0, 1, 2, 7])
+def test_a_handover_neither_loses_nor_duplicates_dead_letters(seed):
     assert discard_handovers.play(seed) > 0

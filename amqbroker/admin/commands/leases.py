@@ -16,6 +16,7 @@ import anyio
 from amqbroker.admin.commands.queues import DEFAULT_BODY_BYTES_MAX, DISK_TIMEOUT_S
 from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows, Since
 from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.requesters import Requester
 from amqbroker.errors import AmqpError
 from amqbroker.management import actions
@@ -24,6 +25,7 @@ from amqbroker.management.errors import (
     BAD_ARGUMENT,
     REFUSED,
     ManagementError,
+    leader_changed_error,
     refused_error,
 )
 from amqbroker.management.lookup import find_vhost
@@ -131,6 +133,8 @@ class LeaseCommands:
                 return self._leases.open(
                     lease, find_vhost(broker, vhost), queue, count, arrived.set, requester
                 )
+            except Redirect:
+                raise leader_changed_error(name) from None
             except AmqpError as error:
                 raise refused_error(error) from None
 

@@ -39,7 +39,7 @@ from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMIT
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.late_acks import LateAckGuards
 from amqbroker.queues.ledger import record
-from amqbroker.queues.limits import REFUSED, refuses_publish
+from amqbroker.queues.limits import REFUSED, is_always_refused, refuse, refuses_publish
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel
@@ -52,6 +52,8 @@ NO_PUBLISHER: Final = 0
 DEFERRED: Final = -2
 # Returned instead of a journal position: the queue already has the message.
 DUPLICATE: Final = -3
+# A publish with one of these flags is not checked against the queue's length limits.
+EXEMPT_FROM_LIMITS: Final = IGNORE_LIMITS | CAPACITY_CHECKED
 
 
 @final
@@ -119,7 +121,11 @@ class Forwarding(ReplicaCountListener):
         """Publish to a queue with a local or remote leader. Return the journal position to wait
         for, or REFUSED.
         """
-        if not self.can_have_leader(queue):
+        # A refusal by a remote leader would also refuse the publishes in flight behind this one.
+        is_oversized = (
+            queue.role == REMOTE_LEADER and flags == 0 and is_always_refused(queue, message)
+        )
+        if is_oversized or not self.can_have_leader(queue):
             record(queue, reasons.REFUSED, 1)
             return REFUSED
         position = self._broker.journal.position
@@ -542,13 +548,23 @@ class Forwarding(ReplicaCountListener):
             started.pop(publish.queue_id, None)
         if started.get(publish.queue_id, False):
             self._admit_remote(node, incoming, queue, publish, proxy)
-        elif (
-            publish.queue_id in started and publish.flags & (IGNORE_LIMITS | CAPACITY_CHECKED) == 0
-        ):
-            record(queue, reasons.REFUSED, 1)
-            self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
+        elif publish.queue_id in started and publish.flags & EXEMPT_FROM_LIMITS == 0:
+            self._refuse_successor(node, queue, publish)
         else:
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
+
+    def _refuse_successor(self, node: str, queue: Queue, publish: ForwardedPublish) -> None:
+        """Refuse a publish that was in flight behind a refused one. Unless the queue is
+        unavailable, this is an overflow, which may produce a dead letter.
+        """
+        led = self._queue_leaders.queues.get(queue.id)
+        lacks_replicas = led is not None and led.is_below_min_in_sync
+        if lacks_replicas or queue.is_closed or queue.role == REMOTE_LEADER:
+            record(queue, reasons.REFUSED, 1)
+        else:
+            _prepare_for(queue, publish.message)
+            refuse(queue, queue.line_for(publish.message), publish.message, publish.flags)
+        self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
 
     def _answer_for_missing_queue(self, node: str, publish: ForwardedPublish) -> None:
         """Refuse, drop or ask again for a publish to a queue that this node does not have."""
@@ -596,11 +612,7 @@ class Forwarding(ReplicaCountListener):
         proxy: Channel | None,
     ) -> None:
         message = publish.message
-        flags = flags_of(message.header)
-        if flags & EXPIRATION != 0:
-            queue.enable_expiry_checks()
-        if flags & HEADERS != 0 and may_have_hidden_headers(message.header):
-            queue.enable_header_hiding()
+        _prepare_for(queue, message)
         source, number, leaders = incoming.source_id, publish.number, self._queue_leaders
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER, proxy)
         if result == REFUSED:
@@ -653,6 +665,10 @@ class Forwarding(ReplicaCountListener):
                 # than a confirm guarantees.
                 record(queue, reasons.REFUSED, 1)
                 return REFUSED
+            needs_capacity = flags & CAPACITY_CHECKED == 0 and queue.rules.may_refuse()
+            if needs_capacity and queue.role == REMOTE_LEADER:
+                # A new leader does not know how many messages are ready until it has all claims.
+                return DEFERRED
         cache = queue.deduplication
         if cache is not None:
             original = cache.original_of(message)
@@ -703,6 +719,15 @@ class Forwarding(ReplicaCountListener):
         for number in numbers:
             packer.number(number)
         self._nodes.send(node, kind, packer)
+
+
+def _prepare_for(queue: Queue, message: Message) -> None:
+    """Enable the checks that a forwarded message needs in its queue."""
+    flags = flags_of(message.header)
+    if flags & EXPIRATION != 0:
+        queue.enable_expiry_checks()
+    if flags & HEADERS != 0 and may_have_hidden_headers(message.header):
+        queue.enable_header_hiding()
 
 
 def _handle_duplicate(led: QueueLeader | None) -> i64:

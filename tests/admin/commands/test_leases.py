@@ -5,13 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
+import anyio
 import pytest
 
-from amqbroker.admin.commands.leases import COUNT_MAX
+from amqbroker.admin.commands.leases import COUNT_MAX, LeaseCommands
+from amqbroker.admin.registry import Commands
 from amqbroker.cli.client import ControlClient
+from amqbroker.management.errors import ManagementError
 from amqbroker.testing import cluster
 from tests.support.admin.control import ask, error_of, publish, rows
+from tests.support.cluster.access import queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 from tests.support.process import BrokerProcess, broker_process
 
@@ -134,3 +141,15 @@ def test_any_cluster_node_can_lease_and_settle_messages() -> None:
                 ((nothing,),) = waits.result()
                 assert isinstance(nothing, dict)
                 assert nothing["rows"] == 0
+
+
+def test_a_lease_from_a_resigned_leader_fails_with_a_retryable_error() -> None:
+    nodes = MemoryCluster()
+    declared(nodes, "b")
+    node = nodes.nodes["b"].node
+    node.broker.cluster.failover.stop_serving(queue(nodes, "b"))
+    commands = Commands()
+    LeaseCommands(SimpleNamespace(node=node, administer=lambda act: act(node.broker)), commands)
+    with pytest.raises(ManagementError, match="has moved to another node") as caught:
+        anyio.run(commands.run_locally, "lease_messages", {**QUEUE, "return_after_s": 60})
+    assert caught.value.retryable

@@ -203,6 +203,31 @@ def test_a_full_queue_nacks_a_resent_publish_only_after_checking_that_no_mirror_
     assert ch.get_bodies("q") == [b"1"]
 
 
+def test_publishes_in_flight_behind_a_refused_one_are_dead_lettered():
+    cluster = MemoryCluster()
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    limit = {"x-max-length": 1, "x-overflow": "reject-publish-dlx"}
+    declared(cluster, "b", "dead").declare_queue("q", durable=True, arguments=route | limit)
+    ch = channel(cluster, "c")
+    with ch.peer.one_write():
+        for body in (b"1", b"2", b"3", b"4"):
+            ch.publish(body, key="q")
+    cluster.advance(1.0)
+    assert (ch.get_bodies("q"), ch.get_bodies("dead")) == ([b"1"], [b"2", b"3", b"4"])
+
+
+def test_an_oversized_publish_does_not_get_later_ones_refused():
+    cluster = MemoryCluster()
+    declared(cluster, "b", **{"x-max-length-bytes": 5, "x-overflow": "reject-publish"})
+    ch = channel(cluster, "c")
+    ch.confirm()
+    with ch.peer.one_write():
+        for body in (b"too large", b"small"):
+            ch.publish(body, key="q")
+    assert answers(ch) == [("Nack", 1), ("Ack", 2)]
+    assert ch.get_bodies("q") == [b"small"]
+
+
 def test_a_publish_that_reaches_a_resigned_leader_is_not_nacked():
     cluster = MemoryCluster()
     declared(cluster, "b")
