@@ -36,7 +36,8 @@ RESEND_INTERVAL_S: Final = 0.5
 # The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
 HANDOVER_WINDOW_TURNS: Final = 4
 # A leader resigns despite dead letters in flight if it has made no progress for this long.
-DEAD_LETTER_WAIT_S: Final = 2.0
+# Their targets may be changing leaders at the same time.
+DEAD_LETTER_WAIT_S: Final = 10.0
 
 
 @final

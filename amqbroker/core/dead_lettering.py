@@ -208,12 +208,21 @@ class DeadLettering(TimerTarget):
         return len(entries)
 
     def count_in_flight(self, queue: Queue) -> int:
-        """Return the number of a queue's dead letters that wait only for routing or for disks."""
+        """Return the number of a queue's dead letters that wait for routing or for disks.
+
+        This is an estimate while some have full targets, but it is 0 only if there are none.
+        """
         backlog = queue.dead_letters
         if backlog is None:
             return 0
         waiting = int(backlog.blocked_dead_letters + backlog.postponed_count)
-        return max(0, count_in(queue, DEAD_LETTERING) - waiting - self.unroutable.count_of(queue))
+        count = count_in(queue, DEAD_LETTERING) - waiting - self.unroutable.count_of(queue)
+        is_busy = (
+            backlog.loader is not None
+            or backlog.unrouted_count > backlog.postponed_count
+            or not self._broker.is_durable(backlog.copies_position)
+        )
+        return max(count, 1 if is_busy else 0)
 
     def count_to_delete(self, queue: Queue) -> int:
         """Return the number of dead letters that `queue_deleted` would drop."""
@@ -626,6 +635,9 @@ class DeadLettering(TimerTarget):
         settlement is never written to disk before the copies are.
         """
         pending.position = max(pending.position, position)
+        backlog = pending.queue.dead_letters
+        if backlog is not None:
+            backlog.copies_position = max(backlog.copies_position, position)
         pending.copies_pending -= 1
         if pending.copies_pending > 0:
             return
@@ -726,6 +738,8 @@ class DeadLettering(TimerTarget):
             allowed = -1
             done = 0
             for letter in letters:
+                if letter.pending.queue.is_draining_dead_letters():
+                    break
                 if not target.deleted and (
                     (under_replicated and letter.may_wait) or self._refuses(target, letter.message)
                 ):

@@ -43,6 +43,7 @@ class DeadLetterBacklog:
     __slots__ = (
         "blocked_dead_letter_bytes",
         "blocked_dead_letters",
+        "copies_position",
         "is_draining",
         "is_resuming",
         "loader",
@@ -60,6 +61,8 @@ class DeadLetterBacklog:
         self.unrouted_bytes: i64 = 0
         self.blocked_dead_letters: i64 = 0
         self.blocked_dead_letter_bytes: i64 = 0
+        # The journal position at which the targets have stored all copies that were sent.
+        self.copies_position: i64 = 0
         # The checkpoint that this node found when it began to serve the queue.
         self.restored: DeadLetterCheckpoint | None = None
         # Whether some ready messages may be dead letters according to that checkpoint.

@@ -10,16 +10,20 @@ from amqbroker.management.policies import set_policy
 from tests.sim import messages
 from tests.sim.parts import Part
 from tests.support.cluster.access import channel
+from tests.support.cluster.replicas import QUORUM
 
 TARGET = "dead"
-ROUTE = {"dead-letter-exchange": "", "dead-letter-routing-key": TARGET}
+ROUTE = {"dead-letter-exchange": "amq.fanout"}
+# With these rules, dead letters also have targets that are full.
+WAITING = {"message-ttl": 100, "dead-letter-strategy": "at-least-once"}
+FULL_TARGETS = ("full0", "full1")
 REFUSING = {"max-length": 3, "overflow": "reject-publish-dlx", "ha-mode": "all"}
 RULES = (
     {"message-ttl": 100},
     {"max-length": 2},
     REFUSING,
     {},
-    {"message-ttl": 300, "max-length": 5},
+    WAITING,
 )
 
 
@@ -31,11 +35,19 @@ class SteadyDiscards(Part):
         self.rules = rules
 
     def declare(self, channel):
-        channel.declare_queue(TARGET, durable=True, arguments={"x-queue-type": "quorum"})
+        channel.declare_queue(TARGET, durable=True, arguments=QUORUM)
+        channel.bind(TARGET, "amq.fanout")
+        for name in FULL_TARGETS if self.rules is WAITING else ():
+            limit = {"x-max-length": 5, "x-overflow": "reject-publish"}
+            channel.declare_queue(name, durable=True, arguments=QUORUM | limit)
+            channel.bind(name, "amq.fanout")
         set_policy(self.cluster.administered, "/", "discards", "^q", ROUTE | self.rules)
 
     def healed(self):
         reader = channel(self.cluster, "a")
+        for name in FULL_TARGETS:
+            reader.delete_queue(name)
+        self.cluster.advance(5.0)
         letters = reader.get_bodies(TARGET)
         reader.peer.close()
         self.cluster.advance(2.0)
