@@ -245,7 +245,11 @@ class Stream(TimerTarget):
         position = self.storage.replica().put(stamped, index, 0, 0)
         self.watermark().withhold(line, index, 1, len(message.body), position)
         queue.traffic.published += 1
-        queue.ledger.entered += 1
+        if self.storage.journal().broken:
+            # The message was not stored, and its position never becomes durable.
+            record(queue, reasons.REFUSED, 1)
+        else:
+            queue.ledger.entered += 1
         return position
 
     def write_segment(self, queue_log: QueueLog, entries: list[Entry], is_direct: bool) -> None:
