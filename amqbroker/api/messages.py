@@ -246,7 +246,9 @@ async def _lease_messages(
         # The queue's leader has checked too, but it may not know of a change yet, or be too old.
         _check_access(api, user, arguments)
         if rows and outcome is not None:
-            await api.run("settle_messages", outcome=outcome, **target)
+            if not (await api.run("settle_messages", outcome=outcome, **target))["settled"]:
+                # A leader change has ended the lease, and its messages are ready again.
+                rows = []
             for row in rows:
                 del row["token"]
         return await _messages_response(api, arguments, rows, outcome, encoding)

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from amqbroker.admin.commands import leases
 from amqbroker.api.server import LONG_POLLS_MAX
 from tests.api.queue_requests import publish, wait_for_queue
 
@@ -58,6 +59,22 @@ def test_unsettled_messages_return_to_their_queue(api, queue):
     status, (again,) = api.ask("POST", f"{queue}/get", {**MANUAL, "wait_s": 9})
     assert (status, again["redelivered"]) == (200, True)
     api.ask("POST", f"{queue}/settle", {"tokens": [again["token"]], "outcome": "requeue"})
+    assert api.get(queue)["messages_ready"] == 1
+
+
+def test_a_long_poll_omits_messages_that_it_could_not_acknowledge(api, queue, monkeypatch):
+    start_lease = leases._start_lease
+
+    def start_and_lose(lease, seconds):
+        """End the lease before its settlement, as a leader change does."""
+        messages = start_lease(lease, seconds)
+        lease.end(leases.REQUEUE)
+        return messages
+
+    monkeypatch.setattr(leases, "_start_lease", start_and_lose)
+    publish(api)
+    asked = {**ASKED, "ackmode": "ack_requeue_false", "wait_s": 9}
+    assert api.ask("POST", f"{queue}/get", asked) == (200, [])
     assert api.get(queue)["messages_ready"] == 1
 
 
