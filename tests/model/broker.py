@@ -311,9 +311,10 @@ class Broker:
         """
         waiting = [each for each in self.letters if each.target is first.target]
         heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
-        for other in heads.values() if view.holds_back(first) else ():
+        for other in sorted(heads.values(), key=waiting.index)[1:]:
             is_unordered = first.message.was_witnessed or other.message.was_witnessed
-            if is_unordered and not other.source.deleted and not view.holds_back(other):
+            has_left = is_unordered and not other.source.deleted and not view.holds_back(other)
+            if has_left and (view.holds_back(first) or self.order.deviates()):
                 return other
         return first
 

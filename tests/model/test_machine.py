@@ -32,7 +32,10 @@ LETTER_BEFORE_EXPIRY = 6001280
 EXPIRE_TOGETHER = 12000031
 # A crash brings back the ids that a queue had before its link ids were turned off and on again.
 IDS_RETURN = 624
+# After a restart, the dead letters of another queue overtake one that had been waiting.
+OVERTAKEN_AFTER_RESTART = 1132
 RARE_CASES = [
+    OVERTAKEN_AFTER_RESTART,
     IDS_RETURN,
     EXPIRE_TOGETHER,
     LETTER_BEFORE_EXPIRY,
