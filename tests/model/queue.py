@@ -171,6 +171,9 @@ class Queue:
     def was_blocked(self, message):
         """Return whether a waiting message was blocked by its group until this step."""
         group, waiting = message.content.group, self.having(WAITING)
+        if self.rules.takes_turns and group and any(each.group == group for each in self.departed):
+            # The group has had its turn in the current round.
+            return True
         before = [m for m in self.messages if m.has_slot] + waiting[: waiting.index(message)]
         taken = sum(each.content.group == group for each in before) + self.freed.count(group)
         return group in self.freed and taken >= self.rules.group_limit
