@@ -9,6 +9,7 @@ from amqbroker.queues.placement import REMOTE_LEADER
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.paging import small_memory, without_memory
+from tests.support.cluster.remote_clients import answers
 from tests.support.cluster.replicas import QUORUM, bodies, declared, in_sync
 from tests.support.messages import PERSISTENT
 
@@ -320,8 +321,8 @@ def test_a_refused_publish_is_not_treated_as_a_duplicate_after_a_failover(cluste
     cluster.nodes["b"].stop()
     cluster.late = set()
     cluster.advance(2.0)
-    ch.expect_confirms(3, first=2)
-    assert ch.get_bodies("q") == [b"2", b"3"]
+    assert sorted(answers(ch)) == [("Ack", 2), ("Nack", 3)]
+    assert ch.get_bodies("q") == [b"2"]
 
 
 def test_a_queue_is_deleted_on_all_nodes(cluster):
