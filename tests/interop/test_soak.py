@@ -34,7 +34,7 @@ def test_the_sawtooth_of_compaction_is_not_reported():
 
 
 def test_a_late_restart_does_not_hide_a_leak():
-    samples = run_of(80, memory=lambda minute: 80 + minute % 60, pid=lambda minute: minute // 60)
+    samples = run_of(60, memory=lambda minute: 80 + minute % 45, pid=lambda minute: minute // 45)
     [problem] = unbounded_growth(samples)
     assert problem.startswith("memory")
 

@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-# A process that ran for less than this is judged less strictly. Its caches are still filling in its
-# last quarter: the rate samples, for example, cover an hour.
-WARM_UP_S: Final = 3000.0
+# Caches fill and retention starts in this time. Growth in a shorter run is judged less strictly.
+WARM_UP_S: Final = 600.0
 WARM_UP_FACTOR: Final = 10
 # Growth has levelled off if it fell to this fraction of the previous quarter's growth.
 LEVELLING: Final = 0.5
@@ -80,7 +79,7 @@ def unbounded_growth(samples: Sequence[Usage]) -> Iterator[str]:
         medians = quarter_medians(resource, judged)
         if not medians:
             continue
-        is_warm = judged[-1].at_s - judged[0].at_s >= WARM_UP_S
+        is_warm = judged[-1].at_s - judged[0].at_s >= 2 * WARM_UP_S
         noise = resource.noise * (1 if is_warm else WARM_UP_FACTOR)
         *_, second, third, last = medians
         if last - third > max(noise, LEVELLING * (third - second)):
