@@ -582,7 +582,7 @@ class Queue:
         while sent < limit:
             if pruner is not None and (pruner.is_overdue or not is_head_live(self, wall_ms)):
                 drops += drop_expired(self, drops_max - drops, False)
-                if pruner.is_overdue:
+                if pruner.is_overdue or (self.skipped is not None and self._awaits_token()):
                     break
                 if groups is None:
                     if self.skipped is not None and self._restore_skipped_for_consumer():
@@ -655,6 +655,17 @@ class Queue:
         if pruner is not None and pruner.is_overdue:
             return True
         return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
+
+    def _awaits_token(self) -> bool:
+        """Return whether a consumer waits for the rate limit, and if so arrange the wake-up.
+
+        Skipped messages are not restored for it, or their move would skip them again and again.
+        """
+        limit = self.rate_limit
+        if limit is None or limit.tokens(WHOLE_QUEUE) > 0 or self.consumers.next_consumer() is None:
+            return False
+        limit.wait(WHOLE_QUEUE)
+        return True
 
     def _restore_skipped_for_consumer(self) -> bool:
         return self.consumers.next_consumer() is not None and self.restore_skipped()

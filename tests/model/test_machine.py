@@ -36,7 +36,10 @@ IDS_RETURN = 624
 OVERTAKEN_AFTER_RESTART = 1132
 # A message with a TTL of 0 expires while it waits for its group's next round.
 WAITS_FOR_NEXT_ROUND = 1497
+# A move skips messages for which a consumer waits without a token.
+MOVE_PAST_THROTTLED = 1634
 RARE_CASES = [
+    MOVE_PAST_THROTTLED,
     WAITS_FOR_NEXT_ROUND,
     OVERTAKEN_AFTER_RESTART,
     IDS_RETURN,
