@@ -35,8 +35,8 @@ from amqbroker.queues.queue import Queue
 RESEND_INTERVAL_S: Final = 0.5
 # The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
 HANDOVER_WINDOW_TURNS: Final = 4
-# A leader resigns despite dead letters in flight if it has made no progress for this long.
-# Their targets may be changing leaders at the same time.
+# Draining dead letters times out after this long without progress. The timeout allows for
+# concurrent handovers of the target queues.
 DEAD_LETTER_WAIT_S: Final = 10.0
 
 

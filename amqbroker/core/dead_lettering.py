@@ -210,7 +210,7 @@ class DeadLettering(TimerTarget):
     def count_in_flight(self, queue: Queue) -> int:
         """Return the number of a queue's dead letters that wait for routing or for disks.
 
-        This is an estimate while some have full targets, but it is 0 only if there are none.
+        The count is approximate if a target queue is full, but 0 always means none in flight.
         """
         backlog = queue.dead_letters
         if backlog is None:

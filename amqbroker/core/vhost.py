@@ -117,7 +117,7 @@ class RoutingResult:
         self.delay_ms = 0
 
     def remove_duplicates(self) -> None:
-        """Keep only the first occurrence of a queue that several keys or exchanges have reached."""
+        """Remove duplicate queues, preserving their order."""
         if len(self.queues) > 1:
             self.queues = list(dict.fromkeys(self.queues))
 

@@ -111,7 +111,7 @@ class DeadLetterBacklog:
         turn.discarded_count += len(batch.entries)
 
     def schedule_postponed(self) -> None:
-        """Have this node route the dead letters that it had left to the next leader."""
+        """Schedule the postponed dead letters for routing on this node."""
         for batch in self.queue.turn.postponed_discards.pop(self.queue.id, []):
             self._submit(batch)
         self.postponed_count = 0

@@ -657,9 +657,9 @@ class Queue:
         return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
 
     def _awaits_token(self) -> bool:
-        """Return whether a consumer waits for the rate limit, and if so arrange the wake-up.
+        """Return whether a consumer is throttled, and if so set a timer for the next token.
 
-        Skipped messages are not restored for it, or their move would skip them again and again.
+        Restoring skipped messages for a throttled consumer would livelock a filtered move.
         """
         limit = self.rate_limit
         if limit is None or limit.tokens(WHOLE_QUEUE) > 0 or self.consumers.next_consumer() is None:

@@ -64,7 +64,7 @@ QUEUES_UPDATED_AT_ONCE: Final = 1024
 # committed or released.
 WAITING_FOR_DISK: Final = -1
 
-# The values of `Channel._source_id` that are not queue ids.
+# Sentinel values of `Channel._source_id`.
 NO_SOURCE: Final = -1
 SEVERAL_SOURCES: Final = -2
 
@@ -185,7 +185,7 @@ class Channel(Holder):
             self._source_id = queue.id if self._source_id == NO_SOURCE else SEVERAL_SOURCES
 
     def may_have_source_in(self, queues: dict[int, Queue]) -> bool:
-        """Return False if none of `queues`, which is keyed by id, has been a source."""
+        """Return whether the channel may have consumed from any of `queues` (keyed by id)."""
         return self._source_id == SEVERAL_SOURCES or self._source_id in queues
 
     def sample_delivery_ages(self, now: float) -> None:
