@@ -28,7 +28,7 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from librt.strings import read_i16_be, read_i32_be, read_i64_be
+from librt.strings import read_i16_be, read_i32_be, read_i64_be, read_i64_le
 from mypy_extensions import i64
 
 from amqbroker.errors import (
@@ -54,6 +54,8 @@ PUBLISH_ADDRESS_OFFSET: Final = 6
 HEADER_SIZE_MIN: Final = 14
 ACK_SIZE: Final = 13
 LARGE_FRAME_BYTES: Final = 16_384
+# Up to this size, comparing bytes in place is cheaper than allocating a slice.
+REUSE_BYTES_MAX: Final = 64
 UNEXPECTED_CONTENT_TEXT: Final = "expected method frame, got non method frame instead"
 # The number of payload bytes quoted in an error text.
 SNIPPET_SIZE: Final = 16
@@ -421,7 +423,7 @@ class Parser:
         bits: i64 = routing_key + 1 + i64(data[routing_key])
         if bits + 1 != end:
             raise syntax_error("basic.publish size does not match its routing key length")
-        assembly.address = data[address:bits]
+        assembly.address = _slice_or_reuse(data, address, bits, assembly.address)
         assembly.bits = i64(data[bits]) & (MANDATORY | IMMEDIATE)
         assembly.state = HEADER_DUE
 
@@ -444,7 +446,7 @@ class Parser:
                 f"content body size {unsigned(body_size)} exceeds maximum allowed size "
                 f"{frames.BODY_SIZE_MAX}"
             )
-        header = data[start:end]
+        header = _slice_or_reuse(data, start, end, assembly.header)
         # Consecutive messages often have identical headers, so validate and store only a new one.
         if header != assembly.header:
             try:
@@ -517,6 +519,19 @@ class Parser:
         return frame_error(
             f"type {kind}, all octets = <<>>: {{frame_too_large,{length},{self.payload_size_max}}}"
         )
+
+
+def _slice_or_reuse(data: bytes, start: i64, end: i64, previous: bytes) -> bytes:
+    """Return `data[start:end]`, without an allocation if it is short and equals `previous`."""
+    size: i64 = end - start
+    if size != len(previous) or size > REUSE_BYTES_MAX:
+        return data[start:end]
+    offset: i64 = 0
+    while offset + 8 <= size and read_i64_le(data, start + offset) == read_i64_le(previous, offset):
+        offset += 8
+    while offset < size and data[start + offset] == previous[offset]:
+        offset += 1
+    return previous if offset == size else data[start:end]
 
 
 def unsigned(value: i64) -> int:

@@ -47,6 +47,21 @@ def test_messages_with_the_same_properties_share_their_header() -> None:
     assert fifth == first
 
 
+@pytest.mark.parametrize("size", [1, 6, 7, 14, 40, 62, 63])
+def test_consecutive_publishes_may_differ_in_any_one_byte(size: int) -> None:
+    same = "k" * size
+    keys = [key for at in range(size) for key in (same, same, same[:at] + "x" + same[at + 1 :])]
+    data = b""
+    for key in keys:
+        properties = commands.Basic.Properties(message_id=key)
+        data += frame.marshal(commands.Basic.Publish(routing_key=key), 1)
+        data += frame.marshal(header.ContentHeader(0, 0, properties), 1)
+    messages = make().receive(data)
+    assert [(each.address[2:], each.header[15:]) for each in messages] == [
+        (key.encode(), key.encode()) for key in keys
+    ]
+
+
 def test_the_parser_preserves_the_exchange_routing_key_flags_and_content_header_of_a_publish() -> (
     None
 ):
