@@ -57,6 +57,7 @@ COMPILED = (
     "server/bursts.py",
     "server/connection.py",
     "server/log_text.py",
+    "server/parking.py",
     "server/pauses.py",
     "server/runner.py",
     "sessions",

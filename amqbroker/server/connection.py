@@ -7,7 +7,8 @@ single message needs half as many event-loop iterations, and a connection a quar
 Reading: all sockets of a node share one read buffer, which stays in the CPU cache. Each read is
 passed to the node in slices, one per turn, so that a fast publisher cannot starve other
 connections. While slices are pending or the node requests a pause, the socket is not read, which
-applies TCP backpressure to the peer.
+applies TCP backpressure to the peer. On a node with many connections, parking.py reads most sockets
+in place of the event loop.
 
 Writing: output is taken from the node only after the socket has accepted the previous output. Until
 then it stays in the node, and the connection's consumers receive no deliveries.
@@ -34,6 +35,7 @@ from typing import TYPE_CHECKING, Final, cast, final
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.node import PeerInfo
 from amqbroker.server.linger import Linger, reset
+from amqbroker.server.parking import ParkedSocket
 from amqbroker.wire.outbox import Piece
 
 if TYPE_CHECKING:
@@ -69,7 +71,9 @@ class Connection:
         "_tls",
         "_transport",
         "_write_pieces",
+        "descriptor",
         "id",
+        "parked",
         "yield_until",
     )
 
@@ -93,6 +97,8 @@ class Connection:
         self._write_pieces: Callable[[list[Piece]], None] = _discard
         self._linger: Linger | None = None
         self.id = 0
+        self.descriptor = -1
+        self.parked: ParkedSocket | None = None
         self._is_writable = True
         # Slices of input not yet passed to the node. The last element is passed first.
         self._slices: list[bytes] = []
@@ -105,7 +111,7 @@ class Connection:
         """Register the accepted socket. asyncio and uvloop already disable Nagle's algorithm."""
         peer = self._peer or _socket_addresses(transport)
         self._peer = None
-        descriptor = transport.get_extra_info("socket").fileno()
+        descriptor = self.descriptor = transport.get_extra_info("socket").fileno()
         is_within_limit = self._runner.file_limit.admit(descriptor, f"{peer.host}:{peer.port}")
         if not is_within_limit or self._runner.refuses_clients:
             cast("asyncio.Transport", transport).abort()
@@ -115,6 +121,8 @@ class Connection:
         peer.mechanisms = self._mechanisms
         peer.tls = None if self._tls is None else self._tls(transport)
         self.id = self._runner.on_connected(self, peer)
+        if self._tls is None:
+            self._runner.parking.add(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the shared read buffer."""
@@ -138,7 +146,10 @@ class Connection:
 
     def eof_received(self) -> bool:
         """Handle the peer's EOF. Return True to keep the socket open for the remaining output."""
-        if self._tls is None and not self._runner.admit_disconnect():
+        # Deliveries to a parked client are suspended by now, and the deferred call resumes them.
+        was_parked = self.parked is not None
+        self._runner.parking.remove(self)
+        if was_parked or (self._tls is None and not self._runner.admit_disconnect()):
             self._runner.defer_disconnect(self.id, self._handle_deferred_eof)
             return True
         return self._handle_eof()
@@ -171,11 +182,12 @@ class Connection:
         # This method can be called twice; see connecting.py.
         if self.id == 0 or transport is None:
             return
+        self._runner.parking.remove(self)
         unread = self._slices[::-1]
         self._slices.clear()
         is_broken = exc is not None or self._runner.node.must_reset(self.id)
         if is_broken and self._tls is None and self._linger is None:
-            unread += self._drain_socket(transport)
+            unread += self._drain_socket()
         # A short remainder often ends with connection.close, which makes this a normal close.
         if len(unread) == 1:
             self._runner.on_data_received(self.id, unread.pop())
@@ -197,18 +209,16 @@ class Connection:
     def _report_normal_loss(self) -> None:
         self._runner.on_connection_lost(self.id, "", [])
 
-    def _drain_socket(self, transport: asyncio.Transport) -> list[bytes]:
+    def _drain_socket(self) -> list[bytes]:
         """Return the bytes left in a broken socket, in slices.
 
         The event loop stops reading a socket at the first failed write, but closes it only after
         `connection_lost` returns.
         """
-        socket = transport.get_extra_info("socket")
-        descriptor = -1 if socket is None else socket.fileno()
         slices: list[bytes] = []
         for _ in range(DRAIN_READS_MAX):
             try:
-                data = os.read(descriptor, SLICE_BYTES)
+                data = os.read(self.descriptor, SLICE_BYTES)
             except OSError:
                 break
             if not data:
@@ -230,6 +240,8 @@ class Connection:
     def pause_reading(self) -> None:
         """Stop reading from the socket until the runner calls `continue_reading`."""
         self._runner.paused_connections[self.id] = self
+        if self.parked is not None:
+            self._runner.parking.pause(self.parked)
         if self._transport is not None:
             self._transport.pause_reading()
 
@@ -240,6 +252,8 @@ class Connection:
         # never reads block the connection forever.
         if self._feed_slice() if self._slices else self._runner.node.must_pause(self.id):
             self._runner.paused_connections[self.id] = self
+        elif self.parked is not None:
+            self._runner.parking.resume(self.parked)
         elif self._transport is not None:
             self._transport.resume_reading()
 
@@ -275,6 +289,7 @@ class Connection:
         if self._linger is None:
             self._slices.clear()
             self._runner.paused_connections.pop(self.id, None)
+            self._runner.parking.remove(self)
             self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
         if self._is_writable:
             self._is_writable = False

@@ -44,6 +44,7 @@ from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
 from amqbroker.server.logs import write_line
 from amqbroker.server.outgoing import OutgoingSockets
+from amqbroker.server.parking import Parking
 from amqbroker.server.pauses import BACKGROUND, CLIENT_INPUT, COMMAND, DISCONNECTS, OTHER, Pauses
 from amqbroker.server.socket_pacing import CALLS_PER_ROUND, PacedCalls, PacedScan
 from amqbroker.server.tasks import start
@@ -132,6 +133,7 @@ class Runner:
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         # Connections whose reading is paused.
         self.paused_connections: dict[int, Connection] = {}
+        self.parking = Parking(self)
         self._next_connection_id = 1
         self._link_sockets = OutgoingSockets(self)
         # A callback that a cluster node runs at the end of each turn.
@@ -160,7 +162,7 @@ class Runner:
         self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
         self._running_hashes = 0
         self._tasks: TaskGroup | None = None
-        self._connection_lost = anyio.Event()
+        self._all_closed = anyio.Event()
         self._failed = anyio.Event()
         self._failure: Exception | None = None
         # Events to set at the end of the next turn.
@@ -189,6 +191,7 @@ class Runner:
         """Halt the node and abort all remaining client connections."""
         self.halt()
         self._link_sockets.close()
+        self.parking.close()
         for connection in list(self.connections.values()):
             connection.abort()
 
@@ -262,6 +265,22 @@ class Runner:
         if client is not None:
             client.suspend_deliveries(is_suspended)
 
+    def resume_deliveries(self, connection_id: int) -> None:
+        """Resume deliveries to a client that was expected to end, unless it is about to close."""
+        client = self.node.broker.clients.get(connection_id)
+        if client is None or client.pending_commands.is_about_to_close():
+            return
+        client.suspend_deliveries(False)
+        if client.awaits_buffer_space:
+            # Taking the output unblocks the client's consumers.
+            client.mark_output()
+            self.end_turn()
+
+    def is_ending(self, connection_id: int) -> bool:
+        """Return whether a client is closing, or about to close."""
+        client = self.node.broker.clients.get(connection_id)
+        return client is None or client.is_closing() or client.awaits_teardown()
+
     def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
         """Unregister a connection whose socket has closed. `unread` is its remaining input."""
         self.pauses.switch_to(DISCONNECTS)
@@ -269,8 +288,9 @@ class Runner:
         self.paused_connections.pop(connection_id, None)
         self._disconnects.charge(max(0, len(self.node.broker.clients[connection_id].channels) - 1))
         self.node.client_lost(connection_id, reason, self.now, unread)
-        self._connection_lost.set()
-        self._connection_lost = anyio.Event()
+        if not self.connections:
+            self._all_closed.set()
+            self._all_closed = anyio.Event()
         self.end_turn()
 
     def on_client_stalled(self, connection_id: int, seconds: float) -> None:
@@ -281,7 +301,7 @@ class Runner:
     async def wait_all_closed(self) -> None:
         """Wait until all connections have closed."""
         while self.connections:
-            await self._connection_lost.wait()
+            await self._all_closed.wait()
 
     def must_pause_reading(self, connection: Connection, is_fast: bool) -> bool:
         """Return whether to pause reading from a connection.

@@ -37,7 +37,7 @@ class PendingCommands(Work):
     def prepend(self, commands: list[object]) -> None:
         """Insert commands at the front of the list."""
         self.commands = commands + self.commands
-        if self._client is not None and _is_about_to_close(self.commands):
+        if self._client is not None and self.is_about_to_close():
             # Each message that it received from other closing connections would lose an attempt.
             self._client.suspend_deliveries(True)
         self.schedule()
@@ -95,10 +95,9 @@ class PendingCommands(Work):
         if client.read_ahead is not None:
             client.read_ahead.resume()
 
-
-def _is_about_to_close(commands: list[object]) -> bool:
-    """Return whether the commands are a connection.close, preceded only by settlements."""
-    last = commands[-1] if commands else None
-    if not (isinstance(last, Method) and isinstance(last.frame, m.ConnectionClose)):
-        return False
-    return all(each is last or is_settlement(each) for each in commands)
+    def is_about_to_close(self) -> bool:
+        """Return whether the commands are a connection.close, preceded only by settlements."""
+        last = self.commands[-1] if self.commands else None
+        if not (isinstance(last, Method) and isinstance(last.frame, m.ConnectionClose)):
+            return False
+        return all(each is last or is_settlement(each) for each in self.commands)

@@ -51,7 +51,9 @@ def _is_busy(thread: BrokerThread) -> bool:
         if client.reading_blocked or client.is_throttled or client.is_closing():
             continue
         connection = runner.connections.get(client.id)
-        if connection is not None and _has_unread_data(connection.transport()):
+        if connection is not None and _has_unread_data(
+            connection.transport(), is_parked=connection.parked is not None
+        ):
             return True
         if client.id in runner.paused_connections or _has_unprocessed_input(client):
             return True
@@ -79,9 +81,9 @@ def _has_unprocessed_input(client: Client) -> bool:
     )
 
 
-def _has_unread_data(transport: asyncio.Transport | None) -> bool:
+def _has_unread_data(transport: asyncio.Transport | None, *, is_parked: bool = False) -> bool:
     """Return whether the socket has data that the event loop is about to read."""
-    if transport is None or transport.is_closing() or not transport.is_reading():
+    if transport is None or transport.is_closing() or not (is_parked or transport.is_reading()):
         return False
     poll = select.poll()
     poll.register(transport.get_extra_info("socket").fileno(), select.POLLIN)

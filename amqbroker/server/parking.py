@@ -1,0 +1,249 @@
+"""Limits the number of client sockets that one iteration of the event loop reads.
+
+The event loop serves every ready socket before it does anything else. When 19,000 clients publish
+or die at once, that takes hundreds of milliseconds. It therefore watches at most `ACTIVE_MAX`
+client sockets itself. The others are *parked* in a second epoll set, which the loop watches as one
+descriptor, and of which `CALLS_PER_ROUND` are read in each iteration.
+
+A socket becomes active when it is accepted, and again after `READS_UNTIL_ACTIVE` reads. Each time,
+the socket that has been active the longest is parked. Busy clients are therefore active most of the
+time, although nothing measures the traffic of an active socket.
+
+Parking affects only reading. A socket whose peer has hung up returns to the event loop, which reads
+the remaining input and reports the EOF or the error as usual.
+
+Sockets are parked only on Linux. TLS sockets are never parked, because pausing a TLS transport does
+not stop the event loop from reading its socket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND
+
+if TYPE_CHECKING:
+    from amqbroker.server.connection import Connection
+    from amqbroker.server.runner import Runner
+
+ACTIVE_MAX: Final = 1024
+# Exchanging two sockets takes four system calls, whose cost this many reads share.
+READS_UNTIL_ACTIVE: Final = 64
+# If a round finds this many clients closing, the unread ones are probably closing too.
+MASS_CLOSE_MIN: Final = 16
+
+# The flags of epoll(7), which the select module defines only on Linux.
+EPOLLIN: Final = 0x1
+EPOLLRDHUP: Final = 0x2000
+EPOLLET: Final = 1 << 31
+
+
+@final
+class ParkedSocket:
+    """The state of a connection whose socket the event loop does not watch."""
+
+    __slots__ = ("connection", "has_hung_up", "is_queued", "is_suspended", "read_count")
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.read_count = 0
+        # Whether the socket has input, and waits for its round.
+        self.is_queued = False
+        self.has_hung_up = False
+        # Whether deliveries to the client are suspended until its input has been read.
+        self.is_suspended = False
+
+
+@final
+class Parking:
+    """The active and the parked client sockets of one node."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self.active_max = ACTIVE_MAX
+        # The active connections by id, in the order in which they became active.
+        self._active: dict[int, Connection] = {}
+        # The sockets in the epoll set, by descriptor. A paused connection's socket is not in it.
+        self._watched: dict[int, ParkedSocket] = {}
+        self._epoll: Epoll | None = None
+        self._unread: deque[ParkedSocket] = deque()
+        self._hung_up: deque[ParkedSocket] = deque()
+        self._is_round_scheduled = False
+
+    def add(self, connection: Connection) -> None:
+        """Make a connection active, and park the oldest active one if there are too many."""
+        self._active[connection.id] = connection
+        if len(self._active) > self.active_max and hasattr(select, "epoll"):
+            self._park(self._active.pop(next(iter(self._active))))
+
+    def remove(self, connection: Connection) -> None:
+        """Forget a connection for good. If it was parked, nothing reads its socket any more."""
+        self._active.pop(connection.id, None)
+        self._unwatch(connection)
+        connection.parked = None
+
+    def pause(self, parked: ParkedSocket) -> None:
+        """Stop reading a parked socket until `resume` is called."""
+        # A pause can last as long as an alarm, so the client no longer counts as about to end.
+        self._resume_deliveries(parked)
+        if parked.has_hung_up:
+            self.remove(parked.connection)
+        else:
+            self._unwatch(parked.connection)
+
+    def resume(self, parked: ParkedSocket) -> None:
+        """Watch a parked socket. If the kernel refuses, return the socket to the event loop."""
+        descriptor = parked.connection.descriptor
+        try:
+            if self._epoll is None:
+                self._epoll = Epoll(self._runner.loop, self._poll)
+            self._epoll.register(descriptor)
+        except OSError:
+            self._unpark(parked.connection)
+        else:
+            self._watched[descriptor] = parked
+
+    def close(self) -> None:
+        """Close the epoll set, because all connections are being aborted."""
+        self._active.clear()
+        self._watched.clear()
+        if self._epoll is not None:
+            self._epoll.close()
+            self._epoll = None
+
+    def _park(self, connection: Connection) -> None:
+        transport = connection.transport()
+        if transport is None:
+            return
+        parked = connection.parked = ParkedSocket(connection)
+        if transport.is_reading():
+            transport.pause_reading()
+            self.resume(parked)
+
+    def _unpark(self, connection: Connection) -> None:
+        self.remove(connection)
+        _resume_transport(connection)
+
+    def _is_watched(self, parked: ParkedSocket) -> bool:
+        return self._watched.get(parked.connection.descriptor) is parked
+
+    def _unwatch(self, connection: Connection) -> None:
+        parked = connection.parked
+        if self._epoll is not None and parked is not None and self._is_watched(parked):
+            del self._watched[connection.descriptor]
+            self._epoll.unregister(connection.descriptor)
+
+    def _poll(self) -> None:
+        """Collect all new events, so that no dead client gets the messages that others return."""
+        assert self._epoll is not None
+        for descriptor, events in self._epoll.poll(len(self._watched)):
+            parked = self._watched.get(descriptor)
+            if parked is None or parked.has_hung_up:
+                continue
+            if events != EPOLLIN:
+                parked.has_hung_up = True
+                self._suspend_deliveries(parked)
+                self._hung_up.append(parked)
+            elif not parked.is_queued:
+                parked.is_queued = True
+                self._unread.append(parked)
+        if not self._is_round_scheduled:
+            self._run_round()
+
+    def _run_round(self) -> None:
+        self._is_round_scheduled = max(len(self._unread), len(self._hung_up)) > CALLS_PER_ROUND
+        if self._is_round_scheduled:
+            self._runner.loop.call_soon(self._run_round)
+            # Otherwise the first read could be a turn of its own.
+            self._runner.end_turn()
+        for _ in range(min(len(self._hung_up), CALLS_PER_ROUND)):
+            parked = self._hung_up.popleft()
+            if self._is_watched(parked):
+                self._unwatch(parked.connection)
+                _resume_transport(parked.connection)
+        closing_count = 0
+        for _ in range(min(len(self._unread), CALLS_PER_ROUND)):
+            parked = self._unread.popleft()
+            parked.is_queued = False
+            if self._is_watched(parked) and not parked.has_hung_up:
+                self._read(parked)
+                if self._unread and self._runner.is_ending(parked.connection.id):
+                    closing_count += 1
+        if closing_count >= MASS_CLOSE_MIN:
+            # Each message that they received from the closed ones would lose an attempt.
+            for parked in self._unread:
+                if not parked.is_suspended and self._is_watched(parked):
+                    self._suspend_deliveries(parked)
+
+    def _read(self, parked: ParkedSocket) -> None:
+        """Read a socket once.
+
+        The set is edge-triggered, but no input is left behind: a read that fills the buffer pauses
+        the connection, and `resume` then has the socket's state reported again.
+        """
+        connection = parked.connection
+        if connection.transport() is None:
+            return
+        self._resume_deliveries(parked)
+        try:
+            size = os.readv(connection.descriptor, [self._runner.read_buffer])
+        except OSError:
+            # Any error but EAGAIN is also reported as a hangup.
+            return
+        if size > 0:
+            connection.buffer_updated(size)
+        parked.read_count += 1
+        if parked.read_count >= READS_UNTIL_ACTIVE:
+            if self._is_watched(parked):
+                _resume_transport(connection)
+            self.remove(connection)
+            self.add(connection)
+
+    def _suspend_deliveries(self, parked: ParkedSocket) -> None:
+        parked.is_suspended = True
+        self._runner.suspend_deliveries(parked.connection.id, True)
+
+    def _resume_deliveries(self, parked: ParkedSocket) -> None:
+        if parked.is_suspended:
+            parked.is_suspended = False
+            self._runner.resume_deliveries(parked.connection.id)
+
+
+def _resume_transport(connection: Connection) -> None:
+    transport = connection.transport()
+    if transport is not None:
+        transport.resume_reading()
+
+
+@final
+class Epoll:
+    """An edge-triggered epoll set. The event loop calls `on_ready` while the set has events."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, on_ready: Callable[[], None]) -> None:
+        self._loop = loop
+        # The type stubs define epoll only on Linux.
+        self._epoll = getattr(select, "epoll")()  # noqa: B009
+        loop.add_reader(self._epoll.fileno(), on_ready)
+
+    def register(self, descriptor: int) -> None:
+        self._epoll.register(descriptor, EPOLLIN | EPOLLRDHUP | EPOLLET)
+
+    def unregister(self, descriptor: int) -> None:
+        # uvloop may have closed the socket already (connecting.py).
+        with suppress(OSError):
+            self._epoll.unregister(descriptor)
+
+    def poll(self, count_max: int) -> list[tuple[int, int]]:
+        """Return the descriptors that have new events, each with its flags."""
+        events: list[tuple[int, int]] = self._epoll.poll(0, max(1, count_max))
+        return events
+
+    def close(self) -> None:
+        self._loop.remove_reader(self._epoll.fileno())
+        self._epoll.close()

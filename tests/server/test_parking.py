@@ -1,0 +1,334 @@
+"""Parked sockets behave like the others, and only a limited number is read in each iteration."""
+
+import asyncio
+import select
+import socket
+import struct
+from contextlib import asynccontextmanager
+
+import pytest
+from pamqp import commands
+from pamqp.commands import Basic
+
+from amqbroker.server.connection import READ_BYTES, Connection
+from amqbroker.server.parking import READS_UNTIL_ACTIVE
+from amqbroker.server.protocol import ClientProtocol
+from amqbroker.server.runner import Runner
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND
+from amqbroker.wire.frames import HEARTBEAT_FRAME
+from tests.support.client import method, publish
+from tests.support.node import MemoryNode
+
+pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="parking needs epoll")
+
+COUNT = CALLS_PER_ROUND + 20
+CLOSE = method(0, commands.Connection.Close(200, "", 0, 0))
+CLOSE_OK = method(0, commands.Connection.CloseOk())
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def run(request):
+    """A function that runs a coroutine on each of the supported event loops."""
+    return pytest.importorskip(request.param).run
+
+
+def message(body):
+    return publish("", "q", body, persistent=False)
+
+
+async def read_nothing(*_):
+    return b""
+
+
+class Sockets:
+    """A runner on which the clients of an in-memory node have TCP sockets."""
+
+    def __init__(self, node):
+        self.node = node
+        self.runner = Runner(
+            node.node, lambda *_: None, read_nothing, lambda *_: None, lambda: node.now
+        )
+        self.runner.set_next_connection_id(10_000)
+        self.runner.parking.active_max = 1
+        self.connections, self.ends = [], []
+
+    async def attach(self, listener, ch):
+        node, runner = self.node, self.runner
+        far = socket.create_connection(listener.getsockname())
+        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        far.setblocking(False)
+        connection = Connection(runner)
+        await runner.loop.connect_accepted_socket(
+            lambda: ClientProtocol(connection), listener.accept()[0]
+        )
+        runner.parking.remove(connection)
+        del runner.connections[connection.id]
+        node.node.client_lost(connection.id, "", node.now)
+        connection.id = node.core_client(ch.peer).id
+        runner.connections[connection.id] = connection
+        runner.parking.add(connection)
+        self.connections.append(connection)
+        self.ends.append(far)
+
+    async def receive(self, index, wanted):
+        data = b""
+        while wanted not in data:
+            more = await self.runner.loop.sock_recv(self.ends[index], 65536)
+            assert more
+            data += more
+
+    def reset(self, index):
+        self.ends[index].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.ends[index].close()
+
+
+@asynccontextmanager
+async def parked(node, channels):
+    """Give each channel's client a parked socket. One further client is active."""
+    channels = [*channels, node.channel()]
+    sockets = Sockets(node)
+    async with asyncio.timeout(15):
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            for ch in channels:
+                await sockets.attach(listener, ch)
+        assert [each.parked is None for each in sockets.connections].count(True) == 1
+        try:
+            yield sockets
+        finally:
+            sockets.runner.abort()
+            for far in sockets.ends:
+                far.close()
+            await sockets.runner.wait_all_closed()
+
+
+async def until(is_done, measure=lambda: 0):
+    """Run the event loop until `is_done`. Return the most that `measure` grew in an iteration."""
+    largest = 0
+    while not is_done():
+        before = measure()
+        await asyncio.sleep(0)
+        largest = max(largest, measure() - before)
+    return largest
+
+
+def node_with_queue(count):
+    node = MemoryNode()
+    channels = [node.channel() for _ in range(count)]
+    channels[0].declare_queue("q", durable=False)
+    return node, channels, node.queue("q")
+
+
+def test_an_iteration_reads_one_round_of_parked_sockets_and_every_active_one(run):
+    node, channels, queue = node_with_queue(COUNT)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for far in sockets.ends:
+                far.send(message(b"m"))
+            largest = await until(lambda: queue.ready_count() == COUNT + 1, queue.ready_count)
+            assert largest == CALLS_PER_ROUND + 1
+
+    run(test())
+
+
+def test_an_iteration_notices_one_round_of_resets(run):
+    node, channels, _ = node_with_queue(COUNT)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for index in range(COUNT):
+                sockets.reset(index)
+            largest = await until(
+                lambda: len(sockets.runner.connections) == 1,
+                lambda: sum(each.transport() is None for each in sockets.connections),
+            )
+            assert largest == CALLS_PER_ROUND
+
+    run(test())
+
+
+@pytest.mark.parametrize("ending", ["eof", "reset", "connection.close"])
+def test_clients_that_end_together_get_no_requeued_messages(run, ending):
+    """Such a delivery would count as an attempt, and be lost without acknowledgements."""
+    node, channels, queue = node_with_queue(2 * CALLS_PER_ROUND + 20)
+    channels[0].fill("q", b"m")
+    for ch in channels:
+        ch.send(Basic.Consume(queue="q", no_ack=ch is not channels[0], nowait=True))
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for index, far in enumerate(sockets.ends[:-1]):
+                if ending == "reset":
+                    sockets.reset(index)
+                elif ending == "eof":
+                    far.close()
+                else:
+                    far.send(CLOSE)
+            await until(lambda: not queue.consumers.all)
+
+    run(test())
+    assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
+
+
+def test_a_client_that_was_read_after_many_closing_ones_gets_deliveries_again(run):
+    node, channels, _ = node_with_queue(2 * CALLS_PER_ROUND + 1)
+    channels[0].fill("q", b"returned")
+    for ch in channels[0], channels[-1]:
+        ch.send(Basic.Consume(queue="q", nowait=True))
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for far in sockets.ends[:-2]:
+                far.send(CLOSE)
+            sockets.ends[-2].send(HEARTBEAT_FRAME)
+            await sockets.receive(-2, b"returned")
+
+    run(test())
+
+
+def test_a_parked_client_that_half_closes_gets_close_ok(run):
+    node, channels, queue = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            sockets.ends[0].send(message(b"m") + CLOSE)
+            sockets.ends[0].shutdown(socket.SHUT_WR)
+            await sockets.receive(0, CLOSE_OK)
+            await until(lambda: len(sockets.runner.connections) == 1)
+
+    run(test())
+    assert queue.ready_count() == 1
+
+
+def test_input_before_a_reset_is_processed(run):
+    node, channels, queue = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            sockets.ends[0].send(message(b"m") * 100)
+            sockets.reset(0)
+            await until(lambda: len(sockets.runner.connections) == 1 and queue.ready_count() == 100)
+
+    run(test())
+
+
+def test_input_that_exceeds_a_read_is_not_left_in_the_socket(run):
+    node, channels, queue = node_with_queue(1)
+    count = 3 * READ_BYTES // 1000
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            data = message(bytes(1000)) * count
+            await sockets.runner.loop.sock_sendall(sockets.ends[0], data)
+            await until(lambda: queue.ready_count() == count)
+
+    run(test())
+
+
+def test_a_busy_client_takes_the_place_of_the_oldest_active_one(run):
+    node, channels, queue = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for count in range(1, READS_UNTIL_ACTIVE + 3):
+                is_parked = [each.parked is not None for each in sockets.connections]
+                assert is_parked == [count <= READS_UNTIL_ACTIVE, count > READS_UNTIL_ACTIVE]
+                sockets.ends[0].send(message(b"m"))
+                await until(lambda count=count: queue.ready_count() == count)
+            sockets.ends[1].send(CLOSE)
+            await sockets.receive(1, CLOSE_OK)
+
+    run(test())
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+def test_an_alarm_stops_the_reading_of_a_parked_socket_until_it_ends(run, hangs_up):
+    node, channels, queue = node_with_queue(1)
+    client = node.core_client(channels[0].peer)
+    node.measured(memory_is_low=True)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            runner, far = sockets.runner, sockets.ends[0]
+            far.send(message(b"1"))
+            if hangs_up:
+                far.shutdown(socket.SHUT_WR)
+            await until(lambda: runner.paused_connections)
+            # Otherwise a declaration of its exclusive queue would wait until the alarm ends.
+            assert not client.awaits_teardown()
+            reads = client.byte_counters.reads
+            if not hangs_up:
+                far.send(message(b"2"))
+            sockets.ends[1].send(CLOSE)
+            await sockets.receive(1, CLOSE_OK)
+            assert client.byte_counters.reads == reads
+            node.node.memory_measured(1, node.now)
+            runner.end_turn()
+            await until(lambda: queue.ready_count() == 2 - hangs_up)
+            far.close()
+            await until(lambda: client.id not in runner.connections)
+
+    run(test())
+
+
+def test_a_connection_that_is_parked_while_paused_is_read_only_after_the_pause(run):
+    node, channels, queue = node_with_queue(1)
+    node.measured(memory_is_low=True)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            runner, (first, second) = sockets.runner, sockets.connections
+            sockets.ends[1].send(message(b"1"))
+            await until(lambda: runner.paused_connections)
+            sockets.ends[1].send(message(b"2"))
+            while first.parked is not None:
+                sockets.ends[0].send(method(1, Basic.Qos()))
+                await sockets.receive(0, method(1, Basic.QosOk()))
+            assert second.parked is not None
+            assert len(node.broker.clients[second.id].pending_commands.commands) == 1
+            node.node.memory_measured(1, node.now)
+            runner.end_turn()
+            await until(lambda: queue.ready_count() == 2)
+
+    run(test())
+
+
+def test_a_parked_client_that_the_broker_closes_is_read_until_it_closes_too(run):
+    node, channels, _ = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            runner = sockets.runner
+            runner.administer(lambda broker: broker.clients[sockets.connections[0].id].finish())
+            assert await runner.loop.sock_recv(sockets.ends[0], 1) == b""
+            assert sockets.connections[0].transport().is_reading()
+            sockets.ends[0].close()
+            await until(lambda: len(runner.connections) == 1)
+
+    run(test())
+
+
+@pytest.mark.parametrize("has_epoll", [False, True])
+def test_a_socket_that_cannot_be_parked_stays_with_the_event_loop(run, monkeypatch, has_epoll):
+    node, channels, queue = node_with_queue(2)
+
+    def refuse():
+        raise OSError("too many open files")
+
+    async def test():
+        sockets = Sockets(node)
+        monkeypatch.setattr(select, "epoll", refuse)
+        if not has_epoll:
+            monkeypatch.delattr(select, "epoll")
+        async with asyncio.timeout(15):
+            with socket.create_server(("127.0.0.1", 0)) as listener:
+                for ch in channels:
+                    await sockets.attach(listener, ch)
+            for far in sockets.ends:
+                far.send(message(b"m"))
+                far.close()
+            await sockets.runner.wait_all_closed()
+        sockets.runner.abort()
+
+    run(test())
+    assert queue.ready_count() == 2
