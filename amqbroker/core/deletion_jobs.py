@@ -1,4 +1,4 @@
-"""The job that deletes a queue or an exchange with many bindings (see deletions.py).
+"""The job that deletes a queue or an exchange with many bindings or partitions (see deletions.py).
 
 The conditions of a queue's deletion are checked once, before its job starts. They remain true,
 because new consumers wait for the job, and a queue that must be empty refuses messages.
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.audit import BROKER, DELETE_QUEUE
 from amqbroker.core.names import exchange_resource, queue_resource
-from amqbroker.core.partitions import delete_exchange
+from amqbroker.core.partitions import partitions_of
 from amqbroker.core.vhost import UNBINDS_PER_TURN, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 # The work units charged to the turn for removing a binding.
 UNBIND_COST: Final = 2
+# The work of deleting an empty partition, and the number of its messages that cost one more unit.
+PARTITION_COST: Final = 16
+MESSAGES_PER_UNIT: Final = 16
 
 
 def may_delete(broker: Broker) -> bool:
@@ -101,7 +104,6 @@ class DestinationDeletion(Deletion):
     def step(self, work_max: int) -> None:
         broker, vhost, target = self.broker, self.vhost, self.target
         self.record_intent()
-        broker.turn.add_work(UNBIND_COST * UNBINDS_PER_TURN)
         if isinstance(target, Queue):
             if not vhost.unbind_queue_batch(target):
                 self.message_count, _ = broker.delete_queue(vhost, target)
@@ -109,8 +111,21 @@ class DestinationDeletion(Deletion):
                     broker.events.record_removal(
                         DELETE_QUEUE, BROKER, vhost.name, target, self.message_count, self._reason
                     )
-        elif not vhost.unbind_exchange_batch(target):
-            delete_exchange(broker, vhost, target)
+        elif not vhost.unbind_exchange_batch(target) and self._delete_partitions(target):
+            vhost.remove_exchange(target)
+        broker.turn.add_work(UNBIND_COST * UNBINDS_PER_TURN)
+
+    def _delete_partitions(self, exchange: Exchange) -> bool:
+        """Delete one batch of partitions, and return whether the exchange fits into it too."""
+        # Without an intent the exchange still routes, and would move keys to other partitions.
+        is_paced = self.vhost.is_deleting(exchange)
+        work = 0
+        for queue in partitions_of(self.vhost, exchange):
+            if is_paced and (work >= UNBINDS_PER_TURN or self.vhost.unbind_queue_batch(queue)):
+                return False
+            work += _partition_work(self.vhost, queue)
+            self.broker.delete_queue(self.vhost, queue)
+        return True
 
     def describe(self) -> str:
         if isinstance(self.target, Queue):
@@ -149,6 +164,28 @@ def pace_queue_deletion(
     if if_empty and broker.cluster is None:
         queue.set_closed(True)
     return start_deletion(broker, vhost, queue, reason)
+
+
+def pace_exchange_deletion(
+    broker: Broker, vhost: VirtualHost, exchange: Exchange
+) -> DestinationDeletion | None:
+    """Return the job that deletes a large exchange, starting it if necessary.
+
+    Return None if the caller must use `delete_exchange` instead.
+    """
+    if not may_delete(broker):
+        return None
+    work = exchange.binding_count()
+    if may_record_intent(broker):
+        work += vhost.binding_count_to(destination_of(exchange))
+        work += sum([_partition_work(vhost, queue) for queue in partitions_of(vhost, exchange)])
+    return start_deletion(broker, vhost, exchange) if work > UNBINDS_PER_TURN else None
+
+
+def _partition_work(vhost: VirtualHost, queue: Queue) -> int:
+    """Estimate the cost of deleting a partition, in units of removing a binding."""
+    work = PARTITION_COST + vhost.binding_count_of(queue) + len(queue.consumers.all)
+    return work + int(queue.waiting_count()) // MESSAGES_PER_UNIT
 
 
 def is_being_deleted(broker: Broker, vhost: VirtualHost, target: Queue | Exchange) -> bool:

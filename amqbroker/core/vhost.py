@@ -385,22 +385,25 @@ class VirtualHost(QueueHost):
         return position
 
     def unbind_exchange_batch(self, source: Exchange) -> bool:
-        """Remove one batch of an exchange's bindings if there are too many to delete in one turn.
+        """Remove one batch of the bindings from or to an exchange, if they are too many for a turn.
 
         Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
         if source.binding_count() <= UNBINDS_PER_TURN:
-            return False
+            return self.unbind_destination_batch(Destination(EXCHANGE, source.name))
         for binding in source.some_bindings(UNBINDS_PER_TURN):
             self.unbind(source, binding)
         return True
 
     def unbind_queue_batch(self, queue: Queue) -> bool:
-        """Remove one batch of a queue's bindings if there are too many to delete in one turn.
+        """Apply `unbind_destination_batch` to a queue."""
+        return self.unbind_destination_batch(Destination(QUEUE, queue.name))
+
+    def unbind_destination_batch(self, destination: Destination) -> bool:
+        """Remove one batch of the bindings to a destination if there are too many for one turn.
 
         Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
-        destination = Destination(QUEUE, queue.name)
         counts = self._binding_counts.get(destination)
         if counts is None or sum(islice(counts.values(), UNBINDS_PER_TURN + 1)) <= UNBINDS_PER_TURN:
             return False
@@ -416,7 +419,11 @@ class VirtualHost(QueueHost):
 
     def binding_count_of(self, queue: Queue) -> int:
         """Return the number of bindings to a queue."""
-        counts = self._binding_counts.get(Destination(QUEUE, queue.name))
+        return self.binding_count_to(Destination(QUEUE, queue.name))
+
+    def binding_count_to(self, destination: Destination) -> int:
+        """Return the number of bindings to a queue or an exchange."""
+        counts = self._binding_counts.get(destination)
         return 0 if counts is None else sum(counts.values())
 
     def _remove_bindings_to(

@@ -65,7 +65,7 @@ class Destination:
 class Binding:
     """A binding from an exchange to a destination. `serial` increases with each new binding."""
 
-    __slots__ = ("arguments", "destination", "key", "serial")
+    __slots__ = ("arguments", "destination", "is_repeat", "key", "serial")
 
     def __init__(
         self, destination: Destination, key: str, arguments: Table, serial: int = 0
@@ -74,6 +74,8 @@ class Binding:
         self.key = key
         self.arguments = arguments
         self.serial = serial
+        # Whether the exchange already had a binding to this destination when this one was added.
+        self.is_repeat = False
 
 
 def freeze(value: object, depth: i64 = 0) -> object:
@@ -138,10 +140,13 @@ class Bucket:
     def destinations(self) -> list[Destination]:
         """Return a new list of the distinct destinations, in binding order."""
         if self._cached_destinations is None:
-            distinct: dict[Destination, None] = {}
+            found: list[Destination] = []
+            has_repeats = False
             for binding in self.bindings.values():
-                distinct[binding.destination] = None
-            self._cached_destinations = list(distinct)
+                found.append(binding.destination)
+                has_repeats = has_repeats or binding.is_repeat
+            # Hashing 100,000 destinations takes longer than all the rest of their routing.
+            self._cached_destinations = list(dict.fromkeys(found)) if has_repeats else found
         return self._cached_destinations.copy()
 
 
@@ -223,6 +228,7 @@ class Exchange:
         elif identity in by_identity:
             return False
         binding = Binding(destination, key, arguments, self._next_serial)
+        binding.is_repeat = len(by_identity) > 0
         self._next_serial += 1
         by_identity[identity] = self._by_serial[binding.serial] = binding
         self._added(binding)

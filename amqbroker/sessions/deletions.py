@@ -14,10 +14,9 @@ from amqbroker.core.deletion_jobs import (
     DestinationDeletion,
     is_being_deleted,
     may_delete,
+    pace_exchange_deletion,
     pace_queue_deletion,
-    start_deletion,
 )
-from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import audit
@@ -28,13 +27,12 @@ if TYPE_CHECKING:
 
 
 def start_if_large(channel: Channel, target: Queue | Exchange, *, if_empty: bool = False) -> None:
-    """Start a job and raise TurnExhausted if `target` has too many bindings for one turn."""
+    """Start a job and raise TurnExhausted if `target` is too large to delete in one turn."""
     broker, vhost = channel.client.broker, channel.vhost
-    job: DestinationDeletion | None = None
     if isinstance(target, Queue):
         job = pace_queue_deletion(broker, vhost, target, if_empty=if_empty)
-    elif target.binding_count() > UNBINDS_PER_TURN and may_delete(broker):
-        job = start_deletion(broker, vhost, target)
+    else:
+        job = pace_exchange_deletion(broker, vhost, target)
     if job is not None:
         request = RequestedDeletion(channel, job)
         broker.cleanup.requested_deletions[id(channel)] = request

@@ -194,3 +194,18 @@ def test_wall_ms_reads_the_clock_on_every_call() -> None:
     assert broker.wall_ms() == 2_500
     broker.turn.wall_clock.source = iter([1_002.5, 1_000.25]).__next__
     assert [broker.wall_ms(), broker.wall_ms()] == [1_002_500, 1_000_250]
+
+
+def test_a_turn_creates_a_limited_number_of_a_connections_queues(node, ch):
+    """Creating a queue costs much more than the method that asks for it."""
+    node.paused = True
+    for number in range(300):
+        ch.send(Queue.Declare(queue=f"q{number}", nowait=True))
+    node.hand_over()
+    counts = [0, len(node.vhost().queues)]
+    while node.node.has_work():
+        node.node.end_turn(node.now)
+        counts.append(len(node.vhost().queues))
+    node.paused = False
+    assert counts[-1] == 300
+    assert max(map(int.__sub__, counts[1:], counts)) <= 100

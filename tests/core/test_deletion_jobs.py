@@ -1,9 +1,11 @@
-"""Every way to delete a queue removes its bindings in batches."""
+"""Deleting a queue or an exchange removes its bindings and partitions in batches."""
 
 import pytest
-from pamqp.commands import Basic, Queue
+from pamqp.commands import Basic, Exchange, Queue
 
+from amqbroker.core.deletion_jobs import MESSAGES_PER_UNIT, PARTITION_COST
 from amqbroker.core.vhost import UNBINDS_PER_TURN
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.versions import run_version
@@ -78,6 +80,90 @@ def test_queues_that_expire_together_are_deleted_within_the_work_budget(node):
     assert 0 < 600 - len(node.vhost().queues) <= 256
     node.advance(3)
     assert not node.vhost().queues
+
+
+def declare_partitions(ch, count):
+    ch.declare_exchange("x", "x-consistent-hash", durable=True, arguments={"x-partitions": count})
+
+
+def counts_during_deletion(node, ch, count):
+    """Delete the exchange "x", and return the values of `count()` between the turns."""
+    counts = [count()]
+    node.paused = True
+    ch.send(Exchange.Delete(exchange="x"))
+    node.hand_over()
+    while "x" in node.vhost().exchanges:
+        counts.append(count())
+        node.node.end_turn(node.now)
+    node.paused = False
+    ch.expect(Exchange.DeleteOk)
+    return [*counts, count()]
+
+
+def largest_drop(counts):
+    assert counts[-1] == 0
+    return max(map(int.__sub__, counts, counts[1:]))
+
+
+def test_partitions_are_deleted_in_batches(node, ch):
+    declare_partitions(ch, 300)
+    counts = counts_during_deletion(node, ch, lambda: len(node.vhost().queues))
+    assert largest_drop(counts) <= UNBINDS_PER_TURN // PARTITION_COST
+
+
+def test_a_batch_has_fewer_partitions_if_they_hold_messages(node, ch):
+    declare_partitions(ch, 110)
+    for number in range(110):
+        ch.fill(f"x-{number}", *[b""] * 2 * MESSAGES_PER_UNIT)
+    counts = counts_during_deletion(node, ch, lambda: len(node.vhost().queues))
+    assert largest_drop(counts) < 110
+
+
+def test_the_bindings_of_a_partition_are_removed_in_batches(node, ch):
+    declare_partitions(ch, 2)
+    source = node.vhost().exchanges["amq.direct"]
+    for number in range(BINDING_COUNT):
+        node.vhost().bind(source, Binding(Destination(QUEUE, "x-1"), str(number), {}))
+    assert largest_drop(counts_during_deletion(node, ch, source.binding_count)) <= UNBINDS_PER_TURN
+
+
+def test_the_bindings_to_an_exchange_are_removed_in_batches(node, ch):
+    ch.declare_exchange("x", "direct")
+    source = node.vhost().exchanges["amq.direct"]
+    for number in range(BINDING_COUNT):
+        node.vhost().bind(source, Binding(Destination(EXCHANGE, "x"), str(number), {}))
+    assert largest_drop(counts_during_deletion(node, ch, source.binding_count)) == UNBINDS_PER_TURN
+
+
+def delete_some_partitions(node, ch):
+    declare_partitions(ch, 300)
+    node.paused = True
+    ch.send(Exchange.Delete(exchange="x"))
+    node.hand_over()
+    node.node.end_turn(node.now)
+    assert 0 < len(node.vhost().queues) < 300
+
+
+def test_a_restarted_broker_deletes_the_remaining_partitions(node, ch):
+    delete_some_partitions(node, ch)
+    assert node._write_journal()
+    node.paused = False
+    node.restart(clean=False)
+    assert not node.vhost().queues
+    assert "x" not in node.vhost().exchanges
+
+
+def test_a_partly_deleted_exchange_routes_nothing_and_is_redeclared_whole(node, ch):
+    publisher, declarer = node.channel(), node.channel()
+    delete_some_partitions(node, ch)
+    publisher.publish(exchange="x", key="k")
+    arguments = {"x-partitions": 300}
+    declarer.send(Exchange.Declare(0, "x", "x-consistent-hash", durable=True, arguments=arguments))
+    node.hand_over()
+    node.paused = False
+    publisher.expect_channel_close(404)
+    declarer.expect(Exchange.DeclareOk)
+    assert len(node.vhost().queues) == node.vhost().exchanges["x"].binding_count() == 300
 
 
 def cluster_led_by(leader, version="", **options):
