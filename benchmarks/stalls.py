@@ -32,9 +32,9 @@ from _testbed import builds
 from management import LOGIN, Ports
 from many import cpu_seconds
 from pamqp import base
-from pamqp.commands import Basic, Exchange, Queue
+from pamqp.commands import Basic, Channel, Exchange, Queue, Tx
 
-from tests.support.client import CHANNEL, Client, method, nack_frame, publish
+from tests.support.client import CHANNEL, Client, ack_frame, method, nack_frame, publish
 from tests.support.process import BrokerProcess
 
 TIMEOUT_S = 900
@@ -206,20 +206,24 @@ def connections(run: Run, count: int) -> None:
     with ThreadPoolExecutor(CONNECTING_THREADS) as pool:
         clients = list(pool.map(connect, range(count)))
 
-    def drop_all() -> None:
-        # A suspended broker sees all the closed sockets at once.
+    def at_once(action: Callable[[Client], object]) -> None:
+        # A suspended broker finds all the sockets ready when it continues.
         run.broker.send_signal(signal.SIGSTOP)
         for client in clients:
-            client.drop()
+            action(client)
         run.broker.send_signal(signal.SIGCONT)
+
+    def publish_all() -> None:
+        unroutable = message("nowhere")
+        at_once(lambda client: client.send(unroutable))
 
     run.measure("one message to all", lambda: send(run.client, [message("", "amq.fanout")]))
     run.measure("delete a shared queue", lambda: run.client.call(Queue.Delete(queue="deleted")))
+    run.measure("all publish", publish_all)
     run.measure("disk alarm", lambda: run.broker.control("set_disk_free_limit", "1000000GB"))
-    for client in clients:
-        client.send(message("nowhere"))
+    run.measure("all publish during the alarm", publish_all)
     run.measure("end of the alarm", lambda: run.broker.control("set_disk_free_limit", "1MB"))
-    run.measure("all disconnect", drop_all)
+    run.measure("all disconnect", lambda: at_once(Client.drop))
 
 
 def held(run: Run, count: int) -> None:
@@ -266,6 +270,43 @@ def bindings(run: Run, count: int) -> None:
     run.measure("delete the exchange", lambda: run.client.call(Exchange.Delete(0, "x")))
 
 
+def partitions(run: Run, count: int) -> None:
+    """Delete an exchange with full partitions, and one to which many bindings lead."""
+    client = run.client
+    arguments = {"x-partitions": 1000}
+    partitioned = Exchange.Declare(0, "p", "x-consistent-hash", durable=True, arguments=arguments)
+    run.measure("declare 1,000 partitions", lambda: client.call(partitioned))
+    send(client, (message(str(i), "p") for i in range(count)))
+    run.measure("delete the partitions", lambda: client.call(Exchange.Delete(0, "p")))
+    send(client, [Exchange.Declare(0, "x", durable=True, nowait=True)])
+    send(client, (Exchange.Bind(0, "x", "amq.direct", f"k{i}", True) for i in range(count)))
+    run.measure("delete a bound exchange", lambda: client.call(Exchange.Delete(0, "x")))
+
+
+def consumers(run: Run, count: int) -> None:
+    """Close a channel that has many consumers."""
+    send(run.client, (declare(f"q{i}") for i in range(count)))
+    for title, queue_count in (("one queue", 1), ("a queue each", count)):
+        client = run.connect()
+        send(client, (Basic.Consume(0, f"q{i % queue_count}", nowait=True) for i in range(count)))
+        close = Channel.Close(200, "", 0, 0)
+        run.measure(f"close, {title}", lambda client=client, close=close: client.call(close))
+        client.drop()
+
+
+def transactions(run: Run, count: int) -> None:
+    """Roll back and commit large transactions."""
+    send(run.client, [declare("q"), message("q") * count])
+    worker = run.hold("q", count)
+    worker.call(Tx.Select())
+    send(worker, [ack_frame(count, True)])
+    run.measure("roll back acknowledgements", lambda: worker.call(Tx.Rollback()))
+    send(worker, [message("q") * count])
+    run.measure("roll back publishes", lambda: worker.call(Tx.Rollback()))
+    send(worker, [ack_frame(count, True), message("q") * count])
+    run.measure("commit both", lambda: worker.call(Tx.Commit()))
+
+
 def shovels(run: Run, count: int) -> None:
     """Add local shovels one by one."""
 
@@ -288,6 +329,9 @@ SCENARIOS = {
     "held": (held, 1_000_000),
     "blocked": (blocked, 1_000_000),
     "bindings": (bindings, 200_000),
+    "partitions": (partitions, 200_000),
+    "consumers": (consumers, 30_000),
+    "transactions": (transactions, 1_000_000),
     "shovels": (shovels, 2_000),
 }
 

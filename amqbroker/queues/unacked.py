@@ -257,15 +257,17 @@ class UnackedDeliveries:
         self._restart_paging(0)
 
     def restore(self, entries: list[QueueEntry]) -> None:
-        """Make entries outstanding again after a transaction is rolled back."""
-        merged = self.entries() + entries
-        merged.sort(key=delivery_tag_of)
+        """Make entries outstanding again after a transaction is rolled back. The list is reused."""
+        if not entries:
+            return
+        entries.extend(self.entries())
+        sort_by_tag(entries)
         for entry in entries:
             entry.outstanding = True
-        self._entries = merged
+        self._entries = entries
         self._head = 0
         self._restart_paging(0)
-        self.count = len(merged)
+        self.count = len(entries)
 
     def _take_range(self, end: i64) -> list[QueueEntry]:
         taken: list[QueueEntry] = []
@@ -356,6 +358,16 @@ def make_hole(taken: QueueEntry) -> QueueEntry:
 def delivery_tag_of(entry: QueueEntry) -> int:
     """Return an entry's delivery tag, as a sort key."""
     return entry.delivery_tag
+
+
+def sort_by_tag(entries: list[QueueEntry]) -> None:
+    """Sort entries by delivery tag. Checking their order is much faster, and usually suffices."""
+    previous: i64 = 0
+    for entry in entries:
+        if entry.delivery_tag < previous:
+            entries.sort(key=delivery_tag_of)
+            return
+        previous = entry.delivery_tag
 
 
 def clear_global_prefetch_flags(entries: list[QueueEntry]) -> i64:

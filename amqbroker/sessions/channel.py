@@ -435,6 +435,11 @@ class Channel(Holder):
         settled = slices_of(self.transaction.settled_entries())
         return chain(self.unacked.paging_slices(cutoffs), settled)
 
+    def roll_back(self, transaction: Transaction) -> None:
+        """Discard a transaction's publishes, and make its deliveries unacknowledged again."""
+        transaction.discard_publishes(self.client.broker.turn)
+        self.unacked.restore(transaction.settled_entries())
+
     def release_entries(self) -> None:
         self.unacked.take_all()
         self.transaction = None
@@ -460,14 +465,15 @@ class Channel(Holder):
         self.confirms = None
         self.publisher = None
         if self.transaction is not None and not self.transaction.commit_started:
-            self.unacked.restore(self.transaction.settled_entries())
+            self.roll_back(self.transaction)
             self.transaction = None
         for watch in list(self.ack_watches.values()):
             watch.end()
         consumers = list(self.consumers.values())
         self.consumers = {}
         self.detached_consumers = {}
-        for consumer in consumers:
+        # The newest consumer of a queue leaves it in constant time.
+        for consumer in reversed(consumers):
             consumer.leave()
         # Delete auto-delete queues before requeueing, so that their messages are dropped with the
         # queue instead of being dead-lettered.

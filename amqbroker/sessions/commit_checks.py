@@ -145,11 +145,24 @@ def _without_duplicates(
 
 
 def _group_publishes(channel: Channel, transaction: Transaction) -> list[CommitPart]:
-    """Group the transaction's publishes by target queue."""
+    """Group the transaction's publishes by target queue.
+
+    A single node needs only the queues that may refuse a message.
+    """
+    needs_all = channel.client.broker.cluster is not None
     by_queue: dict[int, CommitPart] = {}
+    route: list[Queue] | None = None
+    parts: list[CommitPart] = []
     for publish in transaction.publishes:
-        for queue in current_targets(channel, publish):
-            _part_for_queue(by_queue, queue).messages.append(publish.message)
+        if publish.queues is not route:
+            route = publish.queues
+            parts = [
+                _part_for_queue(by_queue, queue)
+                for queue in current_targets(channel, publish)
+                if needs_all or queue.rules.may_refuse()
+            ]
+        for part in parts:
+            part.messages.append(publish.message)
     return list(by_queue.values())
 
 

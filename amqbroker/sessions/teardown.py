@@ -40,7 +40,7 @@ class RequeueJob(Work):
             self._update_left_queues(work_max)
             if channel.transaction is not None:
                 if not apply_commit(channel, channel.transaction):
-                    channel.unacked.restore(channel.transaction.settled_entries())
+                    channel.roll_back(channel.transaction)
                 channel.transaction = None
         except TurnExhausted:
             pass

@@ -9,6 +9,7 @@ from amqbroker.queues.entry import QueueEntry
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.turn import Turn
 
 # The possible outcomes of settling a delivery.
 ACK: Final = 0
@@ -24,16 +25,21 @@ ACCEPTED: Final = 1
 QUEUE_FULL: Final = 2
 DELIVERY_REVOKED: Final = 3
 
+# Freeing a buffered publish costs as much as dropping this many references (queues/disposal.py).
+REFERENCES_PER_PUBLISH: Final = 4
+
 
 @final
 class BufferedPublish:
     """A message published in a transaction, and the queues it was routed to when it arrived."""
 
-    __slots__ = ("message", "queues")
+    __slots__ = ("is_remainder", "message", "queues")
 
-    def __init__(self, message: Message, queues: list[Queue]) -> None:
+    def __init__(self, message: Message, queues: list[Queue], is_remainder: bool = False) -> None:
         self.message = message
         self.queues = queues
+        # Whether the commit has already enqueued the message in other queues.
+        self.is_remainder = is_remainder
 
 
 @final
@@ -91,5 +97,13 @@ class Transaction:
             last.entries.extend(entries)
 
     def settled_entries(self) -> list[QueueEntry]:
-        """Return all deliveries that the commit will settle."""
-        return [entry for settlement in self.settlements for entry in settlement.entries]
+        """Return a new list of all deliveries that the commit will settle."""
+        entries: list[QueueEntry] = []
+        for settlement in self.settlements:
+            entries.extend(settlement.entries)
+        return entries
+
+    def discard_publishes(self, turn: Turn) -> None:
+        """Drop the unapplied publishes. Many of them are freed over several turns."""
+        turn.disposal.add(self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH, turn.now)
+        self.publishes = []

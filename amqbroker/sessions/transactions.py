@@ -32,8 +32,9 @@ from amqbroker.errors import journal_failed_error, partial_commit_error, precond
 from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.unacked import delivery_tag_of
+from amqbroker.queues.unacked import sort_by_tag
 from amqbroker.sessions.commit_checks import check, current_targets
+from amqbroker.sessions.fan_out import QUEUES_PER_TURN
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE
 from amqbroker.sessions.settled_jobs import LeaderWait, SettledJobs
@@ -141,7 +142,7 @@ def _begin_commit(channel: Channel, transaction: Transaction) -> None:
     transaction.commit_started = True
     transaction.publishes.reverse()
     for settlement in transaction.settlements:
-        settlement.entries.sort(key=delivery_tag_of)
+        sort_by_tag(settlement.entries)
     transaction.advances_name = broker.cluster is None and _settles_for_a_name(transaction)
     if transaction.is_atomic:
         broker.journal.hold()
@@ -212,6 +213,13 @@ def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64
 
 def _apply_publish(channel: Channel, transaction: Transaction, publish: BufferedPublish) -> None:
     queues = current_targets(channel, publish)
+    if publish.is_remainder and not queues:
+        return
+    if len(queues) > QUEUES_PER_TURN and channel.client.broker.cluster is None:
+        for start in reversed(range(QUEUES_PER_TURN, len(queues), QUEUES_PER_TURN)):
+            remainder = queues[start : start + QUEUES_PER_TURN]
+            transaction.publishes.append(BufferedPublish(publish.message, remainder, True))
+        queues = queues[:QUEUES_PER_TURN]
     expect_expiry(publish.message, queues)
     if may_have_hidden_headers(publish.message.header):
         for queue in queues:
@@ -221,12 +229,12 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     transaction.position = max(transaction.position, position)
     if position == REFUSED:
         transaction.has_refused_publish = True
-        transaction.publishes = []
+        transaction.discard_publishes(channel.client.broker.turn)
 
 
 def rollback(channel: Channel, frame: Frame) -> None:
     """Handle tx.rollback. Deliveries settled in the transaction become unacknowledged again."""
-    channel.unacked.restore(_require_transaction(channel).settled_entries())
+    channel.roll_back(_require_transaction(channel))
     channel.transaction = Transaction()
     channel.send(m.TxRollbackOk())
 

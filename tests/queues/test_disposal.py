@@ -3,12 +3,13 @@
 import weakref
 
 import pytest
-from pamqp.commands import Basic, Queue
+from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.disposal import REFERENCES_PER_BATCH, Disposal
 from amqbroker.queues.groups import MessageGroup
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.sessions.transaction_buffer import REFERENCES_PER_PUBLISH
 from amqbroker.timers import Timers
 
 GROUPS = 20
@@ -64,3 +65,17 @@ def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_fr
             worker.call(Basic.Consume(queue="q", consumer_tag=tag), Basic.ConsumeOk)
     ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
     assert [consumer.tag for (consumer,) in disposal.batches] == list("zyab")
+
+
+def test_the_publishes_of_a_large_rollback_are_freed_in_batches(node, ch):
+    disposal = node.broker.turn.disposal
+    disposal.references_per_batch = 2 * REFERENCES_PER_PUBLISH
+    ch.declare_queue("q")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    for _ in range(5):
+        ch.publish(key="q")
+    ch.call(Tx.Rollback(), Tx.RollbackOk)
+    assert [len(batch) for batch in disposal.batches] == [2, 2, 1]
+    node.advance(0.1)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert (disposal.batches, ch.get_bodies("q")) == ([], [])

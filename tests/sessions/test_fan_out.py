@@ -1,7 +1,7 @@
 """A message for thousands of queues is enqueued over several turns."""
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Tx
 
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management import actions
@@ -96,3 +96,23 @@ def test_the_message_expires_in_a_queue_that_was_served_before_its_turn(node, ch
     finish(node)
     node.advance(2)
     assert message_count(node) == 0
+
+
+@pytest.mark.parametrize("deletes_last", [False, True])
+def test_a_commit_enqueues_a_message_over_several_turns(node, ch, deletes_last):
+    bind_queues(node)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.publish(b"first", exchange="amq.fanout", properties=PERSISTENT, mandatory=True)
+    ch.publish(b"second", key="q0", properties=PERSISTENT)
+    node.broker.turn.work_max = QUEUES_PER_TURN
+    node.paused = True
+    ch.send(Tx.Commit())
+    node.hand_over()
+    assert message_count(node) == QUEUES_PER_TURN
+    if deletes_last:
+        node.broker.delete_queue(node.vhost(), node.queue(LAST))
+    finish(node)
+    ch.expect(Tx.CommitOk)
+    assert message_count(node) == COUNT + 1 - deletes_last
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q0") == [b"first", b"second"]
