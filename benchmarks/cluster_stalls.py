@@ -9,6 +9,9 @@ The channels are on node b, and each has a consumer that holds one unacknowledge
 A pause is the CPU time that a node's event loop uses between a basic.qos on an otherwise idle
 connection and its reply, so it hardly depends on the load of the machine. It can span several
 iterations of the loop. Requests are 5 ms apart, so a pause can be reported up to 5 ms too short.
+A node that was frozen reads no client's requests until it has rejoined, so it is sent pings on its
+control socket instead.
+
 Needs Linux. On a busy machine, run this as root, so that the requests have real-time priority.
 """
 
@@ -34,6 +37,7 @@ from pamqp import commands
 from pamqp.common import FieldTable
 
 from amqbroker.cli.client import ControlClient
+from amqbroker.cluster.definitions.log import RECENT_ENTRIES_MAX
 from tests.support.client import Client, ClientError, method, publish
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.polling import wait_until
@@ -83,10 +87,10 @@ class Probe:
         other.close()
 
     @contextmanager
-    def watching(self, node: BrokerProcess) -> Iterator[list[float]]:
+    def watching(self, node: BrokerProcess, *, pings: bool) -> Iterator[list[float]]:
         """Collect a node's pauses until the block ends or the node closes the connection."""
         pauses = [0.0]
-        self._pipe.send((node.port, node.pid))
+        self._pipe.send((node.port, node.pid, node.data_dir if pings else None))
         self._pipe.recv()
         yield pauses
         self._pipe.send(None)
@@ -98,15 +102,19 @@ class Probe:
             os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
         while True:
             try:
-                port, pid = pipe.recv()
+                port, pid, data_dir = pipe.recv()
             except EOFError:
                 return
             client, pauses = Client(port, timeout_s=TIMEOUT_S), []
             pipe.send(None)
-            with suppress(ClientError, OSError):
+            with suppress(ClientError, OSError), ExitStack() as stack:
+                control = data_dir and stack.enter_context(ControlClient(data_dir, TIMEOUT_S))
                 while not pipe.poll(PROBE_INTERVAL_S):
                     before = main_thread_cpu_s(pid)
-                    client.call(commands.Basic.Qos())
+                    if control:
+                        control.ask("ping", {})
+                    else:
+                        client.call(commands.Basic.Qos())
                     pauses.append(main_thread_cpu_s(pid) - before)
             client.drop()
             pipe.recv()
@@ -125,7 +133,6 @@ class Scenario:
     def steps(self) -> dict[str, tuple[Callable[[], object], list[BrokerProcess]]]:
         """Return each operation and the nodes on which it is measured, by name."""
         a, b, c = self.nodes
-        # A node that was frozen is not measured: it reads no requests until it has rejoined.
         return {
             "declare the queues": (lambda: import_queues(a, 0, self._queue_count), [a, b, c]),
             "start the consumers": (self.start_consumers, [a, b, c]),
@@ -134,9 +141,10 @@ class Scenario:
             "rebalance": (self.rebalance, [a, b, c]),
             "drain c": (lambda: self.drain(c), [a, b, c]),
             "rebalance again": (self.rebalance, [a, b, c]),
-            "c freezes and resumes": (lambda: self.freeze(c), [a, b]),
-            "b freezes and resumes": (lambda: self.freeze(b), [a, c]),
+            "c freezes and resumes": (lambda: self.freeze(c), [a, b, c]),
+            "b freezes and resumes": (lambda: self.freeze(b), [a, b, c]),
             "one message to each queue": (self.publish_to_each, [a, b, c]),
+            "c freezes and needs a snapshot": (lambda: self.outdate(c), [a, b, c]),
             "kill the controller a": (self.kill_controller, [b, c]),
             "a returns": (a.start_serving, [b, c]),
             "all clients disconnect": (self.drop_clients, [a, b, c]),
@@ -207,6 +215,16 @@ class Scenario:
         time.sleep(FREEZE_S)
         node.send_signal(signal.SIGCONT)
 
+    def outdate(self, node: BrokerProcess) -> None:
+        """Freeze a node until it has missed more commits than the controller keeps."""
+        node.send_signal(signal.SIGSTOP)
+        client = Client(self.nodes[0].port, timeout_s=TIMEOUT_S)
+        for number in range(RECENT_ENTRIES_MAX + 1):
+            client.call(commands.Exchange.Declare(0, f"exchange-{number}"))
+        client.close()
+        self.settle([each for each in self.nodes if each is not node])
+        node.send_signal(signal.SIGCONT)
+
     def block_messages(self) -> None:
         """Fill a quorum queue with one message group, whose first message a consumer holds."""
         client = Client(self.nodes[1].port, timeout_s=TIMEOUT_S)
@@ -256,10 +274,11 @@ def measure(installed: Installed, queue_count: int, channel_count: int) -> dict[
         for name, (operation, nodes) in scenario.steps().items():
             before = sum(map(loop_cpu_s, nodes))
             with ExitStack() as stack:
-                pauses = {
-                    names[node]: stack.enter_context(probes[names[node]].watching(node))
-                    for node in nodes
-                }
+                pauses = {}
+                for node in nodes:
+                    is_frozen = name.startswith(f"{names[node]} freezes")
+                    probe = probes[names[node]].watching(node, pings=is_frozen)
+                    pauses[names[node]] = stack.enter_context(probe)
                 operation()
                 scenario.settle(nodes)
             found[name] = {

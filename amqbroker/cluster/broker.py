@@ -18,15 +18,25 @@ from amqbroker.core.orphans import drop_orphans, move_orphans_to_lost_and_found
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.placement import REMOTE_LEADER, read_placement
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.settings import read_settings
 from amqbroker.queues.streams.stream import mark_directory
-from amqbroker.queues.types import type_of
+from amqbroker.queues.types import QueueType, type_of
 from amqbroker.store.local_records import write_local_record
-from amqbroker.wire.tables import decode_table
+from amqbroker.wire.tables import (
+    checked_value_end,
+    container_end,
+    decode_checked_value,
+    decode_table,
+)
 
-# The encoded name of the placement field in a queue definition.
-ENCODED_PLACEMENT_FIELD: Final = b"\x07mirrors"
+# The name of the placement field in a queue definition.
+PLACEMENT_FIELD: Final = b"mirrors"
+# The first bytes of definition keys, and the rank of each in the order of dependencies.
+BINDING: Final = definitions.BINDING_KIND[0]
+EXCHANGE: Final = definitions.EXCHANGE_KIND[0]
+QUEUE: Final = definitions.QUEUE_KIND[0]
+DEPENDENCY_ORDER: Final = {kind[0]: rank for rank, kind in enumerate(KINDS_IN_DEPENDENCY_ORDER)}
 # A queue id is the controller's epoch shifted left by this many bits, plus a counter. Two
 # controllers therefore never assign the same id.
 QUEUE_ID_EPOCH_SHIFT: Final = 32
@@ -50,15 +60,58 @@ class BrokerDefinitions(Definitions):
 
     def _apply(self, changes: list[Change], *, from_snapshot: bool) -> None:
         journal = self._broker.journal
-        self.gateway.nodes.pace.spend(len(changes))
+        # Recovery may have skipped a stored binding, because one of its ends was missing.
+        skips_bindings = from_snapshot and not self.gateway.awaits_first_snapshot
         journal.begin_remote_changes()
         for change in changes:
+            if skips_bindings and self._is_stored_binding(change):
+                continue
+            self.gateway.nodes.pace.spend(1)
             apply_definition(
                 self._broker, change.key, change.value, change.is_transient, from_snapshot
             )
             if not self.is_committed:
                 journal.record_definition_change(change.key)
         journal.end_remote_changes()
+
+    def _is_stored_binding(self, change: Change) -> bool:
+        journal = self._broker.journal
+        is_binding = change.key[0] == BINDING and change.value is not None
+        is_durable = not (change.is_transient or journal.broken)
+        return is_binding and is_durable and change.key in journal.definitions
+
+    def choose_early_changes(self, snapshot: list[Change]) -> list[Change]:
+        """Return the changed definitions of known queues. A starting node has no clients to delay,
+        and takes its first snapshot in one turn.
+        """
+        if self.gateway.awaits_first_snapshot:
+            return []
+        stored = self._broker.journal.definitions
+        return [
+            change
+            for change in snapshot
+            if change.key[0] == QUEUE and stored.get(change.key, change.value) != change.value
+        ]
+
+    def apply_early(self, changes: list[Change]) -> None:
+        """Apply those of the changes that give a replicated queue a leader on another node.
+
+        Such a placement depends on no other definition, whereas a leader needs the policies.
+        """
+        self._apply([each for each in changes if self._is_led_elsewhere(each)], from_snapshot=True)
+        self.gateway.failover.follow_new_leaders()
+
+    def _is_led_elsewhere(self, change: Change) -> bool:
+        value = change.value
+        if value is None or _find_field(value, 0, PLACEMENT_FIELD) < 0:
+            return False
+        queue = self._broker.queues_by_id.get(_integer_field(value, 0, b"id"))
+        if queue is None or queue.vhost is None or queue.placement is None:
+            return False
+        # A forced recovery may have given the id to another queue.
+        if change.key != definitions.queue_key(queue.vhost.name, queue.name):
+            return False
+        return decode_checked_value(value, _find_field(value, 0, b"leader")) != self.gateway.node_id
 
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
@@ -72,7 +125,7 @@ class BrokerDefinitions(Definitions):
 
     def _exchange_is_missing(self, changes: list[Change]) -> bool:
         for change in changes:
-            if change.key[:1] == definitions.EXCHANGE_KIND:
+            if change.key[0] == EXCHANGE:
                 reader = definitions.KeyReader(change.key)
                 vhost = self._broker.vhosts.get(reader.name())
                 if vhost is not None and reader.name() not in vhost.exchanges:
@@ -80,21 +133,21 @@ class BrokerDefinitions(Definitions):
         return False
 
     def _apply_difference(self, snapshot: dict[bytes, Change]) -> None:
-        current = {change.key: change for change in self.snapshot()}
+        stored = self._broker.journal.definitions
+        transient = {change.key: change.value for change in self._transient_changes()}
         removed = [
-            Change(key, None, change.is_transient)
-            for key, change in current.items()
-            if key not in snapshot
+            Change(key, None, False)
+            for key in stored
+            if key not in snapshot and key not in transient and is_shared(key)
         ]
+        removed += [Change(key, None, True) for key in transient if key not in snapshot]
         removed.sort(key=_dependency_order, reverse=True)
-        # Replacing a queue or exchange removes its bindings, so all bindings are reapplied at the
-        # end.
+        # Replacing a queue or exchange removes its bindings, so each binding is checked only
+        # after that.
         updated = [
             change
             for key, change in snapshot.items()
-            if key not in current
-            or current[key].value != change.value
-            or key[:1] == definitions.BINDING_KIND
+            if key[0] == BINDING or transient.get(key, stored.get(key)) != change.value
         ]
         updated.sort(key=_dependency_order)
         self._apply(removed + updated, from_snapshot=True)
@@ -109,31 +162,33 @@ class BrokerDefinitions(Definitions):
             mirrored.forget_pending_terms()
         for change in changes:
             value = change.value
-            if (
-                change.key[:1] == definitions.QUEUE_KIND
-                and value is not None
-                and ENCODED_PLACEMENT_FIELD in value
-            ):
-                table: Table = dict(decode_table(value, 0))
-                placement = read_placement("", table["mirrors"])
-                queue_id = table["id"]
-                assert isinstance(queue_id, int), queue_id
-                if type_of(read_settings(table).arguments).retains_messages:
-                    mark_directory(self._broker.turn, self._broker.journal)
-                if placement is not None:
-                    mirrored.note_pending_term(queue_id, placement.term)
+            if change.key[0] != QUEUE or value is None:
+                continue
+            placement = _find_field(value, 0, PLACEMENT_FIELD)
+            if placement < 0:
+                continue
+            queue = self._broker.queues_by_id.get(_integer_field(value, 0, b"id"))
+            if (_type_in(value) if queue is None else queue.type).retains_messages:
+                mark_directory(self._broker.turn, self._broker.journal)
+            if queue is not None:
+                mirrored.note_pending_term(queue.id, _integer_field(value, placement + 1, b"term"))
 
     def snapshot(self) -> list[Change]:
         """Return all definitions, durable and transient."""
-        found = [
-            Change(key, value, False)
-            for key, value in self._broker.journal.definitions.items()
-            if is_shared(key)
-        ]
-        for vhost in self._broker.vhosts.values():
-            found.extend(_transient_definitions(vhost))
-        found.sort(key=_dependency_order)
+        by_kind: list[list[Change]] = [[] for _ in DEPENDENCY_ORDER]
+        for key, value in self._broker.journal.definitions.items():
+            if is_shared(key):
+                by_kind[DEPENDENCY_ORDER[key[0]]].append(Change(key, value, False))
+        for change in self._transient_changes():
+            by_kind[_dependency_order(change)].append(change)
+        found: list[Change] = []
+        for changes in by_kind:
+            found.extend(changes)
         return found
+
+    def _transient_changes(self) -> list[Change]:
+        vhosts = self._broker.vhosts.values()
+        return [change for vhost in vhosts for change in _transient_definitions(vhost)]
 
     def checksum(self) -> int:
         return self._broker.journal.health.definitions_checksum
@@ -250,7 +305,37 @@ class BrokerHost(ClusterHost):
 
 
 def _dependency_order(change: Change) -> int:
-    return KINDS_IN_DEPENDENCY_ORDER.index(change.key[:1])
+    return DEPENDENCY_ORDER[change.key[0]]
+
+
+def _find_field(value: bytes, table: i64, name: bytes) -> i64:
+    """Return the offset of a field's value in the encoded table at offset `table`, or -1.
+
+    Decoding the whole definition would take many times as long.
+    """
+    end = container_end(value, table, len(value), 0)
+    offset = table + 4
+    while offset < end:
+        size: i64 = value[offset]
+        name_end = offset + 1 + size
+        if size == len(name) and value[offset + 1 : name_end] == name:
+            return name_end
+        offset = checked_value_end(value, name_end)
+    return -1
+
+
+def _integer_field(value: bytes, table: i64, name: bytes) -> int:
+    offset = _find_field(value, table, name)
+    assert offset >= 0, name
+    number = decode_checked_value(value, offset)
+    assert isinstance(number, int), number
+    return number
+
+
+def _type_in(value: bytes) -> QueueType:
+    """Return the type of the queue that a definition describes."""
+    table: Table = dict(decode_table(value, 0))
+    return type_of(read_settings(table).arguments)
 
 
 def _transient_definitions(vhost: VirtualHost) -> list[Change]:

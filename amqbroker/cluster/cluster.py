@@ -303,10 +303,14 @@ class Cluster:
     def _process_packet(self, connection: PeerLink, packet: Packet, now: float) -> None:
         is_awaited = False
         only_replicates = True
-        for kind, body in packet.messages:
+        for index, (kind, body) in enumerate(packet.messages):
             is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
             only_replicates = only_replicates and kind in (protocol.APPEND_RUN, protocol.SETTLED)
-            if kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
+            if kind == protocol.COMMITTED and connection.handshake_done:
+                if not self.commits.on_committed(connection, Unpacker(body)):
+                    self._postpone_rest(connection, packet, index)
+                    return
+            elif kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
                 self._dispatch(connection, kind, Unpacker(body), now)
             elif connection.handshake_done:
                 self._host.received(connection.id, kind, body)
@@ -318,6 +322,15 @@ class Cluster:
             connection.record_processed(
                 packet, position, is_awaited=is_awaited, only_replicates=only_replicates
             )
+
+    def _postpone_rest(self, connection: PeerLink, packet: Packet, index: int) -> None:
+        """Leave a packet's acknowledgements, and its messages from `index` on, to a later turn."""
+        if index > 0:
+            # One of the processed messages may need a prompt acknowledgement.
+            packet.messages = [*packet.messages[index:], (protocol.STORAGE_ACK_REQUEST, b"")]
+        connection.unprocessed_packets.appendleft(packet)
+        self._has_unprocessed_packets = True
+        self.nodes.pace.use_up()
 
     def _dispatch(self, connection: PeerLink, kind: int, unpacker: Unpacker, now: float) -> None:
         """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
@@ -332,8 +345,6 @@ class Cluster:
                 self.commits.on_change(connection, unpacker)
         elif kind == protocol.STORED:
             self.commits.on_stored(connection, unpacker)
-        elif kind == protocol.COMMITTED:
-            self.commits.on_committed(connection, unpacker)
         elif kind == protocol.APPLIED:
             self.commits.on_applied(connection, unpacker)
         elif kind == protocol.UNREACHABLE_MEMBERS:

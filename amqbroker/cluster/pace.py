@@ -18,6 +18,8 @@ from mypy_extensions import i64
 STEPS_PER_TURN: Final = 128
 # Each backlog gets this fraction of the budget even if others have used it up, so none can starve.
 MINIMUM_SHARE_DIVISOR: Final = 8
+# The controller has this many turns' worth of changes in flight (definitions/window.py).
+WINDOW_TURNS: Final = 2
 # Searching this many of a channel's deliveries counts as one step.
 DELIVERIES_PER_STEP: Final = 512
 # Searching this many connections or channels for claims counts as one step.
@@ -54,6 +56,11 @@ class Pace:
 
     def spend(self, steps: int) -> None:
         self._spent += steps
+
+    def use_up(self) -> None:
+        """Spend the rest of the budget, and request another turn."""
+        self._spent = max(self._spent, self.steps_per_turn)
+        self.postpone()
 
     def count_write(self, queue_id: i64) -> None:
         """Account for a message that a peer has sent to a queue."""

@@ -7,6 +7,7 @@ import pytest
 from pamqp.commands import Queue
 
 from amqbroker.cluster.definitions.log import NONE
+from amqbroker.cluster.membership.slow_disks import FAST, SLOW
 from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP, QUEUES_PER_STEP, RESENDS_PER_STEP, Pace
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -145,6 +146,86 @@ def test_a_node_that_was_frozen_applies_the_missed_changes_over_many_turns():
     at_rest.check_placements(cluster)
 
 
+@pytest.mark.parametrize("leader", "ab")
+def test_a_former_controller_applies_the_missed_changes_over_many_turns(leader):
+    cluster, _ = busy_cluster(leader, client=leader)
+    cluster.hung = {"a"}
+    cluster.advance(8.0)
+    cluster.wake()
+    cluster.check("abc")
+    at_rest.check_placements(cluster)
+
+
+def outdate(cluster, node):
+    """Freeze a node, and make the controller forget the changes that the node has missed."""
+    cluster.hung = {node}
+    cluster.advance(6.0)
+    cluster.administered.cluster.cluster.commits.log.recent_entries.clear()
+
+
+@pytest.mark.parametrize(("leader", "frozen"), ["bb", "bc", "ab"])
+def test_a_running_node_applies_the_placements_of_a_snapshot_over_many_turns(leader, frozen):
+    cluster, _ = busy_cluster(leader, client="b" if leader == frozen else "c")
+    outdate(cluster, frozen)
+    cluster.wake()
+    cluster.check("abc")
+    at_rest.check_placements(cluster)
+    at_rest.check_copies(cluster)
+    for name in NAMES:
+        assert len(queue(cluster, queue(cluster, "a", name).leader, name).consumers.all) == 1
+
+
+@pytest.mark.parametrize("fault", ["cut", "restart", "controller"])
+def test_a_partly_applied_snapshot_is_completed_after_a_fault(fault):
+    cluster, consuming = busy_cluster()
+    outdate(cluster, "b")
+    cluster.wake()
+    cluster.until(lambda: served_by(cluster, "b") < QUEUES // 2)
+    log = broker(cluster, "b").cluster.cluster.commits.log
+    assert served_by(cluster, "b") > 0
+    assert log.applied_up_to().is_same(log.applied_version)
+    if fault == "cut":
+        cluster.cuts = {frozenset("ab")}
+        cluster.run()
+        cluster.cuts = set()
+    else:
+        node = cluster.nodes["b" if fault == "restart" else "a"]
+        node.stop()
+        node.start()
+    cluster.advance(12.0)
+    at_rest.check_placements(cluster)
+    at_rest.check_copies(cluster)
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_a_slow_disk_does_not_make_a_failover_change_more_queues_per_turn():
+    cluster, consuming = busy_cluster()
+    cluster.slow_disks = {"c"}
+    broker(cluster, "a").cluster.slow_disks.update("c", SLOW)
+    cluster.nodes["b"].stop()
+    cluster.advance(0.5)
+    assert len(broker(cluster, "a").cluster.cluster.commits.log.pending_entries) > CHANGED_MAX
+    cluster.slow_disks = set()
+    broker(cluster, "a").cluster.slow_disks.update("c", FAST)
+    cluster.check("ac")
+    check_deliveries_were_kept(cluster, consuming)
+
+
+def test_the_publishes_before_a_slow_disk_are_acknowledged_a_few_queues_per_turn():
+    cluster, _ = busy_cluster(arguments={})
+    declared(cluster, "b")
+    ch = channel(cluster, "c")
+    ch.confirm()
+    cluster.slow_disks = {"a"}
+    for name in ["q", *NAMES]:
+        ch.publish(key=name, properties=PERSISTENT)
+    assert not ch.peer.waiting()
+    buffer = broker(cluster, "c").cluster.forwarding._buffers["b"]
+    counts = [len(buffer.publishes)]
+    cluster.until(lambda: counts.append(len(buffer.publishes)) or counts[-1] == 1)
+    assert max(before - after for before, after in pairwise(counts)) <= CHANGED_MAX
+
+
 def test_a_policy_replicates_a_few_queues_per_turn():
     cluster, consuming = busy_cluster(arguments={})
     set_policy(cluster.administered, "/", "all", "^q", {"ha-mode": "all"})
@@ -281,6 +362,26 @@ def test_a_snapshot_of_the_definitions_decodes_no_queue_names():
     with patch("amqbroker.core.apply_definitions.KeyReader") as reader:
         ((_, entry),) = cluster.administered.cluster.cluster.commits.log.entries_since(NONE)
     assert (entry.is_snapshot, reader.call_count) == (True, 0)
+
+
+def test_a_snapshot_costs_no_steps_for_unchanged_bindings():
+    cluster = WatchedCluster()
+    ch = declared(cluster, "b")
+    for name in NAMES:
+        ch.bind("q", "amq.direct", name)
+    core = cluster.nodes["c"].node.cluster
+    core._definitions.replace(core._definitions.snapshot())
+    assert core.nodes.pace.allowance() == STEPS
+
+
+@needs_interpreted
+def test_storing_a_snapshot_decodes_no_definitions_of_known_queues():
+    cluster = WatchedCluster()
+    declared(cluster, "b")
+    definitions = cluster.nodes["c"].node.cluster._definitions
+    with patch("amqbroker.cluster.broker.decode_table") as decode:
+        definitions.on_pending(definitions.snapshot(), True)
+    assert decode.call_count == 0
 
 
 def test_a_turn_whose_budget_is_used_up_leaves_waiting_packets_to_the_next_turn_only():

@@ -67,6 +67,8 @@ class IncomingPublishes:
         # The ids of the queues for which the peer has sent a publish flagged OLDEST, which starts a
         # sequence. The value becomes False when the queue refuses a publish.
         self.started_queues: dict[int, bool] = {}
+        # By queue id, the number of the latest publish that has been refused.
+        self.refused_numbers: dict[int, int] = {}
         self.resent_count = 0
 
 
@@ -108,6 +110,8 @@ class Forwarding(ReplicaCountListener):
         self._has_been_ready = False
         # Set only while publishes are acknowledged and confirmed queue by queue.
         self.queue_acks: QueueAcks | None = None
+        # The backlog of queues whose earlier publishes from peers `queue_acks` has yet to record.
+        self._queues_to_separate: dict[int, bool] = {}
         # The ids of the local clients that are paused until their stalled publishes are stored.
         self.paused_clients: dict[int, bool] = {}
         # The number of the last publish before the previous tick.
@@ -222,6 +226,7 @@ class Forwarding(ReplicaCountListener):
             self._needs_resend = self._needs_resend or buffer.has_unsent(queue.id)
         for incoming in self._incoming_by_node.values():
             incoming.started_queues.pop(queue.id, None)
+            incoming.refused_numbers.pop(queue.id, None)
 
     def resend(self, node: str) -> None:
         """Send or resend all outstanding publishes to the leader `node`."""
@@ -408,6 +413,7 @@ class Forwarding(ReplicaCountListener):
         """Start or stop acknowledging and confirming publishes queue by queue (queue_acks.py)."""
         if not is_needed:
             self.queue_acks = None
+            self._queues_to_separate.clear()
         elif self.queue_acks is None:
             self.queue_acks = QueueAcks(self._broker.journal, self._queue_leaders)
             self._separate_publishes_in_flight(self.queue_acks)
@@ -420,9 +426,25 @@ class Forwarding(ReplicaCountListener):
                 if node == self._nodes.own_id and is_admitted:
                     acks.record(node, pending.queue, pending.number)
         for node, incoming in self._incoming_by_node.items():
-            for queue_id, is_started in incoming.started_queues.items():
-                queue = self._broker.queues_by_id.get(queue_id)
-                if queue is not None and is_started:
+            connection = self._nodes.connections.get(node)
+            if connection is not None and (
+                connection.pending_acks or connection.unprocessed_packets
+            ):
+                self._queues_to_separate.update(incoming.started_queues)
+        self.resume_separation()
+
+    def resume_separation(self) -> None:
+        """Record the publishes that peers sent before the queues were separated, a few queues per
+        turn. Until then, only the cumulative acknowledgements cover them.
+        """
+        acks = self.queue_acks
+        if acks is None or not self._queues_to_separate:
+            return
+        for queue_id in self._nodes.pace.next_batch(self._queues_to_separate):
+            del self._queues_to_separate[queue_id]
+            queue = self._broker.queues_by_id.get(queue_id)
+            for node, incoming in self._incoming_by_node.items():
+                if queue is not None and incoming.started_queues.get(queue_id, False):
                     numbers = self._publish_numbers.last_numbers_of(queue_id)
                     acks.record(node, queue, numbers.get(incoming.source_id, 0))
 
@@ -546,14 +568,37 @@ class Forwarding(ReplicaCountListener):
                 self._nodes.pace.spend(1)
         if self._broker.journal.broken or not self._accepts_forwarded(queue):
             started.pop(publish.queue_id, None)
-        if started.get(publish.queue_id, False):
+        if incoming.refused_numbers and self._was_refused(incoming, publish):
+            self._send_refusal(node, incoming, publish)
+        elif started.get(publish.queue_id, False):
             self._admit_remote(node, incoming, queue, publish, proxy)
         elif publish.queue_id in started and publish.flags & EXEMPT_FROM_LIMITS == 0:
-            self._refuse_successor(node, queue, publish)
+            self._refuse_successor(queue, publish)
+            self._send_refusal(node, incoming, publish)
         else:
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
 
-    def _refuse_successor(self, node: str, queue: Queue, publish: ForwardedPublish) -> None:
+    def _was_refused(self, incoming: IncomingPublishes, publish: ForwardedPublish) -> bool:
+        """Return whether the peer has resent a publish before its refusal arrived. Refusing it in
+        the usual way would dead-letter it twice.
+        """
+        queue_id, number = publish.queue_id, publish.number
+        return (
+            number <= incoming.refused_numbers.get(queue_id, 0)
+            and queue_id in incoming.started_queues
+            and publish.flags & EXEMPT_FROM_LIMITS == 0
+            and not self._publish_numbers.has_received(queue_id, incoming.source_id, number)
+        )
+
+    def _send_refusal(
+        self, node: str, incoming: IncomingPublishes, publish: ForwardedPublish
+    ) -> None:
+        queue_id, numbers = publish.queue_id, incoming.refused_numbers
+        incoming.started_queues[queue_id] = False
+        numbers[queue_id] = max(numbers.get(queue_id, 0), int(publish.number))
+        self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue_id)
+
+    def _refuse_successor(self, queue: Queue, publish: ForwardedPublish) -> None:
         """Refuse a publish that was in flight behind a refused one. Unless the queue is
         unavailable, this is an overflow, which may produce a dead letter.
         """
@@ -564,7 +609,6 @@ class Forwarding(ReplicaCountListener):
         else:
             _prepare_for(queue, publish.message)
             refuse(queue, queue.line_for(publish.message), publish.message, publish.flags)
-        self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
 
     def _answer_for_missing_queue(self, node: str, publish: ForwardedPublish) -> None:
         """Refuse, drop or ask again for a publish to a queue that this node does not have."""
@@ -599,6 +643,7 @@ class Forwarding(ReplicaCountListener):
         next leader does not have.
         """
         for node, incoming in self._incoming_by_node.items():
+            incoming.refused_numbers.pop(queue.id, None)
             if queue.id in incoming.started_queues:
                 del incoming.started_queues[queue.id]
                 self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
@@ -616,8 +661,7 @@ class Forwarding(ReplicaCountListener):
         source, number, leaders = incoming.source_id, publish.number, self._queue_leaders
         result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER, proxy)
         if result == REFUSED:
-            incoming.started_queues[publish.queue_id] = False
-            self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue.id)
+            self._send_refusal(node, incoming, publish)
         elif result == DEFERRED:
             del incoming.started_queues[publish.queue_id]
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)

@@ -2,6 +2,8 @@
 
 The controller sends each change to the log (log.py) of every member, and tracks which versions each
 member has stored and applied. It commits a version once all in-sync members have stored it.
+
+Many changes are committed and applied in *installments*, one per turn.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from amqbroker.cluster.definitions.log import (
 )
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
+from amqbroker.cluster.pace import WINDOW_TURNS
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -55,6 +58,8 @@ class ControllerState:
         self.committed_version = NONE
         # (version, journal position) of each change that some member has not applied yet.
         self.unapplied_changes: deque[tuple[Version, int]] = deque()
+        # Whether the next commit waits for a later turn, because the last was only an installment.
+        self.has_backlog = False
 
     def newest_committable_version(self, in_sync: Iterable[str]) -> Version:
         """Return the newest version that all in-sync members have stored."""
@@ -278,13 +283,17 @@ class CommitProtocol:
         # recreate a deleted definition.
         self.replicate_changes()
         controller, in_sync = self.controller, self._nodes.election.in_sync
-        if controller is None or in_sync is None:
+        if controller is None or in_sync is None or controller.has_backlog:
             return
         committed = controller.newest_committable_version(in_sync.all_nodes())
         assert not committed.is_before(controller.committed_version), (
             "the committed version decreased"
         )
         if controller.committed_version.is_before(committed):
+            stored, committed = committed, self._installment_end(committed)
+            if committed.is_before(stored):
+                controller.has_backlog = True
+                self._nodes.pace.postpone()
             controller.committed_version = committed
             for connection in self._nodes.connections.values():
                 _send_version(connection, protocol.COMMITTED, committed)
@@ -294,6 +303,17 @@ class CommitProtocol:
             if own is not None:
                 own.applied_version = self.log.applied_up_to()
         controller.drop_applied(in_sync.all_nodes())
+
+    def resume(self) -> None:
+        """Commit the next installment, if an earlier turn has left one."""
+        controller = self.controller
+        if controller is not None and controller.has_backlog and self._nodes.pace.is_behind:
+            controller.has_backlog = False
+            self.commit()
+
+    def _installment_end(self, version: Version) -> Version:
+        steps = WINDOW_TURNS * self._nodes.pace.steps_per_turn
+        return self.log.installment_end(version, steps * CHANGE_BYTES_PER_STEP)
 
     def applied_up_to(self) -> i64:
         """Return the journal position up to which all members have applied this controller's
@@ -319,16 +339,25 @@ class CommitProtocol:
             position = self._versions_being_stored[-1][0] if self._versions_being_stored else 0
         self._await_stored(position, self.log.known_version())
 
-    def on_committed(self, connection: PeerLink, unpacker: Unpacker) -> None:
-        """Apply all changes up to the committed version."""
+    def on_committed(self, connection: PeerLink, unpacker: Unpacker) -> bool:
+        """Apply the changes up to the committed version, or the next installment of them.
+
+        Return False if the message must be processed again in a later turn. The controller's later
+        messages must then wait too, because they may depend on the changes.
+        """
         version, epoch = read_version(unpacker), self._nodes.epoch
         if connection.id != self._nodes.followed_controller or version.epoch != epoch:
-            return
+            return True
         if self.log.newest_version.epoch != epoch:
             # Pending changes from an earlier controller may have been abandoned.
-            return
-        if self.log.commit(version):
+            return True
+        if self.log.prepare_snapshot(version, self._nodes.pace.steps_per_turn):
+            return False
+        end = self._installment_end(version)
+        if self.log.commit(end):
             self._host.definitions_applied()
+        if end.is_before(version):
+            return False
         _send_version(connection, protocol.APPLIED, self.log.applied_version)
         if (
             not self._nodes.is_ready
@@ -337,6 +366,7 @@ class CommitProtocol:
         ):
             self._nodes.is_ready = True
             self._host.resend_requests()
+        return True
 
     # Local storage, in both roles.
 

@@ -124,12 +124,14 @@ class LogEntry:
     is committed.
     """
 
-    __slots__ = ("changes", "is_snapshot", "version")
+    __slots__ = ("changes", "early_changes", "is_snapshot", "version")
 
     def __init__(self, version: Version, changes: bytes, is_snapshot: bool) -> None:
         self.version = version
         self.changes = changes
         self.is_snapshot = is_snapshot
+        # The changes that remain to be applied ahead of a snapshot, or None before they are chosen.
+        self.early_changes: list[Change] | None = None
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -147,6 +149,13 @@ class Definitions:
     def replace(self, changes: list[Change]) -> None:
         """Replace all definitions with a snapshot."""
         raise NotImplementedError
+
+    def choose_early_changes(self, snapshot: list[Change]) -> list[Change]:
+        """Return the changes of a committed snapshot that may precede the others."""
+        return []
+
+    def apply_early(self, changes: list[Change]) -> None:
+        """Apply some of the changes that `choose_early_changes` has returned."""
 
     def snapshot(self) -> list[Change]:
         """Return a snapshot of all definitions."""
@@ -290,6 +299,39 @@ class DefinitionLog:
             self._persist_version(can_wait=True)
         return has_applied
 
+    def installment_end(self, version: Version, bytes_max: int) -> Version:
+        """Return `version`, or an earlier pending version if the changes up to `version` exceed
+        `bytes_max`. An installment has at least one entry.
+        """
+        size, last = 0, version
+        for pending in self.pending_entries:
+            if version.is_before(pending.version):
+                break
+            if size > 0 and size + len(pending.changes) > bytes_max:
+                return last
+            size += len(pending.changes)
+            last = pending.version
+        return version
+
+    def prepare_snapshot(self, committed: Version, count_max: int) -> bool:
+        """Apply up to `count_max` early changes of a committed snapshot.
+
+        Return False if there is no such snapshot, or if `commit` can apply the rest of it now.
+        """
+        first = self.pending_entries[0] if self.pending_entries else None
+        if first is None or not first.is_snapshot or committed.is_before(first.version):
+            return False
+        early = first.early_changes
+        if early is None:
+            early = self._definitions.choose_early_changes(read_changes(first.changes))
+            first.early_changes = early
+            return len(early) > count_max
+        if not early:
+            return False
+        self._definitions.apply_early(early[-count_max:])
+        del early[-count_max:]
+        return True
+
     # Operations of the controller.
 
     def begin_epoch(self, epoch: int) -> None:
@@ -350,6 +392,8 @@ class DefinitionLog:
         """Return the newest version up to which all changes are applied locally."""
         if not self.pending_entries:
             return self.applied_version
+        if self.pending_entries[0].is_snapshot:
+            return self.applied_version
         first = self.pending_entries[0].version
         return Version(first.epoch, first.number - 1) if first.number > 0 else NONE
 
@@ -393,12 +437,15 @@ class DefinitionLog:
 
     def _snapshot(self) -> list[Change]:
         """Return all current definitions, updated with any pending changes."""
-        found = {change.key: change for change in self._definitions.snapshot()}
-        for pending in self.pending_entries:
-            for change in read_changes(pending.changes):
-                if change.key in found:
-                    found[change.key] = change
-        return list(found.values())
+        current = self._definitions.snapshot()
+        if not self.pending_entries:
+            return current
+        newer = {
+            change.key: change
+            for pending in self.pending_entries
+            for change in read_changes(pending.changes)
+        }
+        return [newer.get(change.key, change) for change in current]
 
     def _add_applied_entry(self, before: Version, version: Version, changes: bytes) -> LogEntry:
         pending = LogEntry(version, changes, False)

@@ -1,8 +1,7 @@
 """Limits the changes that the controller's backlogs (pace.py) have in flight.
 
-A member applies all committed changes in one turn, and a commit covers whatever the members have
-stored. The controller therefore keeps the members' turns short by waiting for them: it decides on
-more queues only as the members apply its earlier decisions.
+The controller decides on more queues only as the members apply its earlier decisions. A client's
+change therefore never waits behind thousands of placements.
 """
 
 from __future__ import annotations
@@ -13,11 +12,10 @@ from typing import Final, final
 
 from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change, Version
-from amqbroker.cluster.pace import Pace
+from amqbroker.cluster.pace import WINDOW_TURNS, Pace
 
-# The size of the window, as a multiple of a turn's budget.
-WINDOW_TURNS: Final = 2
-# The size while a disk is slow. Each commit then takes so long that a failover must need few.
+# The size of the window while a disk is slow, as a multiple of a turn's budget. Each commit then
+# takes so long that a failover must need few.
 SLOW_DISK_WINDOW_TURNS: Final = 64
 
 

@@ -76,11 +76,12 @@ class Unpacker:
 
     def number(self) -> int:
         """Read a signed 64-bit integer."""
-        return read_i64_be(self._take(8), 0)
+        return read_i64_be(self._data, self._skip(8))
 
     def blob(self) -> bytes:
         """Read a length-prefixed byte string."""
-        return self._take(int.from_bytes(self._take(4), "big"))
+        start = self._skip(i64(read_i32_be(self._data, self._skip(4))) & 0xFFFFFFFF)
+        return self._data[start : self._offset]
 
     def text(self) -> str:
         """Read a length-prefixed UTF-8 string."""
@@ -90,13 +91,14 @@ class Unpacker:
         """Return whether unread bytes remain."""
         return self._offset < len(self._data)
 
-    def _take(self, size: i64) -> bytes:
-        end = self._offset + size
+    def _skip(self, size: i64) -> i64:
+        """Advance past `size` bytes, and return their offset."""
+        start = self._offset
+        end = start + size
         if end > len(self._data):
             raise PacketError(f"truncated message: {end - len(self._data)} bytes are missing")
-        data = self._data[self._offset : end]
         self._offset = end
-        return data
+        return start
 
 
 def write_message(out: BytesWriter, message: Message) -> None:
