@@ -37,6 +37,7 @@ from amqbroker.core.startup_damage import record_startup_damage
 from amqbroker.core.verification import VerificationRead, Verifier
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
+from amqbroker.queues.carry_over import store_carry_over
 from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.damage import report_repaired_journal
 from amqbroker.queues.expiry import handle_clock_jump
@@ -638,6 +639,7 @@ class Node:
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             redelivered.extend(queue.loading_dead_letters())
+            store_carry_over(queue)
             if queue.stream is not None:
                 queue.stream.flush()
         self._journal.stop(redelivered)

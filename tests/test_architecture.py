@@ -59,7 +59,8 @@ IO_LAYER = len(LAYERS) - 1
 # The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
 CLUSTER_LAYERS = (
     *("pace", "transport", "membership", "definitions", "replication", "clients"),
-    *("new_leader", "claims", "failover", "handover", "cluster", "gateway", "broker", "join"),
+    *("handover_state", "new_leader", "claims", "failover", "handover"),
+    *("cluster", "gateway", "broker", "join"),
 )
 
 # Permitted imports from a higher layer, for type annotations only: the broker keeps lists of its

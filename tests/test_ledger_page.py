@@ -15,7 +15,7 @@ SEARCHED = ("cluster", "core", "queues", "sessions", "transfer", "node.py")
 BOOKKEEPING = ("queues/ledger.py", "queues/drops.py", "queues/traces/recorder.py")
 # The calls that delete a message from memory or from the store without taking a reason.
 DELETES = re.compile(
-    r"(line|self)\.release\((entry|self\._paged_out_entry)|log\.(settle|settle_ranges|close)\("
+    r"(line|self)\.release\((entry|_paged_out_entry)|log\.(settle|settle_ranges|close)\("
     r"|backlog\.(drop_unread|drop_next_segment|read_failed|end_read|close)\(|ready\.take_all\("
     r"|(replica|replica\(\)|self)\.(drop|withdraw)\(|(storage|stream|self)\.remove\((first|0)"
     r"|observer\.clear\("

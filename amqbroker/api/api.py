@@ -21,12 +21,16 @@ from amqbroker.management.errors import (
     NO_SUCH_USER,
     NOT_FOUND,
     ManagementError,
+    leader_changed_error,
 )
 from amqbroker.server.runner import Runner
 
 # The command error codes that map to 404.
 NOT_FOUND_CODES: Final = (NOT_FOUND, NO_SUCH_USER)
 HTTP_UNAVAILABLE: Final = 503
+# How long `run_on_leader` waits for a queue's next leader, and how often it tries.
+LEADER_WAIT_S: Final = 10.0
+LEADER_POLL_S: Final = 0.05
 
 
 Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
@@ -55,12 +59,24 @@ class Api:
         assert not isinstance(result, Rows), command
         return result
 
+    async def run_on_leader(self, command: str, **arguments: object) -> Item:
+        """Like `run`, but repeat a command while its queue is moving to another leader."""
+        moved = leader_changed_error(str(arguments["name"])).text
+        deadline = self.runner.loop.time() + LEADER_WAIT_S
+        while True:
+            try:
+                return await self.run(command, **arguments)
+            except ApiError as error:
+                if error.reason != moved or self.runner.loop.time() >= deadline:
+                    raise
+            await asyncio.sleep(LEADER_POLL_S)
+
     def run_in_background(self, command: str, **arguments: object) -> None:
-        """Run a command in the background, ignoring its result and any ManagementError."""
+        """Call `run_on_leader` in the background, ignoring its result and any ApiError."""
 
         async def run() -> None:
-            with suppress(ManagementError):
-                await self._commands.run(command, arguments)
+            with suppress(ApiError):
+                await self.run_on_leader(command, **arguments)
 
         task = self.runner.loop.create_task(run())
         self._tasks.add(task)

@@ -246,8 +246,9 @@ async def _lease_messages(
         # The queue's leader has checked too, but it may not know of a change yet, or be too old.
         _check_access(api, user, arguments)
         if rows and outcome is not None:
-            if not (await api.run("settle_messages", outcome=outcome, **target))["settled"]:
-                # A leader change has ended the lease, and its messages are ready again.
+            result = await api.run_on_leader("settle_messages", outcome=outcome, **target)
+            if not result["settled"]:
+                # A failover has ended the lease, and its messages are ready again.
                 rows = []
             for row in rows:
                 del row["token"]
@@ -314,7 +315,7 @@ async def settle(api: Api, request: Request) -> Response:
     )
     fields.require("tokens", "outcome")
     access.check_permission(request.user, "read", "queue", name, vhost)
-    found = await api.run(
+    found = await api.run_on_leader(
         "settle_messages",
         vhost=vhost,
         name=name,

@@ -168,6 +168,8 @@ class Claims:
             queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
         )
         settlement.term = term_of(queue)
+        settlement.deliveries = entry.counted_bytes
+        settlement.group_key = entry.message.address
         if queue.id in self._ignored_settlements:
             self._ignored_settlements[queue.id][1].append(settlement)
         elif entry.deliveries == 0:

@@ -102,6 +102,7 @@ class Failover:
                 self._stop_leading(queue)
             for settlement in self._new_leader.abandon(queue.id, placement.term):
                 self._claims.hold_settlement(settlement)
+            self._new_leader.handover_states.discard_if_outdated(queue)
             if self.is_leader(placement) and self._repairs.may_lead(queue):
                 is_source = self._nodes.own_id in before.sources()
                 self._take_over(queue, placement, not is_source or self._repairs.is_damaged(queue))
@@ -131,11 +132,18 @@ class Failover:
         """Send buffered publishes and client state to each new queue leader, now that all
         definitions up to `version` are applied.
         """
+        has_moved = self.follow_new_leaders()
+        self._claims.announce_claims_complete(version, is_awaited=has_moved)
+
+    def follow_new_leaders(self) -> bool:
+        """Send buffered publishes and claims to the leaders of the queues that have begun a new
+        term. Return whether there are any such queues.
+        """
         moved, self._queues_in_new_term = self._queues_in_new_term, {}
         if moved:
             self._forwarding.leaders_changed(moved)
             self._send_claims(moved, is_failover=True)
-        self._claims.announce_claims_complete(version, is_awaited=bool(moved))
+        return bool(moved)
 
     def connection_established(self, node: str) -> None:
         """Report local clients' consumers and unsettled messages to `node` again, after the
@@ -229,6 +237,7 @@ class Failover:
         self._queue_was_deleted = True
         self._queue_leaders.stop_leading(queue.id)
         self._new_leader.abandon(queue.id, NO_TERM)
+        self._new_leader.handover_states.forget(queue.id)
         if queue.role == REMOTE_LEADER:
             self._clear_replica(queue)
         queue.replicator = None
@@ -308,7 +317,9 @@ class Failover:
 
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
+        assert queue.placement is not None, queue.name
         self._broker.dead_letters.save_checkpoints()
+        self._new_leader.handover_states.send(queue, queue.placement)
         queue.touch()
         queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)

@@ -193,6 +193,7 @@ class ClusterGateway(ClusterApi):
             protocol.CATCH_UP_LIMIT: self.mirrored_queues.on_catch_up_limit,
             protocol.DEDUPLICATION_IDS: self.mirrored_queues.on_deduplication_ids,
             protocol.WITHDRAWN: self.mirrored_queues.on_withdrawn,
+            protocol.HANDOVER_STATE: self.new_leader.handover_states.on_handover_state,
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
         }
@@ -558,11 +559,13 @@ class ClusterGateway(ClusterApi):
         return position_advanced or self.acked_position > before
 
     def _resume_backlogs(self) -> None:
+        self.cluster.commits.resume()
         self.cluster.resume_input(self._broker.now)
         if self.new_leader.has_backlog:
             self.new_leader.serve_ready_queues()
         if self.forwarding.has_backlog:
             self.forwarding.resend(self.node_id)
+        self.forwarding.resume_separation()
         self.placements.resume()
         self.handovers.resume()
         self.deletions.resume()

@@ -8,6 +8,9 @@
 The leader first drains the queue's dead letters (queues/dead_letter_backlog.py). The next leader
 would otherwise deliver rejected messages again, and duplicate dead letters.
 
+The leader also waits until its last deliveries have reached the consumers' nodes, which could not
+claim them otherwise. handover_state.py passes on the state that is not replicated.
+
 Clients do not have to republish anything, and notice only a pause. Of many queues, only some
 hundreds are handed over at a time, and the others are served until their turn comes.
 """
@@ -22,14 +25,17 @@ from amqbroker.cluster.definitions.log import Change
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import DELIVERIES_PER_STEP
-from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules import REJECT_PUBLISH_DLX
+from amqbroker.sessions.consumer import ChannelConsumer
 
 # The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
 RESEND_INTERVAL_S: Final = 0.5
@@ -65,8 +71,10 @@ class Resignation:
     serving clients.
     """
 
-    def __init__(self, queue: Queue, placement: Placement) -> None:
+    def __init__(self, queue: Queue, placement: Placement, receivers: list[PeerLink]) -> None:
         self.queue = queue
+        # The connections on which deliveries or refusals may be in flight.
+        self.receivers = receivers
         self.term: i64 = placement.term
         self.version: i64 = placement.version
         self.sent_at = -RESEND_INTERVAL_S
@@ -313,9 +321,34 @@ class Handovers:
             self._dead_letter_waits[queue_id] = wait
             return
         self._broker.dead_letters.route_refused(queue)
+        receivers = self._receivers_of(queue)
         self._failover.stop_serving(queue)
         self._queue_leaders.queues[queue.id].flush_for_handover()
-        self._resignations[queue.id] = Resignation(queue, placement)
+        for connection in receivers:
+            if connection.id not in placement.in_sync:
+                connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        self._resignations[queue.id] = Resignation(queue, placement, receivers)
+
+    def _receivers_of(self, queue: Queue) -> list[PeerLink]:
+        """Return the connections to the nodes that have consumers of a queue, or may publish a
+        message again that the queue has refused and dead-lettered.
+        """
+        if queue.rules.overflow == REJECT_PUBLISH_DLX:
+            return list(self._nodes.connections.values())
+        nodes = {
+            consumer.channel.client.proxy_for: None
+            for consumer in queue.consumers.all
+            if isinstance(consumer, ChannelConsumer)
+        }
+        return [each for each in self._nodes.connections.values() if each.id in nodes]
+
+    def _has_flushed(self, resignation: Resignation, led: QueueLeader) -> bool:
+        """Return whether the mirrors and the consumers' nodes have all that was sent to them."""
+        position, connections = led.handover_position, self._nodes.connections
+        return led.has_stored(position) and all(
+            each.peer_seen_position >= position or connections.get(each.id) is not each
+            for each in resignation.receivers
+        )
 
     def tick(self, now: float) -> None:
         """Advance all handovers in progress."""
@@ -330,9 +363,11 @@ class Handovers:
                 del self._resignations[queue_id]
                 if led is not None and led.placement.term == resignation.term:
                     # The placement changed within the same term, so the resignation still stands.
-                    self._resignations[queue_id] = Resignation(resignation.queue, led.placement)
-            elif now - resignation.sent_at >= RESEND_INTERVAL_S and led.has_stored(
-                led.handover_position
+                    self._resignations[queue_id] = Resignation(
+                        resignation.queue, led.placement, resignation.receivers
+                    )
+            elif now - resignation.sent_at >= RESEND_INTERVAL_S and self._has_flushed(
+                resignation, led
             ):
                 resignation.sent_at = now
                 self._send_resigned(queue_id, resignation.version)

@@ -16,6 +16,7 @@ from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.clients.reservations import RESERVATION_TIMEOUT_S
 from amqbroker.cluster.definitions.log import NONE, Version, read_version
+from amqbroker.cluster.handover_state import HandoverStates
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import DELIVERIES_PER_STEP
@@ -53,6 +54,8 @@ NO_TERM: Final = 1 << 62
 HAS_CONSUMER: Final = 1
 HAS_GROUP_KEYS: Final = 2
 HAS_PROGRESS: Final = 4
+# The delivery count in a settlement from release 0.4, which does not send the group key either.
+UNKNOWN_COUNT: Final = -1
 
 
 @final
@@ -62,6 +65,8 @@ class Settlement:
     __slots__ = (
         "channel_number",
         "client_id",
+        "deliveries",
+        "group_key",
         "index",
         "line_id",
         "outcome",
@@ -91,6 +96,9 @@ class Settlement:
         # The leader term in which the settlement was sent. A leader of an earlier term must never
         # receive the settlement.
         self.term: i64 = 0
+        # The delivery count with which the client received the message.
+        self.deliveries: i64 = UNKNOWN_COUNT
+        self.group_key = NO_KEY
 
     def message_key(self) -> tuple[int, int]:
         """Return the (line id, index) pair that identifies the message."""
@@ -107,6 +115,8 @@ class Settlement:
         packer.number(self.index)
         packer.number(int(self.outcome == FAIL))
         packer.number(term)
+        packer.number(self.deliveries)
+        packer.blob(self.group_key)
         return packer
 
 
@@ -115,8 +125,16 @@ def is_requeue(settlement: Settlement) -> bool:
     return settlement.outcome in (REQUEUE, FAIL)
 
 
+def _precedence(settlement: Settlement) -> tuple[bool, int]:
+    """Return the sort key that puts a message's latest settlement first.
+
+    If one client requeued a message and another acked or rejected it, the requeue happened first.
+    """
+    return is_requeue(settlement), -int(settlement.deliveries)
+
+
 def read_settlement(unpacker: Unpacker) -> Settlement:
-    """Decode all fields of a SETTLE message except the final term field. Raises PacketError."""
+    """Decode the fields of a SETTLE message that precede the term. Raises PacketError."""
     numbers = [unpacker.number() for _ in range(6)]
     outcome = FAIL if unpacker.has_more() and unpacker.number() else numbers[3]
     return Settlement(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
@@ -253,6 +271,7 @@ class NewLeader:
         self._forwarding = forwarding
         self._sessions = sessions
         self.takeovers: dict[int, Takeover] = {}
+        self.handover_states = HandoverStates(broker, nodes)
         # The claims of remote clients, keyed by queue id and term. The term is needed because a
         # claim can arrive before this node learns that it is the leader.
         self._remote_claims: dict[int, dict[int, list[RemoteClaim]]] = {}
@@ -355,7 +374,11 @@ class NewLeader:
         """Settle a message on behalf of a remote client."""
         settlement = read_settlement(unpacker)
         # Earlier releases do not send the term.
-        self.settle(node, settlement, unpacker.number() if unpacker.has_more() else NO_TERM)
+        term = unpacker.number() if unpacker.has_more() else NO_TERM
+        if unpacker.has_more():
+            settlement.deliveries = unpacker.number()
+            settlement.group_key = unpacker.blob()
+        self.settle(node, settlement, term)
 
     def settle(self, node: str, settlement: Settlement, term: i64 = NO_TERM) -> None:
         """Settle a message that an earlier leader delivered to a client of `node`."""
@@ -385,7 +408,7 @@ class NewLeader:
         # settled it.
         found = self._reclaim(queue, node, settlement.client_id, settlement.channel_number, [key])
         for entry in found.values():
-            _apply_outcome(queue, entry, settlement.outcome)
+            _apply_settlement(queue, entry, settlement)
 
     def _reclaim(
         self,
@@ -495,24 +518,22 @@ class NewLeader:
         self._queue_leaders.queues[queue.id].is_awaiting_claims = False
         claims = self._take_remote_claims(queue.id, takeover.term)
         own = self._local_claims.pop(int(queue.id), [])
-        # If one client requeued a message and another acked or rejected it, the requeue happened
-        # first. Sort requeues last, so that the ack or reject takes effect.
-        settlements = sorted(self._settlements.pop(int(queue.id), []), key=is_requeue)
+        settlements = sorted(self._settlements.pop(int(queue.id), []), key=_precedence)
         _remove_settled(own, claims, settlements)
         settlements = _without_guarded(queue, settlements)
-        held: dict[int, list[int]] = {}
-        for each in settlements:
-            held.setdefault(int(each.line_id), []).append(int(each.index))
+        inheritance = self.handover_states.take(queue, takeover.term)
+        held = [] if inheritance is None else inheritance.message_keys()
+        held.extend([each.message_key() for each in settlements])
         for claim in own:
-            for entry in claim.deliveries:
-                held.setdefault(int(entry.queue_id), []).append(int(entry.index))
+            held.extend([(int(entry.queue_id), int(entry.index)) for entry in claim.deliveries])
         for remote in claims:
-            for line_id, index in remote.message_keys:
-                held.setdefault(line_id, []).append(index)
+            held.extend(remote.message_keys)
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held)
         queue.role = LEADER
         open_ledger(queue, held_count(queue) + len(entries))
         self._queue_leaders.queues[queue.id].hold_inherited_messages()
+        if inheritance is not None:
+            inheritance.restore_leases(entries)
         for claim in own:
             leader_changes.restore_claim(claim, entries)
         for remote in claims:
@@ -520,12 +541,14 @@ class NewLeader:
         # An entry is None if the message is no longer available, for example because another client
         # has claimed it.
         done = [entries.pop(each.message_key(), None) for each in settlements]
+        if inheritance is not None:
+            inheritance.restore_queue(entries)
         _restore_active_consumer(queue)
         for entry in entries.values():
             entry.line.put_back([entry])
         for each, settled_entry in zip(settlements, done, strict=True):
             if settled_entry is not None:
-                _apply_outcome(queue, settled_entry, each.outcome)
+                _apply_settlement(queue, settled_entry, each)
         # A policy may have changed while the consumers had no leader.
         queue.consumers.rules_changed()
         assert queue.vhost is not None, queue.name
@@ -583,8 +606,7 @@ class NewLeader:
             channel.unacked.add(entry)
             channel.claimed_tags[key] = int(tag)
             queue.add_unacked(entry)
-            if queue.groups is not None:
-                queue.groups.assign_slot(entry, claim.group_keys.get(key, NO_KEY))
+            _assign_slot(queue, entry, claim.group_keys.get(key))
             if consumer is not None:
                 consumer.unacked += 1
         if consumer is not None and consumer.link_name:
@@ -598,12 +620,15 @@ class NewLeader:
 
 
 def _promote(
-    queue: Queue, term: i64, held: dict[int, list[int]]
+    queue: Queue, term: i64, held: list[tuple[int, int]]
 ) -> dict[tuple[int, int], QueueEntry]:
-    """Make a queue's messages ready, and return the entries for the indexes that clients hold."""
+    """Make a queue's messages ready, and return the entries for the (line id, index) in `held`."""
+    indexes: dict[int, list[int]] = {}
+    for line_id, index in held:
+        indexes.setdefault(line_id, []).append(index)
     entries: dict[tuple[int, int], QueueEntry] = {}
     for line in queue.lines():
-        found = attach(line, queue.replicator).promote(term, held.get(int(line.id), []))
+        found = attach(line, queue.replicator).promote(term, indexes.get(int(line.id), []))
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
     restore_checkpoint(queue)
@@ -681,14 +706,29 @@ def _take_available(
     return found
 
 
-def _apply_outcome(queue: Queue, entry: QueueEntry, outcome: int) -> None:
-    """Apply a client's settlement outcome to a message."""
+def _apply_settlement(queue: Queue, entry: QueueEntry, settlement: Settlement) -> None:
+    """Apply a client's settlement, which a leader may have applied before."""
+    outcome = settlement.outcome
     if outcome == ACK:
         entry.line.settle(entry, reasons.ACKNOWLEDGED)
     elif outcome == REJECT:
         queue.discard([entry], REJECTED)
     else:
+        is_detailed = settlement.deliveries != UNKNOWN_COUNT
+        if is_detailed and entry.deliveries > settlement.deliveries:
+            # This attempt has been counted already.
+            entry.deliveries -= 1
+        _assign_slot(queue, entry, settlement.group_key if is_detailed else None)
         queue.requeue([entry], outcome == FAIL)
+
+
+def _assign_slot(queue: Queue, entry: QueueEntry, group_key: bytes | None) -> None:
+    """Give a client's message a slot in its group. The key is None if its node did not send it."""
+    groups = queue.groups
+    if groups is not None and group_key is None:
+        groups.mark_key_unknown(entry)
+    elif groups is not None and group_key is not None:
+        groups.assign_slot(entry, group_key)
 
 
 def _restore_active_consumer(queue: Queue) -> None:

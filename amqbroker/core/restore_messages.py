@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.message import Entry
+from amqbroker.queues.carry_over import take_stored_carry_over
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
 from amqbroker.queues.entry import QueueEntry
@@ -10,7 +11,7 @@ from amqbroker.queues.expiry import trust_stored_deadline
 from amqbroker.queues.ledger import open_ledger
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import restore_ready
+from amqbroker.queues.replica import restore_entries
 from amqbroker.queues.states import held_count
 
 
@@ -26,6 +27,8 @@ def restore_messages(
     The queue must have opened its logs, and must be empty. `was_clean` is true if the messages come
     from a clean shutdown.
     """
+    carry_over = take_stored_carry_over(queue)
+    delayed: dict[tuple[int, int], QueueEntry] = {}
     for line in queue.lines():
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
         if line.log is not None:
@@ -33,13 +36,16 @@ def restore_messages(
             line.arrivals.first_timed_index = line.next_index
         if queue.stream is None:
             trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)
-            restore_ready(line, entries)
+            held = [each.key[1] for each in carry_over.delays if each.key[0] == line.id]
+            for index, entry in restore_entries(line, entries, held).items():
+                delayed[(int(line.id), index)] = entry
         else:
             # Another replica supplies the lost messages, so their offsets must not be skipped.
             must_skip = may_have_lost_messages and not has_other_source(queue)
             queue.stream.recover(entries, must_skip, was_clean=was_clean)
         if queue.needs_message_checks:
             queue.wake()
+    carry_over.restore(delayed)
     open_ledger(queue, held_count(queue))
     if queue.placement is None:
         restore_checkpoint(queue)

@@ -9,7 +9,8 @@ from mypy_extensions import i64, mypyc_attr
 from amqbroker.message import TERM_BITS, Entry, Message
 from amqbroker.queues.hidden_headers import as_seen_by_links, without_hidden_headers
 from amqbroker.queues.link_ids import was_delivered_elsewhere, with_outgoing_link_id
-from amqbroker.wire.properties import with_edited_headers
+from amqbroker.wire.properties import find_header, with_edited_headers
+from amqbroker.wire.tables import decode_checked_value
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -35,7 +36,8 @@ class QueueEntry(Entry):
     its recipient, or None for `basic.get`. `counts_in_global_prefetch` is true if it counts towards
     the channel's global prefetch limit. `outstanding` is cleared when it is settled or requeued.
     `counted_bytes` is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored
-    because the message may no longer be in memory when it is subtracted.
+    because the message may no longer be in memory when it is subtracted. In the placeholder for a
+    delivery from another node, it holds the message's delivery count instead.
 
     Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry, the
     due time of a delayed one, and the route number of an unroutable dead letter.
@@ -93,3 +95,11 @@ class QueueEntry(Entry):
         return Message(
             message.channel, message.address, 0, header, message.body, message.persistent
         )
+
+
+def delivery_count_in(header: bytes) -> i64:
+    """Return the delivery count in the header of a delivered message, or 0 if it has none."""
+    offset = find_header(header, DELIVERY_COUNT_HEADER)
+    count = None if offset < 0 else decode_checked_value(header, offset)
+    # The broker leaves a publisher's header as it is until the first requeue.
+    return count if isinstance(count, int) and 0 < count < 1 << 62 else 0

@@ -141,7 +141,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     wall_ms = queue.turn.wall_ms()
     expired: list[QueueEntry] = []
     if queue.groups is not None or queue.skipped is not None:
-        expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max)
+        expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max, include_new)
     drops: i64 = len(expired)
     while True:
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:
@@ -187,13 +187,16 @@ def _head_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool)
 
 
 def _take_expired_blocked_or_skipped(
-    queue: Queue, wall_ms: i64, count_max: i64
+    queue: Queue, wall_ms: i64, count_max: i64, include_new: bool
 ) -> list[QueueEntry]:
     """Remove and return expired messages that are blocked or at the head of the skipped list."""
     expired: list[QueueEntry] = []
     while (entry := _next_expiring_blocked_or_skipped(queue)) is not None and due_ms(
         queue, entry
     ) <= wall_ms:
+        if not include_new and entry.index >= entry.line.offered_index:
+            # It may only be waiting for the next round of this delivery pass.
+            break
         if len(expired) >= count_max:
             queue.ensure_pruner().is_overdue = True
             break

@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-# The key of a message whose group header is missing, null or empty. Such messages are never
-# blocked.
+# The key of a message whose group header is missing, null or empty. Such messages need neither a
+# slot nor a token of a group. They are blocked only by a round, in which they count as one group.
 NO_KEY: Final = b""
 # The maximum number of messages that one get request may block in a turn while it searches for a
 # deliverable message.
@@ -75,7 +75,7 @@ def key_of(message: Message, name: str) -> bytes:
 def format_key(key: bytes) -> str:
     """Format a group key for display."""
     # Skip the type byte and length that precede a string.
-    return (key[5:] if key[0] == LONG_STRING else key).decode("utf-8", "replace")
+    return (key[5:] if key and key[0] == LONG_STRING else key).decode("utf-8", "replace")
 
 
 def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | None:
@@ -156,6 +156,8 @@ class MessageGroups(WaitingMessages):
         "_head_key",
         "_last_group_number",
         "_line",
+        "_obstacle_index",
+        "_obstacle_key",
         "_queue",
         "_released_groups",
         "_released_indexes",
@@ -198,6 +200,9 @@ class MessageGroups(WaitingMessages):
         self.is_head_deliverable = True
         # Whether the last search stopped at a limit on blocked messages.
         self.is_stalled = False
+        # The message at which a search last stalled, and its key.
+        self._obstacle_index: i64 = -1
+        self._obstacle_key = NO_KEY
         self._has_warned = False
         self.rate_limit: RateLimit | None = None
         self._round: Round | None = None
@@ -223,6 +228,8 @@ class MessageGroups(WaitingMessages):
         self.is_stalled = False
         work = self.sweep()
         while True:
+            if self._has_skipped_obstacle():
+                return work + self._stall()
             if queue.restore_skipped():
                 return work + 1
             if (
@@ -243,13 +250,36 @@ class MessageGroups(WaitingMessages):
                 self._release([earlier])
                 return work + 1
             self._await_token(key)
-            if work >= count_max or not self._may_block():
+            if work >= count_max:
                 self.is_head_deliverable = False
-                self.is_stalled = work < count_max
-                # The queue cannot look past this message, so the round cannot continue.
-                return work if work >= count_max else work + self._end_round()
+                return work
+            if not self._may_block():
+                self._obstacle_index, self._obstacle_key = entry.index, key
+                return work + self._stall()
             self._block(group or self._add_group(key), ready.take())
             work += 1
+
+    def _stall(self) -> i64:
+        """End a search at a message that cannot be blocked. Return the number of steps."""
+        self.is_head_deliverable = False
+        self.is_stalled = True
+        # The queue cannot look past this message, so the round cannot continue.
+        return self._end_round()
+
+    def _has_skipped_obstacle(self) -> bool:
+        """Return whether the search would stall at the same message again, which a move has skipped
+        since. If that message were restored each time, the move would never get past it.
+        """
+        skipped, key = self._queue.skipped, self._obstacle_key
+        first = None if skipped is None else skipped.entries.first()
+        if first is None or first.index != self._obstacle_index:
+            return False
+        group = self._groups_by_key.get(key)
+        has_room = self._room_in_round(key, 0 if group is None else group.in_flight) > 0
+        if has_room or self._line.first_index() < first.index or self._may_block():
+            return False
+        self._await_token(key)
+        return True
 
     def find_next(self) -> bool:
         """Bring the next deliverable message to the head for a get request. Return False if that
@@ -282,8 +312,10 @@ class MessageGroups(WaitingMessages):
     def start_delivery(self, entry: QueueEntry) -> None:
         """Assign a slot and a token to a deliverable message that is being sent to a client."""
         self.acquire_slot(entry)
-        if self.rate_limit is not None and (key := self.key_at(entry.index)) != NO_KEY:
-            self.rate_limit.take(key)
+        if self.rate_limit is not None:
+            key = self.key_at(entry.index)
+            if key != NO_KEY:
+                self.rate_limit.take(key)
             if self._round is not None:
                 self._round.add(key)
 
@@ -298,6 +330,10 @@ class MessageGroups(WaitingMessages):
             if key == NO_KEY:
                 return
             group = self._groups_by_key.get(key) or self._add_group(key)
+        elif group.key == NO_KEY:
+            self._vacated_groups.append(group)
+            self._queue.wake()
+            return
         group.in_flight += 1
         self._slot_holders[entry.index] = group
         if self.rate_limit is not None and group.blocked_entries is not None:
@@ -307,16 +343,20 @@ class MessageGroups(WaitingMessages):
     def retain_slot(self, entry: QueueEntry) -> bool:
         """Ensure that a message holds an in-flight slot of its group while it is delayed.
 
-        Return False if the message's key is unknown, because an earlier leader delivered the
-        message and it is paged out on this node.
+        Return False if the message's key is unknown, because it is paged out and was not delivered
+        under the current grouping.
         """
         if entry.index in self._slot_holders:
             return True
         if entry.message.is_evicted():
             # A message delivered under the current grouping lacks a slot only if it has no key.
-            return entry.index >= self._first_grouped_index and not entry.is_from_earlier_term()
+            return entry.index >= self._first_grouped_index
         self.assign_slot(entry, key_of(entry.message, self.header))
         return True
+
+    def mark_key_unknown(self, entry: QueueEntry) -> None:
+        """Note that a message from an earlier leader may have a key, although it has no slot."""
+        self._first_grouped_index = max(self._first_grouped_index, entry.index + 1)
 
     def mark_requeued(self, entries: list[QueueEntry]) -> None:
         """Free the in-flight slots of requeued messages, and track the messages as released to the
@@ -456,11 +496,11 @@ class MessageGroups(WaitingMessages):
 
     def _room(self, key: bytes, in_flight: i64) -> i64:
         """Return for how many messages a group has both a slot and a token."""
+        if key == NO_KEY:
+            return SWEEP_BATCH_SIZE
         slots = self._queue.rules.group_limit - in_flight
         rate_limit = self.rate_limit
-        if rate_limit is None or key == NO_KEY:
-            return slots
-        return min(slots, rate_limit.tokens(key))
+        return slots if rate_limit is None else min(slots, rate_limit.tokens(key))
 
     def _room_in_round(self, key: bytes, in_flight: i64) -> i64:
         """Return how many messages a group may receive before the current round ends."""
@@ -490,7 +530,7 @@ class MessageGroups(WaitingMessages):
     def _await_token(self, key: bytes) -> None:
         """Wait for a key's next token, unless it has more than its released messages need."""
         rate_limit = self.rate_limit
-        if rate_limit is not None:
+        if rate_limit is not None and key != NO_KEY:
             group = self._groups_by_key.get(key)
             if rate_limit.tokens(key) <= (0 if group is None else group.released_count):
                 rate_limit.wait(key)
@@ -607,7 +647,9 @@ class MessageGroups(WaitingMessages):
 
     def take(self, entry: QueueEntry) -> None:
         """Remove a blocked message for a move, and assign it a slot."""
-        self.assign_slot(entry, self._unblock(entry).key)
+        group = self._unblock(entry)
+        self.assign_slot(entry, group.key)
+        self._remove_if_idle(group)
 
     def drop(self, entry: QueueEntry) -> None:
         """Remove a blocked message that has expired."""
@@ -645,4 +687,4 @@ class MessageGroups(WaitingMessages):
         self._released_groups = {}
         self._released_indexes = []
         self._vacated_groups = []
-        self._head_index = -1
+        self._head_index = self._obstacle_index = -1

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.message import TERM_BITS
 from amqbroker.queues import limits
 from amqbroker.queues.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.expiry import drop_expired, next_expiry
@@ -67,10 +68,15 @@ class Pruner(TimerTarget):
         even with a TTL or a length limit of 0.
         """
         queue = self._queue
+        if queue.is_draining_dead_letters():
+            # The queue delivers nothing, so the next leader offers the new messages.
+            expired = drop_expired(queue, drops_max, False) if queue.may_expire() else 0
+            return expired + limits.drop_head(queue, drops_max - expired, False)
         arrived: i64 = 0
         for line in queue.lines():
             offered = max(line.offered_index, min(line.next_index, line.first_uncommitted_index))
-            arrived += offered - line.offered_index
+            # Indexes jump at the start of a term.
+            arrived += offered - max(line.offered_index, offered >> TERM_BITS << TERM_BITS)
             line.offered_index = offered
         drops: i64 = 0
         # Expire first, as if the messages had arrived one at a time: an expired message must not
@@ -94,7 +100,7 @@ class Pruner(TimerTarget):
                 if line.ready.count > 0 and not line.is_head_loaded():
                     line.read_ahead(True, False)
         expires_at = next_expiry(self._queue)
-        if expires_at == 0:
+        if expires_at == 0 or self._queue.is_draining_dead_letters():
             return
         turn = self._queue.turn
         # The extra millisecond covers rounding errors between the wall clock and the monotonic

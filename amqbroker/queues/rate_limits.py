@@ -1,7 +1,8 @@
 """Delivery rate limits: a token bucket for a whole queue, or one for each of its message groups.
 
 A delivery takes a token. A bucket holds up to `burst` tokens, and is refilled at the rate. Buckets
-exist only in the leader's memory, so a new leader or a restarted node starts with full ones.
+exist only in the leader's memory. They outlast a handover or a clean restart (carry_over.py), but
+are full after a failure.
 
 Time is measured in tokens: the *clock* counts the tokens that the rate has produced. A bucket is
 then a single number, the clock reading at which it is full again, and a change of the rate touches
@@ -155,6 +156,19 @@ class RateLimit(TimerTarget):
             bucket.is_awaited = True
             heapq.heappush(self._arrivals, (bucket.full_at - float(absent - 1), key))
             self._set_timer()
+
+    def missing_tokens(self) -> list[tuple[bytes, float]]:
+        """Return the keys whose buckets are not full, each with the number of tokens it lacks."""
+        clock = self._clock()
+        return [(key, b.full_at - clock) for key, b in self._buckets.items() if b.full_at > clock]
+
+    def restore(self, key: bytes, missing: float, elapsed_s: float) -> None:
+        """Set a bucket that lacked `missing` tokens `elapsed_s` ago. It must not be awaited."""
+        missing = min(missing, float(self.rate.burst)) - elapsed_s * self.rate.per_second
+        if missing > 0:
+            if self._buckets.pop(key, None) is None:
+                self._bytes += BUCKET_BYTES + len(key)
+            self._buckets[key] = Bucket(self._clock() + missing)
 
     def holds_back(self) -> bool:
         """Return whether a message has lately found no token."""

@@ -97,6 +97,9 @@ class Replica(LogObserver):
 
     def moved(self, entry: Entry) -> None:
         self.entries.pop(entry.index, None)
+        if entry.deliveries != 0 and self.line.log is not None:
+            # A new leader needs the count of a claimed message without reading its segment.
+            self.line.log.counts.remember(entry.index, entry.deliveries)
 
     def requeued(self, entry: Entry) -> None:
         if self.replicator is not None:
@@ -160,7 +163,7 @@ class Replica(LogObserver):
                 self.journal_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
                 line.release(entry)
             elif segment is not None and not segment.settled.contains(index):
-                line.release(self._paged_out_entry(index))
+                line.release(_paged_out_entry(line, index))
         log.journal.end_replacing()
 
     def set_delivery_count(self, index: i64, deliveries: i64) -> None:
@@ -341,32 +344,17 @@ class Replica(LogObserver):
         line = self.line
         log = line.log
         assert log is not None, line.id
-        backlog = log.backlog
         log.apply_pending_settlements()
-        backlog.reset_to_unread()
-        outstanding: dict[int, QueueEntry] = {}
-        # Two nodes may report the same index.
-        wanted = dict.fromkeys(held, True)
-        on_disk = [index for index in wanted if index not in self.entries]
-        unknown = dict.fromkeys(backlog.mark_unacked(on_disk), True) if on_disk else {}
-        for index in on_disk:
-            if index not in unknown:
-                outstanding[index] = self._paged_out_entry(index)
+        log.backlog.reset_to_unread()
         entries = list(self.entries.values())
         entries.sort(key=index_of)
-        ready: list[QueueEntry] = []
         for entry in entries:
             entry.redelivered = True
             entry.consumer = None
             entry.outstanding = False
             entry.counts_in_global_prefetch = False
-            if entry.index in wanted:
-                outstanding[entry.index] = entry
-            else:
-                ready.append(entry)
         self.begin_term(term)
-        restore_ready(line, ready, max(held, default=-1))
-        return outstanding
+        return restore_entries(line, entries, held)
 
     def truncate_at_gap(self) -> None:
         """Drop all messages that follow the range this mirror is missing, because the leader failed
@@ -397,7 +385,8 @@ class Replica(LogObserver):
             self.previous_term_end = min(line.next_index, self.truncated_from_index)
             line.next_index = term << TERM_BITS
         self.truncated_from_index = NO_INDEX
-        line.offered_index = line.next_index
+        # The messages of this term have yet to be offered, even if the queue is served later.
+        line.offered_index = term << TERM_BITS
         line.arrivals = ArrivalTimes()
         line.arrivals.first_timed_index = line.next_index
 
@@ -420,15 +409,6 @@ class Replica(LogObserver):
             self.previous_term_end != NO_INDEX
             and index >> TERM_BITS < self.previous_term_end >> TERM_BITS
         )
-
-    def _paged_out_entry(self, index: i64) -> QueueEntry:
-        """Create an outstanding entry for a message that is only on disk on this node."""
-        entry = QueueEntry(evicted_message(0), self.line, index)
-        entry.state = WRITTEN
-        entry.file = IN_SEGMENT
-        entry.redelivered = True
-        self.line.memory.evicted_unacked_count += 1
-        return entry
 
     def start_replicating(self, outstanding: list[QueueEntry]) -> None:
         """Start replicating a line that this node already leads. `outstanding` lists its entries
@@ -459,7 +439,42 @@ def _oldest(entries: list[Entry], size: i64) -> list[Entry]:
     return entries
 
 
-def restore_ready(line: Line, entries: list[QueueEntry], last_held: i64 = -1) -> None:
+def _paged_out_entry(line: Line, index: i64) -> QueueEntry:
+    """Create an outstanding entry for a message that is only on disk on this node."""
+    assert line.log is not None, line.id
+    entry = QueueEntry(evicted_message(0), line, index)
+    entry.state = WRITTEN
+    entry.file = IN_SEGMENT
+    entry.redelivered = True
+    entry.deliveries = line.log.counts.current_count(index, 0)
+    line.memory.evicted_unacked_count += 1
+    return entry
+
+
+def restore_entries(
+    line: Line, entries: list[QueueEntry], held: list[int]
+) -> dict[int, QueueEntry]:
+    """Make a line's messages ready, except those with an index in `held`, and return their entries.
+
+    `entries` are the messages in the journal, in index order. No segment may have been read yet.
+    """
+    outstanding: dict[int, QueueEntry] = {}
+    log = line.log
+    if held and log is not None:
+        # Two nodes may report the same index.
+        wanted = dict.fromkeys(held, True)
+        outstanding = {int(entry.index): entry for entry in entries if entry.index in wanted}
+        entries = [entry for entry in entries if entry.index not in wanted]
+        on_disk = [index for index in wanted if index not in outstanding]
+        unknown = dict.fromkeys(log.backlog.mark_unacked(on_disk), True) if on_disk else {}
+        for index in on_disk:
+            if index not in unknown:
+                outstanding[index] = _paged_out_entry(line, index)
+    _restore_ready(line, entries, max(held, default=-1))
+    return outstanding
+
+
+def _restore_ready(line: Line, entries: list[QueueEntry], last_held: i64) -> None:
     """Add entries recovered from the journal to the ready list. `entries` must be in index order.
 
     Their indexes may be interleaved with those of messages that are in segments or held by clients.

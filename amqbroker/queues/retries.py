@@ -2,8 +2,8 @@
 
 A delayed message is neither ready nor unacknowledged. Other messages overtake it, and it does not
 count towards length limits. When its delay ends it returns to its original position, unless its TTL
-runs out first. The requeue is persisted but the delay is not, so a restart or failover ends all
-delays.
+runs out first. The requeue is persisted, but the delay outlasts only a handover or a clean restart
+(carry_over.py). A crash or failover ends all delays.
 
 Delays use the monotonic clock. If the wall clock jumps forward, they are shortened by the same
 amount, to stay consistent with TTLs.

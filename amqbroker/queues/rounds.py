@@ -3,7 +3,8 @@
 If the oldest message always came first, the oldest groups would use all of the queue's tokens.
 Instead, each group gets at most one delivery in a round. A round ends when none of the messages
 that the queue held at its start can be delivered, so new arrivals cannot prolong it. For example,
-a1 a2 a3 b1 b2 c1 are delivered in three rounds: a1 b1 c1, a2 b2, and a3.
+a1 a2 a3 b1 b2 c1 are delivered in three rounds: a1 b1 c1, a2 b2, and a3. All messages without a
+group count as one group.
 """
 
 from __future__ import annotations

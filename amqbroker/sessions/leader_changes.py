@@ -51,6 +51,7 @@ def create_placeholder(entry: QueueEntry) -> QueueEntry:
     placeholder = QueueEntry(message, entry.line, entry.index)
     placeholder.file = ON_REMOTE_NODE
     placeholder.delivery_tag = entry.delivery_tag
+    placeholder.counted_bytes = entry.deliveries
     placeholder.consumer = entry.consumer
     placeholder.counts_in_global_prefetch = entry.counts_in_global_prefetch
     placeholder.outstanding = entry.outstanding

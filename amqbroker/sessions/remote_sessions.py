@@ -29,7 +29,7 @@ from amqbroker.core.names import queue_resource
 from amqbroker.errors import ChannelException, ConnectionException, not_found
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.entry import QueueEntry, delivery_count_in
 from amqbroker.queues.groups import key_of, key_placeholder
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
@@ -437,6 +437,8 @@ def _track_delivery(
     entry = QueueEntry(placeholder, queue.line, content.index)
     entry.queue_id = content.line_id
     entry.deliveries = content.delivery_tag
+    if content.redelivered and queue.rules.counts_deliveries:
+        entry.counted_bytes = delivery_count_in(content.message.header)
     entry.delivery_tag = tag
     entry.consumer = consumer
     entry.file = ON_REMOTE_NODE

@@ -39,14 +39,14 @@ class DeliveryCounts:
         self._pending_counts: dict[int, int] = {}
         self.pages: dict[int, bytes] = {}
         for index, count in in_segments.items():
-            self._store(index, count)
+            self.remember(index, count)
 
     def record(self, entry: Entry) -> bool:
         """Record the new count of a requeued entry. Return True if no other count was pending."""
         is_first = not self._pending_counts
         self._pending_counts[entry.index] = entry.deliveries
         if entry.file == IN_SEGMENT:
-            self._store(entry.index, entry.deliveries)
+            self.remember(entry.index, entry.deliveries)
         return is_first
 
     def take(self) -> list[tuple[int, int]]:
@@ -88,7 +88,8 @@ class DeliveryCounts:
             for offset in range(0, len(page), RANGE_BYTES)
         ]
 
-    def _store(self, index: i64, count: i64) -> None:
+    def remember(self, index: i64, count: i64) -> None:
+        """Keep the count of a message that is in a segment."""
         number = index // PAGE_INDEXES
         page = self.pages.get(number, b"")
         start = _offset_of(page, index)

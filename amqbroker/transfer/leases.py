@@ -2,7 +2,8 @@
 
 A lease competes with a queue's other consumers for a batch of messages, and then stops consuming.
 Its messages count as unacknowledged. If they are not settled before the lease expires, they are
-requeued at their original positions. The same happens when the lease's user loses access.
+requeued at their original positions. The same happens when the lease's user loses access, or when
+the queue's leader fails. In a planned handover, the next leader continues the lease.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
 from amqbroker.queues import reasons
+from amqbroker.queues.carry_over import HeldMessage, encode_held
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
@@ -49,6 +51,39 @@ class LeasedMessage:
         self.message: Message = entry.message
         self.redelivered = entry.redelivered
         self.deliveries = int(entry.deliveries)
+
+
+@final
+class SavedLease:
+    """A lease on its way to the queue's next leader. `user` is a qualified name, or empty."""
+
+    __slots__ = ("login_expires_at_ms", "name", "remaining_ms", "rows", "user")
+
+    def __init__(
+        self, name: str, remaining_ms: int, user: str, login_expires_at_ms: int, rows: bytes
+    ) -> None:
+        self.name = name
+        self.remaining_ms = remaining_ms
+        self.user = user
+        self.login_expires_at_ms = login_expires_at_ms
+        self.rows = rows
+
+    def messages(self) -> list[HeldMessage]:
+        """Decode the unsettled messages."""
+        messages: list[HeldMessage] = []
+        offset = 0
+        while offset < len(self.rows):
+            messages.append(HeldMessage(self.rows, offset))
+            offset = messages[-1].end
+        return messages
+
+
+def leases_of(broker: Broker) -> Leases | None:
+    """Return the broker's registry of leases, if it has one."""
+    for holder in broker.external_holders:
+        if isinstance(holder, Leases):
+            return holder
+    return None
 
 
 @final
@@ -91,14 +126,39 @@ class Leases(ExternalHolder):
         if queue.consumers.has_exclusive():
             raise access_refused(f"queue '{queue.name}' in vhost '{vhost.name}' in exclusive use")
         lease = Lease(self, name, vhost, queue, count, on_ready)
-        self._leases[name] = lease
-        if requester is not None:
-            lease.owner = self._owner_for(requester)
-            lease.owner.leases[name] = lease
+        self._register(lease, requester)
         queue.consumers.add(lease.consumer)
         # Deliver now, so that a caller that does not wait still gets the ready messages.
         queue.serve()
         return lease
+
+    def _register(self, lease: Lease, requester: Requester | None) -> None:
+        self._leases[lease.name] = lease
+        if requester is not None:
+            lease.owner = self._owner_for(requester)
+            lease.owner.leases[lease.name] = lease
+
+    def save(self, queue: Queue) -> list[SavedLease]:
+        """Describe the leases that have handed out messages of a queue, for its next leader."""
+        saved = [lease.save() for lease in self._leases.values() if lease.queue is queue]
+        return [each for each in saved if each is not None]
+
+    def restore(
+        self, queue: Queue, saved: SavedLease, entries: dict[tuple[int, int], QueueEntry]
+    ) -> None:
+        """Continue a lease of the previous leader, and remove its messages from `entries`."""
+        broker = self.broker
+        user = broker.authenticators.find_user(saved.user) if saved.user else None
+        if saved.name in self._leases or (saved.user and user is None):
+            return
+        assert queue.vhost is not None, queue.name
+        vhost = broker.vhosts[queue.vhost.name]
+        requester: Requester | None = None
+        if user is not None:
+            requester = Requester(broker, user, saved.login_expires_at_ms, vhost.name, queue.name)
+        lease = Lease(self, saved.name, vhost, queue, 0, _ignore)
+        self._register(lease, requester)
+        lease.resume(saved, entries)
 
     def _owner_for(self, requester: Requester) -> LeaseOwner:
         owner = self.owners.get(requester.key())
@@ -143,6 +203,10 @@ class Leases(ExternalHolder):
         self._leases = {}
 
 
+def _ignore() -> None:
+    """Stand in for the callback of a lease that no caller waits for."""
+
+
 @final
 class LeaseOwner(TimerTarget):
     """The leases of one login on one queue, which share a periodic check of its access."""
@@ -152,19 +216,19 @@ class LeaseOwner(TimerTarget):
         # Why the leases were ended, or "".
         self.refusal = ""
         self._registry = registry
-        self._requester = requester
+        self.requester = requester
         self._schedule_check()
 
     def check_access(self) -> bool:
         """Return whether the user still has access. If not, requeue the leased messages."""
-        self.refusal = self.refusal or self._requester.refusal()
+        self.refusal = self.refusal or self.requester.refusal()
         if self.refusal:
             for lease in list(self.leases.values()):
                 lease.end(REQUEUE)
         return not self.refusal
 
     def on_timer(self, kind: int, now: float) -> None:
-        owners, key = self._registry.owners, self._requester.key()
+        owners, key = self._registry.owners, self.requester.key()
         if self.leases and self.check_access():
             self._schedule_check()
         elif owners.get(key) is self:
@@ -218,19 +282,43 @@ class Lease(TimerTarget):
             if entry.redelivered:
                 traffic.redelivered += 1
         leased = LeasedMessage(len(self.received_messages) + 1, entry)
-        entry.consumer = None
-        entry.outstanding = True
-        queue.add_unacked(entry)
+        self._hold(leased.number, entry)
         self.bytes += entry.message.cost
-        self.entries[leased.number] = entry
         self.received_messages.append(leased)
-        self._leases.leased_count += 1
         if leased.number == 1:
             self._on_ready()
         if self.vhost.is_traced:
             trace_lease(
                 self._leases.broker, self.vhost, queue.name, leased.message, leased.redelivered
             )
+
+    def _hold(self, number: int, entry: QueueEntry) -> None:
+        entry.consumer = None
+        entry.outstanding = True
+        self.queue.add_unacked(entry)
+        self.entries[number] = entry
+        self._leases.leased_count += 1
+
+    def save(self) -> SavedLease | None:
+        """Describe the lease, or return None if it has not handed out its messages yet."""
+        if self._timer is None:
+            return None
+        remaining_ms = int((self._timer.deadline - self._leases.broker.now) * 1000)
+        login = ("", 0, "", "") if self.owner is None else self.owner.requester.key()
+        rows = b"".join([encode_held(entry, number) for number, entry in self.entries.items()])
+        return SavedLease(self.name, remaining_ms, login[0], login[1], rows)
+
+    def resume(self, saved: SavedLease, entries: dict[tuple[int, int], QueueEntry]) -> None:
+        """Take over the messages of a saved lease. The handover does not count towards its time,
+        because nothing could be settled meanwhile.
+        """
+        self.is_waiting = False
+        self._leases.waiting_count -= 1
+        for held in saved.messages():
+            entry = held.take_from(entries)
+            if entry is not None:
+                self._hold(held.value, entry)
+        self.start_expiry(saved.remaining_ms / 1000)
 
     def is_awaiting_page_in(self) -> bool:
         """Return whether the lease is empty only because the next message is still being paged

@@ -127,15 +127,38 @@ def test_an_ack_sent_while_a_leader_is_between_two_of_its_own_terms_is_applied_l
     at_rest.check_nothing_is_under_way(cluster)
 
 
+def lead_again_at_once(cluster):
+    """Hand the queue over to its leader, which does not wait for its deliveries, like 0.4.0."""
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    for resignation in broker(cluster, "b").cluster.handovers._resignations.values():
+        resignation.receivers = []
+    cluster.advance(1.0)
+
+
+def test_a_handover_waits_for_the_deliveries_in_flight():
+    cluster, ch, tag = consuming()
+    ch.ack(tag)
+    ch.consume("q")
+    cluster.late = {("b", "c")}
+    channel(cluster, "b").publish(b"late", key="q")
+    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.advance(1.0)
+    assert queue(cluster, "a").leader == "b"
+    cluster.late = set()
+    cluster.advance(1.0)
+    assert queue(cluster, "a").role == LEADER
+    assert not ch.expect_delivery(b"late").method.redelivered
+    ch.expect_nothing("q")
+
+
 def test_a_delivery_in_flight_across_a_new_term_arrives_once():
     cluster, ch, tag = consuming()
     ch.ack(tag)
     ch.consume("q")
     cluster.late = {("b", "c")}
     channel(cluster, "b").publish(b"late", key="q")
-    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
-    cluster.advance(1.0)
+    lead_again_at_once(cluster)
     assert queue(cluster, "b").role == LEADER
     cluster.late = set()
     cluster.advance(0.5)
@@ -166,8 +189,7 @@ def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
         ch.consume("other")
         other.publish(b"other", key="other")
         tag = ch.expect_delivery(b"other").tag
-    broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "b")
-    cluster.advance(1.0)
+    lead_again_at_once(cluster)
     assert (queue(cluster, "b").placement.term, queue(cluster, "b").role) == (1, LEADER)
     cluster.late = set()
     cluster.advance(1.0)

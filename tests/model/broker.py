@@ -25,7 +25,7 @@ from functools import partial
 
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
-from tests.model.queue import DEAD_LETTERING, MAYBE, WAITING, Queue
+from tests.model.queue import DEAD_LETTERING, DELAYED, MAYBE, WAITING, Queue
 from tests.model.rules import TICK_MS, UNLIMITED, Rules, definition_for
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
@@ -120,15 +120,17 @@ class Broker:
             self.delete(queue)
 
     def restart(self, view, *, clean):
-        """Model a restart: only durable queues and messages survive, and all messages are ready.
+        """Model a restart: only durable queues and messages survive.
 
-        After a crash, the messages are marked redelivered.
+        A crash also ends retry delays, refills rate limits and marks the messages redelivered.
         """
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
             queue.consumers, queue.active = [], None
-            queue.refill_buckets()
+            queue.passed_over = {}
+            if not clean:
+                queue.refill_buckets()
             queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
             self.doubtful_ids += [id for id, known in queue.ids.items() if known[1] == MAYBE]
             self.doubtful_ids += queue.cleared_ids
@@ -146,14 +148,19 @@ class Broker:
                 message.durable = True
                 message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
-                message.state, message.has_slot, message.offered = WAITING, False, True
+                message.offered = True
+                if not (clean and message.state == DELAYED and message.due_at > self.now):
+                    message.state, message.has_slot = WAITING, False
         self.forget_returns(view)
 
     def _survives(self, queue, message, view):
         if message.durable != MAYBE:
             return message.durable
         # A missing message may also have expired or been dropped right after the restart.
-        return view.find(queue, WAITING, message) is not None or self.order.deviates()
+        return (
+            any(view.find(queue, each, message) for each in (WAITING, DELAYED))
+            or self.order.deviates()
+        )
 
     def forget_returns(self, view):
         """Adopt the node's delivery counts where they are lower than the model's.

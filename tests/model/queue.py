@@ -51,6 +51,11 @@ class Content:
         return replace(self, ttl=UNLIMITED, link_id=None, death=(queue.name, reason))
 
 
+def group_name(content):
+    """Return the name under which the node lists a message's group, which is empty for none."""
+    return "" if content.group is None else str(content.group)
+
+
 @dataclass(eq=False)
 class Message:
     """A message in one queue."""
@@ -171,9 +176,6 @@ class Queue:
     def was_blocked(self, message):
         """Return whether a waiting message was blocked by its group until this step."""
         group, waiting = message.content.group, self.having(WAITING)
-        if self.rules.takes_turns and group and any(each.group == group for each in self.departed):
-            # The group has had its turn in the current round.
-            return True
         before = [m for m in self.messages if m.has_slot] + waiting[: waiting.index(message)]
         taken = sum(each.content.group == group for each in before) + self.freed.count(group)
         return group in self.freed and taken >= self.rules.group_limit
@@ -200,23 +202,25 @@ class Queue:
 
     def take_tokens(self, message):
         """Count a delivery to a client against the rate limits."""
-        self._check_turn(message.content.group)
+        self._check_turn(group_name(message.content))
         self.buckets = self.buckets.after_delivery(None, self.broker.now)
         if (group := message.content.group) not in (None, ""):
             self.group_buckets = self.group_buckets.after_delivery(group, self.broker.now)
 
     def _check_turn(self, served):
-        """Check that no group waits for more than the rest of one round and the next round."""
+        """Check that no group waits for more than the rest of one round and the next round.
+
+        All messages without a group count as one group.
+        """
         waiting = [m.content for m in self.having(WAITING) if not self.is_overdue(m)]
-        groups = {each.group for each in compress(waiting, self.unblocked(waiting))}
-        groups = groups - {served, None, ""} if self.rules.takes_turns else ()
+        groups = set(map(group_name, compress(waiting, self.unblocked(waiting))))
+        groups = groups - {served} if self.rules.takes_turns else ()
         self.passed_over = {group: self.passed_over.get(group, Counter()) for group in groups}
         for group, counts in self.passed_over.items():
-            counts[served] += served not in (None, "")
-            assert counts[served] <= 2, f"group {group} starves behind group {served}"
+            counts[served] += 1
+            assert counts[served] <= 2, f"group {group!r} starves behind group {served!r}"
 
     def refill_buckets(self):
-        self.passed_over = {}
         self.buckets, self.group_buckets = (
             Buckets(*self.rules.rate),
             Buckets(*self.rules.group_rate),

@@ -34,7 +34,7 @@ EXPIRE_TOGETHER = 12000031
 IDS_RETURN = 624
 # After a restart, the dead letters of another queue overtake one that had been waiting.
 OVERTAKEN_AFTER_RESTART = 1132
-# A message with a TTL of 0 expires while it waits for its group's next round.
+# A message with a TTL of 0 must not expire while it waits for its group's next round.
 WAITS_FOR_NEXT_ROUND = 1497
 # A move skips messages for which a consumer waits without a token.
 MOVE_PAST_THROTTLED = 1634

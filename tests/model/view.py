@@ -3,7 +3,7 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, WAITING
+from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, WAITING, group_name
 from tests.model.rules import LINK_ID_HEADER
 
 BLOCKED = "blocked"
@@ -159,10 +159,10 @@ class View:
             assert blocked == stuck, f"{queue.name} shows {blocked} as blocked, not {stuck}"
         elif not self.rows[queue.name]["messages_paged_out"]:
             if queue.rules.takes_turns:
-                stuck = [message for message in waiting if message.content.group not in (None, "")]
+                stuck = waiting
             assert set(blocked) <= set(stuck), f"{queue.name} blocks {blocked}, not {stuck}"
         assert not any(map(queue.has_expired, blocked)), f"{queue.name} keeps an expired message"
-        groups = Counter(str(message.content.group) for message in blocked)
+        groups = Counter(group_name(message.content) for message in blocked)
         assert self.groups[queue.name] == groups, f"the groups are {self.groups[queue.name]}"
 
     def check_figures(self, queue, api, metrics):

@@ -308,7 +308,7 @@ def test_a_deleted_queue_leaves_no_timer(node, ch, option):
 
 
 @pytest.mark.parametrize("option", ["x-delivery", "x-group-delivery"])
-def test_a_new_leader_grants_one_burst_and_a_returning_leader_none(option):
+def test_a_handover_grants_no_burst(option):
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **GROUPS, **{f"{option}-rate": "1/m", f"{option}-burst": 2})
     publish(ch, *[b"a%d" % number for number in range(9)])
@@ -321,20 +321,22 @@ def test_a_new_leader_grants_one_burst_and_a_returning_leader_none(option):
         assert queue(cluster, "c").leader == leader
         counts.append(len(taken(worker)))
     cluster.advance(59.0)
-    assert [*counts, len(taken(worker))] == [2, 2, 0, 1]
+    assert [*counts, len(taken(worker))] == [2, 0, 0, 1]
 
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("option", ["delivery", "group_delivery"])
-def test_each_restart_grants_one_burst(node, ch, option, clean):
+def test_a_crash_grants_one_burst_and_a_clean_restart_none(node, ch, option, clean):
     declare(ch, **{f"{option}_rate": "1/h", f"{option}_burst": 2})
     publish(ch, *[b"a%d" % number for number in range(9)])
+    counts = []
     for _ in range(3):
         worker = node.channel()
         worker.consume("q", no_ack=True)
         node.advance(5.0)
-        assert len(taken(worker)) == 2
+        counts.append(len(taken(worker)))
         node.restart(clean=clean)
+    assert counts == ([2, 0, 0] if clean else [2, 2, 2])
 
 
 # Refusals.
@@ -381,3 +383,37 @@ def test_rate_limits_are_refused_while_a_member_would_ignore_them(key):
     assert reason in ch.expect_channel_close(406).reply_text
     with pytest.raises(ManagementError, match=reason):
         set_policy(cluster.administered, "/", "p", ".*", {key: "1/s"})
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+@pytest.mark.parametrize("blocked_max", [0, 5, 1000])
+@pytest.mark.parametrize(
+    "options",
+    [("delivery_rate",), ("group_delivery_rate",), ("delivery_rate", "group_delivery_rate")],
+)
+def test_a_filtered_move_ends_while_a_consumer_waits_for_a_token(
+    node, is_paged, blocked_max, options
+):
+    node = PagingNode() if is_paged else node
+    node.broker.turn.waiting_per_queue_max = blocked_max
+    ch, worker = node.channel(), node.channel()
+    declare(ch, **dict.fromkeys(options, "1/h"))
+    ch.declare_queue("target", durable=True)
+    publish(ch, *[b"%c%d" % (key, number) for number in range(100) for key in b"ab"])
+    worker.consume("q", no_ack=True)
+    delivered = list(bodies(worker))
+    move = moves.begin(node, "q", "target", headers={"customer": "b"})
+    for _ in range(1000):
+        if not move.is_done:
+            move.send_batch(10, 10)
+            node.run()
+            move.settle()
+            node.run()
+    assert move.is_done
+    move.end()
+    node.run()
+    wanted = [b"b%d" % number for number in range(100)]
+    assert ch.get_bodies("target") == [body for body in wanted if body not in delivered]
+    assert (ready(ch), taken(worker)) == (99, [])
+    node.advance(3601.0)
+    assert list(bodies(worker)) == [b"a1"]

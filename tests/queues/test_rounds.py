@@ -65,3 +65,34 @@ def test_removing_the_limit_of_the_queue_ends_the_round(node, ch):
     change_queue(node.broker, "/", "q", {"x-delivery-rate": None})
     node.run()
     assert keys_of(ch) == b"aabbb"
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_all_ungrouped_messages_share_one_turn(node, is_paged):
+    node = PagingNode() if is_paged else node
+    ch = node.channel()
+    declare(ch, delivery_rate="10/s", group_delivery_rate="10/s")
+    publish(ch, *[b"%d" % number for number in range(6)])
+    backlog(ch, b"ab", 3)
+    ch.consume("q", no_ack=True)
+    node.advance(1.15)
+    assert keys_of(ch) == b"0ab1ab2ab345"
+
+
+def test_ungrouped_messages_need_neither_a_slot_nor_a_token_of_a_group(node, ch):
+    declare(ch, delivery_rate="1/h", delivery_burst=3, group_delivery_rate="1/h")
+    publish(ch, *[b"%d" % number for number in range(6)])
+    ch.consume("q")
+    assert keys_of(ch) == b"012"
+    change_queue(node.broker, "/", "q", {"x-delivery-rate": None, "x-delivery-burst": None})
+    node.run()
+    assert keys_of(ch) == b"345"
+
+
+def test_a_ttl_of_zero_drops_no_message_for_which_there_are_tokens(ch):
+    bursts = {"delivery_burst": 9, "group_delivery_burst": 2}
+    declare(ch, delivery_rate="1/h", group_delivery_rate="1/h", message_ttl=0, **bursts)
+    ch.consume("q", no_ack=True)
+    publish(ch, b"0", b"1", b"a0", b"a1", b"a2", b"b0")
+    assert list(bodies(ch)) == [b"0", b"a0", b"b0", b"1", b"a1"]
+    assert ch.declare_queue("q", passive=True).message_count == 0

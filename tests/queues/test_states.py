@@ -189,10 +189,13 @@ def test_the_age_of_the_oldest_message_is_known_in_each_state(state):
 
 @each_node
 @each_state
-def test_a_restart_makes_a_message_ready_and_marks_it_if_it_was_delivered(state, make_node):
+def test_a_restart_keeps_a_message_and_marks_it_if_it_was_delivered(state, make_node):
     node = make_node()
     Scene(node, state)
     node.restart(clean=True)
+    if (retries := node.queue("q").retries) is not None:
+        retries.make_all_due()
+        node.advance(0.1)
     ch = node.channel()
     if state == BLOCKED:
         ch.ack(ch.must_get("q").tag)

@@ -7,6 +7,7 @@ The main kinds of run:
     handovers     like messages, with leader changes but no failures
     discard-handovers
                   like handovers, with a steady flow of dead letters (discard_handovers.py)
+    attempts      a worker retries jobs while leaders crash and connections break (jobs.py)
     broken-links  like messages, but only peer connections fail (broken_links.py)
     local-clients like messages, with classic queues and clients on the leader (local_clients.py)
     mixed         like messages, plus several of the parts listed in mixed.py; each part can
@@ -47,6 +48,7 @@ from tests.sim import (
     broken_links,
     discard_handovers,
     hashes,
+    jobs,
     local_clients,
     members,
     messages,
@@ -65,6 +67,7 @@ RUNS = {
     "messages": messages.play,
     "handovers": messages.hand_over,
     "discard-handovers": discard_handovers.play,
+    "attempts": jobs.fail_over,
     "broken-links": broken_links.play,
     "local-clients": local_clients.play,
     "one-by-one": returning_clients.one_by_one,

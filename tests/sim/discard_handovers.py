@@ -1,13 +1,15 @@
 """Leaders change constantly while messages are rejected, expire and overflow, and nothing fails.
 
-Every message must be acknowledged or dead-lettered, and only once.
+Every message must be acknowledged or dead-lettered, and only once. Some seeds give the queues
+message groups and rate limits, and each adds a queue of jobs (jobs.py).
 """
 
 from collections import Counter
 from functools import partial
 
 from amqbroker.management.policies import set_policy
-from tests.sim import messages
+from amqbroker.management.queue_settings import change_queue
+from tests.sim import jobs, messages
 from tests.sim.parts import Part
 from tests.support.cluster.access import channel
 from tests.support.cluster.replicas import QUORUM
@@ -18,12 +20,23 @@ ROUTE = {"dead-letter-exchange": "amq.fanout"}
 WAITING = {"message-ttl": 100, "dead-letter-strategy": "at-least-once"}
 FULL_TARGETS = ("full0", "full1")
 REFUSING = {"max-length": 3, "overflow": "reject-publish-dlx", "ha-mode": "all"}
+DROPPING = {"max-length": 2}
 RULES = (
     {"message-ttl": 100},
-    {"max-length": 2},
+    DROPPING,
     REFUSING,
     {},
     WAITING,
+)
+RATE = {"x-delivery-rate": "30/s", "x-delivery-burst": 3}
+GROUP_RATE = {"x-group-delivery-rate": "10/s"}
+GROUPS = jobs.GROUPS | {"x-group-limit": 2}
+FEATURES = ({}, GROUPS, RATE, GROUPS | GROUP_RATE | RATE)
+JOBS = (
+    jobs.InstantJobs,
+    jobs.LeasedJobs,
+    jobs.InstantJobs,
+    *[partial(jobs.RetriedJobs, arguments=each) for each in jobs.FEATURES],
 )
 
 
@@ -44,6 +57,11 @@ class SteadyDiscards(Part):
         set_policy(self.cluster.administered, "/", "discards", "^q", ROUTE | self.rules)
 
     def healed(self):
+        # The final checks empty the queues with basic.get.
+        no_limits = {key: None for key in RATE | GROUP_RATE if key in self.run.arguments}
+        for name in messages.QUEUES if no_limits else ():
+            change_queue(self.cluster.administered, "/", name, no_limits)
+        self.cluster.advance(1.0)
         reader = channel(self.cluster, "a")
         for name in FULL_TARGETS:
             reader.delete_queue(name)
@@ -63,17 +81,24 @@ class SteadyDiscards(Part):
         self.run.acked.update(letters)
 
 
-class ClassicRun(messages.Run):
-    """A run with mirrored classic queues, because quorum queues lack `reject-publish-dlx`."""
+class Run(messages.Run):
+    """A run whose queues have these rules, and the features that the seed selects."""
 
-    queue_type = "classic"
+    def __init__(self, seed, rules):
+        if rules is REFUSING:
+            # Quorum queues lack `reject-publish-dlx`.
+            self.queue_type = "classic"
+        # A queue with groups does not drop its oldest messages.
+        features = ({}, RATE) if rules is DROPPING else FEATURES
+        self.arguments = features[seed // len(RULES) % len(features)]
+        parts = [partial(SteadyDiscards, rules=rules), JOBS[seed % len(JOBS)]]
+        super().__init__(seed, parts=parts)
 
 
 def play(seed):
     """Play a whole run, and return the number of messages."""
     rules = RULES[seed % len(RULES)]
-    kind = ClassicRun if rules is REFUSING else messages.Run
-    run = kind(seed, parts=[partial(SteadyDiscards, rules=rules)])
+    run = Run(seed, rules)
     if rules is REFUSING and seed % 2 == 0:
         # Consumers settle nothing, so the queues stay full.
         run.appetite = 0
@@ -81,6 +106,7 @@ def play(seed):
         client.uses_confirms = False
     run.is_calm = run.has_graves = True
     run.cluster.speed = lambda what: 0.7
-    run.faults, run.weights = [run.drain, run.rebalance, run.lead_again], [1, 2, 1]
+    run.faults = [run.drain, run.rebalance, run.lead_again, run.stall_link]
+    run.weights = [1, 2, 1, 1]
     run.play(is_exact=True, steps=800)
     return len(run.confirmed)

@@ -268,6 +268,8 @@ class Client:
         self.run.published[body] = queue
         self.waiting[self.count] = body
         exchange, headers = "", None
+        if self.run.arguments:
+            headers = {"customer": self.random.choice(("a", "b", "c", "d", ""))}
         if self.run.has_delays and self.random.random() < 0.5:
             exchange, headers = "later", {"x-delay": self.random.choice((1, 30, 200, 3000))}
             self.run.delayed.add(body)
@@ -318,6 +320,8 @@ class Run:
     """The cluster, clients, faults and checks of one seed."""
 
     queue_type = "quorum"
+    # More arguments for the run's queues.
+    arguments = ()
 
     def __init__(
         self,
@@ -378,7 +382,7 @@ class Run:
         """Declare the queues and exchanges of the run and its parts, before faults begin."""
         first = Peer(self.cluster.nodes["a"].transport())
         first.handshake()
-        arguments = {"x-queue-type": self.queue_type}
+        arguments = {"x-queue-type": self.queue_type, **dict(self.arguments)}
         if has_limits:
             # Full queues refuse publishes.
             arguments |= {"x-max-length": 20, "x-overflow": "reject-publish"}
@@ -526,7 +530,7 @@ class Run:
             # Let the nodes read everything that clients sent before these disconnect.
             self.cluster.cuts = set()
             self.cluster.until(
-                lambda: not any(client.peer.transport.unread for client in self.clients)
+                lambda: not any(each.peer and each.peer.transport.unread for each in self.clients)
             )
         for client in self.clients:
             client.close()

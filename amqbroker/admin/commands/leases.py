@@ -30,6 +30,7 @@ from amqbroker.management.errors import (
 )
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.users import find_user
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
@@ -153,6 +154,9 @@ class LeaseCommands:
 
         def settle(broker: Broker) -> list[str]:
             queue = actions.find_queue(broker, vhost, name)
+            if queue.role == REMOTE_LEADER:
+                # The leases may be on their way to the next leader.
+                raise leader_changed_error(name)
             return [
                 token for token in tokens if not self._settle_token(queue, token, OUTCOMES[outcome])
             ]

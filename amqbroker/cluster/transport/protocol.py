@@ -117,7 +117,8 @@ COMMIT_CHECKED: Final = 22
 # consumer, its progress in a stream, repeated (line id, index).
 CLAIM: Final = 36
 # Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
-# line id, index, failure flag, term.
+# line id, index, failure flag, term. From release 0.5 on, the delivery count with which the message
+# was delivered and its group key follow.
 SETTLE: Final = 37
 # Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
 # version.
@@ -177,6 +178,11 @@ CHECKPOINT: Final = 60
 RESIGN: Final = 49
 # Notifies the controller that the leader has resigned. Fields: queue id, placement version.
 RESIGNED: Final = 50
+# Sends the in-sync replicas the state for the next leader (handover_state.py). Fields: queue id,
+# term, record of delays and tokens, a count and that many (line id, first index not yet offered), a
+# count and that many (lease name, remaining ms, user, the login's expiry time, messages). Ignored
+# by older nodes.
+HANDOVER_STATE: Final = 58
 
 # Control commands, handled by the I/O layer. CONNECTION_LOST is a local event, never sent.
 CONTROL_REQUEST: Final = 64

@@ -11,7 +11,7 @@ from amqbroker.management.listing import channel_name, describe_client
 from amqbroker.management.queue_purposes import is_for_delays
 from amqbroker.management.search.collectors import Match
 from amqbroker.queues.delays import remaining_delay_ms
-from amqbroker.queues.groups import format_key, key_of
+from amqbroker.queues.groups import NO_KEY, format_key, key_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
@@ -68,7 +68,9 @@ def _why(match: Match) -> str:
         key = key_of(match.message, queue.rules.group_header)
         if queue.groups is not None and queue.groups.is_throttled(key):
             return f"waits in group '{format_key(key)}' because {group_rate_reason(queue)}"
-        return f"waits for an earlier message of group '{format_key(key) if key else ''}'"
+        if key == NO_KEY:
+            return "waits until each group has had its turn under the rate limit"
+        return f"waits for an earlier message of group '{format_key(key)}'"
     if match.expires_at_ms != 0 and is_for_delays(queue):
         return "waits in a delay queue, and is routed on when it expires"
     return _why_ready(queue)
