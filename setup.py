@@ -54,6 +54,7 @@ COMPILED = (
     "node.py",
     "queues",
     "server/ack_wait.py",
+    "server/blocked_publishers.py",
     "server/bursts.py",
     "server/connection.py",
     "server/log_text.py",

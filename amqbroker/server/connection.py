@@ -288,7 +288,7 @@ class Connection:
             return
         if self._linger is None:
             self._slices.clear()
-            self._runner.paused_connections.pop(self.id, None)
+            self._runner.forget_pause(self.id)
             self._runner.parking.remove(self)
             self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
         if self._is_writable:

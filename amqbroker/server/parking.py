@@ -37,6 +37,8 @@ ACTIVE_MAX: Final = 1024
 READS_UNTIL_ACTIVE: Final = 64
 # If a round finds this many clients closing, the unread ones are probably closing too.
 MASS_CLOSE_MIN: Final = 16
+# The number of events that are collected in one iteration, unless clients are ending.
+EVENTS_PER_POLL: Final = 2048
 
 # The flags of epoll(7), which the select module defines only on Linux.
 EPOLLIN: Final = 0x1
@@ -140,9 +142,17 @@ class Parking:
             self._epoll.unregister(connection.descriptor)
 
     def _poll(self) -> None:
-        """Collect all new events, so that no dead client gets the messages that others return."""
-        assert self._epoll is not None
-        for descriptor, events in self._epoll.poll(len(self._watched)):
+        self._collect_events(EVENTS_PER_POLL)
+        if self._hung_up:
+            # No dead client must get the messages that the others return.
+            self._collect_events(len(self._watched))
+        if not self._is_round_scheduled:
+            self._run_round()
+
+    def _collect_events(self, count_max: int) -> None:
+        if self._epoll is None:
+            return
+        for descriptor, events in self._epoll.poll(count_max):
             parked = self._watched.get(descriptor)
             if parked is None or parked.has_hung_up:
                 continue
@@ -153,13 +163,11 @@ class Parking:
             elif not parked.is_queued:
                 parked.is_queued = True
                 self._unread.append(parked)
-        if not self._is_round_scheduled:
-            self._run_round()
 
     def _run_round(self) -> None:
-        self._is_round_scheduled = max(len(self._unread), len(self._hung_up)) > CALLS_PER_ROUND
-        if self._is_round_scheduled:
-            self._runner.loop.call_soon(self._run_round)
+        self._is_round_scheduled = False
+        if max(len(self._unread), len(self._hung_up)) > CALLS_PER_ROUND:
+            self._schedule_round()
             # Otherwise the first read could be a turn of its own.
             self._runner.end_turn()
         for _ in range(min(len(self._hung_up), CALLS_PER_ROUND)):
@@ -177,9 +185,17 @@ class Parking:
                     closing_count += 1
         if closing_count >= MASS_CLOSE_MIN:
             # Each message that they received from the closed ones would lose an attempt.
+            self._collect_events(len(self._watched))
             for parked in self._unread:
                 if not parked.is_suspended and self._is_watched(parked):
                     self._suspend_deliveries(parked)
+        if self._unread or self._hung_up:
+            self._schedule_round()
+
+    def _schedule_round(self) -> None:
+        if not self._is_round_scheduled:
+            self._is_round_scheduled = True
+            self._runner.loop.call_soon(self._run_round)
 
     def _read(self, parked: ParkedSocket) -> None:
         """Read a socket once.

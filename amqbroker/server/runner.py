@@ -39,6 +39,7 @@ from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.memory import FileRead
 from amqbroker.server.ack_wait import AckWait
 from amqbroker.server.authentication import repeat_until_authorized, run_check
+from amqbroker.server.blocked_publishers import BlockedPublishers
 from amqbroker.server.bursts import Bursts
 from amqbroker.server.connection import READ_BYTES, YIELD_S
 from amqbroker.server.file_limit import FileLimit
@@ -133,6 +134,7 @@ class Runner:
         self.read_buffer = memoryview(bytearray(READ_BYTES))
         # Connections whose reading is paused.
         self.paused_connections: dict[int, Connection] = {}
+        self._blocked = BlockedPublishers(self.paused_connections)
         self.parking = Parking(self)
         self._next_connection_id = 1
         self._link_sockets = OutgoingSockets(self)
@@ -285,13 +287,18 @@ class Runner:
         """Unregister a connection whose socket has closed. `unread` is its remaining input."""
         self.pauses.switch_to(DISCONNECTS)
         del self.connections[connection_id]
-        self.paused_connections.pop(connection_id, None)
+        self.forget_pause(connection_id)
         self._disconnects.charge(max(0, len(self.node.broker.clients[connection_id].channels) - 1))
         self.node.client_lost(connection_id, reason, self.now, unread)
         if not self.connections:
             self._all_closed.set()
             self._all_closed = anyio.Event()
         self.end_turn()
+
+    def forget_pause(self, connection_id: int) -> None:
+        """Stop checking whether a connection may be read again, because it is closing."""
+        self.paused_connections.pop(connection_id, None)
+        self._blocked.connections.pop(connection_id, None)
 
     def on_client_stalled(self, connection_id: int, seconds: float) -> None:
         """Report that a client has not read anything for `seconds`."""
@@ -435,6 +442,8 @@ class Runner:
                 write_line(line)
                 if self.on_log_line is not None:
                     self.on_log_line(line)
+        if self._blocked.connections:
+            self._blocked.return_if_due(now, bool(node.broker.alarm_reason))
         if len(self.paused_connections) > CALLS_PER_ROUND:
             self._paused_scan.request()
         elif self.paused_connections:
@@ -467,7 +476,12 @@ class Runner:
         node = self.node
         for connection_id in connection_ids:
             connection = self.paused_connections.get(connection_id)
-            if connection is None or node.must_pause(connection_id):
+            if connection is None:
+                continue
+            if node.must_pause(connection_id):
+                client = node.broker.clients.get(connection_id)
+                if client is not None and client.reading_blocked:
+                    self._blocked.add(connection_id, now)
                 continue
             if connection.yield_until > now and node.must_yield(connection.id):
                 self._set_yield_timer()

@@ -10,6 +10,7 @@ import pytest
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.server import parking
 from amqbroker.server.connection import READ_BYTES, Connection
 from amqbroker.server.parking import READS_UNTIL_ACTIVE
 from amqbroker.server.protocol import ClientProtocol
@@ -148,8 +149,10 @@ def test_an_iteration_notices_one_round_of_resets(run):
 
 
 @pytest.mark.parametrize("ending", ["eof", "reset", "connection.close"])
-def test_clients_that_end_together_get_no_requeued_messages(run, ending):
+def test_clients_that_end_together_get_no_requeued_messages(run, ending, monkeypatch):
     """Such a delivery would count as an attempt, and be lost without acknowledgements."""
+    # Compiled code ignores this, and collects all events at once.
+    monkeypatch.setattr(parking, "EVENTS_PER_POLL", CALLS_PER_ROUND + 1)
     node, channels, queue = node_with_queue(2 * CALLS_PER_ROUND + 20)
     channels[0].fill("q", b"m")
     for ch in channels:

@@ -4,8 +4,10 @@ import asyncio
 import gc
 import socket
 
+import pytest
 from pamqp.commands import Basic
 
+from amqbroker.server.blocked_publishers import CHECK_INTERVAL_S
 from amqbroker.server.connection import Connection
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
@@ -146,6 +148,40 @@ def test_many_paused_connections_resume_in_several_iterations():
                 counts.add(len(runner.paused_connections))
             assert counts == {COUNT, COUNT - CALLS_PER_ROUND, 0}
             # Only a socket that is read again can notice this.
+            for far in ends:
+                far.close()
+            await runner.wait_all_closed()
+        runner.halt()
+
+    asyncio.run(test())
+
+
+@pytest.mark.parametrize("ending", ["the alarm ends", "the broker closes them"])
+def test_publishers_that_an_alarm_blocks_are_not_checked_in_every_turn(ending):
+    node = MemoryNode()
+    channels = [node.channel() for _ in range(COUNT)]
+    node.measured(memory_is_low=True)
+    for ch in channels:
+        ch.publish()
+
+    async def test():
+        runner = Runner(node.node, lambda *_: None, read_nothing, lambda *_: None, lambda: node.now)
+        ends = await attach(node, runner, channels)
+        for connection in runner.connections.values():
+            connection.pause_reading()
+        runner.end_turn()
+        async with asyncio.timeout(10):
+            for _ in range(COUNT // CALLS_PER_ROUND + 3):
+                await asyncio.sleep(0)
+            assert not runner.paused_connections
+            assert not any(each.transport().is_reading() for each in runner.connections.values())
+            if ending == "the alarm ends":
+                node.node.memory_measured(1, node.now)
+            else:
+                for client in list(node.broker.clients.values()):
+                    client.force_close("test")
+                node.now += CHECK_INTERVAL_S
+            runner.end_turn()
             for far in ends:
                 far.close()
             await runner.wait_all_closed()
