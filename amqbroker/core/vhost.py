@@ -56,7 +56,7 @@ ROUTES_MAX: Final = 20_000
 # size it outgrows the CPU cache, and a lookup costs as much as finding the key's class.
 CLASS_ROUTES_ADMITTED_MAX: Final = 2048
 # The maximum number of bindings removed in one turn when a queue or exchange is deleted.
-UNBINDS_PER_TURN: Final = 2048
+UNBINDS_PER_TURN: Final = 1024
 # The name prefix of the internal queues that hold delayed messages.
 DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
 

@@ -18,7 +18,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.store.backlog import INDEX_MAX
+from amqbroker.queues.paging_index import SLICE_SIZE, PagingIndex
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -27,7 +27,6 @@ COMPACT_MIN: Final = 64
 # Settled entries before the head are freed in groups of this size. Freeing half of a long list at
 # once would be a long pause.
 SETTLED_PREFIX_MAX: Final = 16_384
-SLICE_SIZE: Final = 500
 NO_MESSAGE: Final = Message(0, b"", 0, b"", b"", False)
 
 
@@ -80,16 +79,12 @@ class ExternalHolder(Holder):
 class UnackedDeliveries:
     """The unacknowledged deliveries of one channel."""
 
-    __slots__ = ("_entries", "_first_loaded_position", "_head", "_lowest_by_slice", "count")
+    __slots__ = ("_entries", "_head", "_paging_index", "count")
 
     def __init__(self) -> None:
         self._entries: list[QueueEntry] = []
         self._head: i64 = 0
-        # All entries before this position are paged out or settled.
-        self._first_loaded_position: i64 = 0
-        # For each full slice that paging has examined, the result of `_lowest_loaded_indexes`.
-        # Settling or paging out an entry leaves it valid as a lower bound.
-        self._lowest_by_slice: dict[int, dict[int, int]] | None = None
+        self._paging_index: PagingIndex | None = None
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
@@ -210,40 +205,10 @@ class UnackedDeliveries:
             yield entries
 
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
-        """Yield the outstanding entries as `Holder.paging_slices` describes.
-
-        The list must not change meanwhile. Later calls skip omitted slices, and the paged-out
-        entries at the start of the list, without scanning them again.
-        """
-        position = max(self._first_loaded_position, self._head)
-        size: i64 = len(self._entries)
-        while position < size:
-            entry = self._entries[position]
-            if entry.outstanding and not entry.message.is_evicted():
-                break
-            position += 1
-        self._first_loaded_position = position
-        while position < size:
-            end: i64 = (position // SLICE_SIZE + 1) * SLICE_SIZE
-            if end > size or self._is_slice_needed(position, end, cutoffs):
-                yield [each for each in self._entries[position:end] if each.outstanding]
-            position = end
-
-    def _is_slice_needed(self, start: i64, end: i64, cutoffs: dict[int, int]) -> bool:
-        """Return whether a full slice has an in-memory entry below its line's cutoff."""
-        by_slice = self._lowest_by_slice
-        if by_slice is None:
-            by_slice = self._lowest_by_slice = {}
-        lowest = by_slice.get(end)
-        if lowest is not None and not _is_any_below(lowest, cutoffs):
-            return False
-        lowest = by_slice[end] = _lowest_loaded_indexes(self._entries[start:end])
-        return _is_any_below(lowest, cutoffs)
-
-    def _restart_paging(self, first_loaded_position: i64) -> None:
-        """Forget the examined slices, because entries have moved or been replaced."""
-        self._first_loaded_position = first_loaded_position
-        self._lowest_by_slice = None
+        """Return the outstanding entries as `Holder.paging_slices` describes."""
+        if self._paging_index is None:
+            self._paging_index = PagingIndex(self._entries, has_holes=True)
+        return self._paging_index.slices(self._head, cutoffs)
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
         """Replace outstanding entries with the given ones, which are keyed by delivery tag."""
@@ -254,7 +219,7 @@ class UnackedDeliveries:
             if entry.outstanding:
                 self._entries[position] = entries.get(entry.delivery_tag, entry)
             position += 1
-        self._restart_paging(0)
+        self._paging_index = None
 
     def restore(self, entries: list[QueueEntry]) -> None:
         """Make entries outstanding again after a transaction is rolled back. The list is reused."""
@@ -266,7 +231,7 @@ class UnackedDeliveries:
             entry.outstanding = True
         self._entries = entries
         self._head = 0
-        self._restart_paging(0)
+        self._paging_index = None
         self.count = len(entries)
 
     def _take_range(self, end: i64) -> list[QueueEntry]:
@@ -309,37 +274,19 @@ class UnackedDeliveries:
             if size > 0:
                 self._entries = []
                 self._head = 0
-                self._restart_paging(0)
+                self._paging_index = None
             return
         while not self._entries[self._head].outstanding:
             self._head += 1
         if self._head >= SETTLED_PREFIX_MAX:
             del self._entries[: self._head]
-            self._restart_paging(max(self._first_loaded_position - self._head, 0))
+            if self._paging_index is not None:
+                self._paging_index.remove_prefix(self._head)
             self._head = 0
         elif size > COMPACT_MIN and self.count * 2 < size:
             self._entries = self.entries()
             self._head = 0
-            self._restart_paging(0)
-
-
-def _lowest_loaded_indexes(entries: list[QueueEntry]) -> dict[int, int]:
-    """Return the lowest index of the outstanding in-memory entries, by line id."""
-    by_line: dict[int, int] = {}
-    line_id: i64 = -1
-    lowest: i64 = INDEX_MAX
-    for entry in entries:
-        if entry.queue_id != line_id:
-            line_id = entry.queue_id
-            lowest = by_line.get(line_id, INDEX_MAX)
-        if entry.index < lowest and entry.outstanding and not entry.message.is_evicted():
-            lowest = entry.index
-            by_line[line_id] = lowest
-    return by_line
-
-
-def _is_any_below(indexes: dict[int, int], cutoffs: dict[int, int]) -> bool:
-    return any(index < cutoffs.get(line_id, INDEX_MAX) for line_id, index in indexes.items())
+            self._paging_index = None
 
 
 def slices_of(entries: list[QueueEntry]) -> Iterator[list[QueueEntry]]:

@@ -432,8 +432,8 @@ class Channel(Holder):
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         if self.transaction is None:
             return self.unacked.paging_slices(cutoffs)
-        settled = slices_of(self.transaction.settled_entries())
-        return chain(self.unacked.paging_slices(cutoffs), settled)
+        settled = [each.paging_slices(cutoffs) for each in self.transaction.settlements]
+        return chain(self.unacked.paging_slices(cutoffs), *settled)
 
     def roll_back(self, transaction: Transaction) -> None:
         """Discard a transaction's publishes, and make its deliveries unacknowledged again."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.paging_index import PagingIndex
+from amqbroker.queues.unacked import sort_by_tag
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -46,11 +49,32 @@ class BufferedPublish:
 class BufferedSettlement:
     """Deliveries to be settled with the same outcome when the transaction commits."""
 
-    __slots__ = ("entries", "outcome")
+    __slots__ = ("_paging_index", "entries", "outcome")
 
     def __init__(self, entries: list[QueueEntry], outcome: int) -> None:
         self.entries = entries
         self.outcome = outcome
+        self._paging_index: PagingIndex | None = None
+
+    def sort(self) -> None:
+        """Put the deliveries in the order of their tags."""
+        sort_by_tag(self.entries)
+        self._paging_index = None
+
+    def take_first(self, count: int) -> list[QueueEntry]:
+        """Remove and return up to `count` deliveries."""
+        taken = self.entries[:count]
+        del self.entries[:count]
+        if self._paging_index is not None:
+            self._paging_index.remove_prefix(len(taken))
+        return taken
+
+    def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
+        """Return the deliveries as `Holder.paging_slices` describes."""
+        index = self._paging_index
+        if index is None or index.entries is not self.entries:
+            index = self._paging_index = PagingIndex(self.entries, has_holes=False)
+        return index.slices(0, cutoffs)
 
 
 @final

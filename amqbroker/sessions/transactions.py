@@ -32,7 +32,6 @@ from amqbroker.errors import journal_failed_error, partial_commit_error, precond
 from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.unacked import sort_by_tag
 from amqbroker.sessions.commit_checks import check, current_targets
 from amqbroker.sessions.fan_out import QUEUES_PER_TURN
 from amqbroker.sessions.publishing import deliver, expect_expiry
@@ -142,7 +141,7 @@ def _begin_commit(channel: Channel, transaction: Transaction) -> None:
     transaction.commit_started = True
     transaction.publishes.reverse()
     for settlement in transaction.settlements:
-        sort_by_tag(settlement.entries)
+        settlement.sort()
     transaction.advances_name = broker.cluster is None and _settles_for_a_name(transaction)
     if transaction.is_atomic:
         broker.journal.hold()
@@ -201,8 +200,7 @@ def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64
     """Apply settlements until the turn's budget is used up. Return whether all were applied."""
     while transaction.settlements:
         settlement = transaction.settlements[0]
-        entries = settlement.entries[:SETTLE_BATCH_SIZE]
-        del settlement.entries[:SETTLE_BATCH_SIZE]
+        entries = settlement.take_first(SETTLE_BATCH_SIZE)
         if not settlement.entries:
             del transaction.settlements[0]
         apply_outcome(channel, entries, settlement.outcome)

@@ -13,6 +13,7 @@ from amqbroker.core.page_out import LazyHeldIndexes, OldestEntries, _oldest_by_l
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
 from amqbroker.queues import reasons
 from amqbroker.queues.sorted_entries import CHUNK_MAX, SortedEntries
+from amqbroker.sessions.transaction_buffer import ACK, Transaction
 from amqbroker.store.backlog import INDEX_MAX
 from tests.support.factories import make_broker, make_channel, make_entry, make_queue
 from tests.support.interpreted import needs_interpreted
@@ -395,13 +396,16 @@ def broker_with_holders():
 
 
 @needs_interpreted
-@pytest.mark.parametrize("is_delivered", [True, False])
-def test_a_repeated_selection_visits_neither_paged_out_nor_newer_entries(is_delivered):
+@pytest.mark.parametrize("holder", ["channel", "transaction", "queue"])
+def test_a_repeated_selection_visits_neither_paged_out_nor_newer_entries(holder):
     broker, unacked, waiting = broker_with_holders()
     queue = make_queue()
     entries = [make_entry(queue, index, tag=index + 1) for index in range(20_000)]
     for entry in entries:
-        (unacked if is_delivered else waiting).add(entry)
+        (waiting if holder == "queue" else unacked).add(entry)
+    if holder == "transaction":
+        transaction = broker.closing_channels[0].transaction = Transaction()
+        transaction.settle(unacked.take_all(), ACK)
     for entry in entries[1:10_000]:
         entry.message = evicted_message(1)
     _oldest_by_line(broker, 10, 1000)

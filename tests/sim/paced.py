@@ -55,6 +55,7 @@ def play(seed):
     with (
         patch.object(MemoryCluster, "steps_per_turn", _smallest_budget),
         patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
+        patch("amqbroker.queues.paging_index.SLICE_SIZE", 2),
         patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),
     ):
         return KINDS[seed % len(KINDS)](seed)

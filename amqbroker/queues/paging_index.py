@@ -1,0 +1,83 @@
+"""Lets repeated paging passes skip the parts of a long list of deliveries that are of no use."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.store.backlog import INDEX_MAX
+
+SLICE_SIZE: Final = 500
+
+
+@final
+class PagingIndex:
+    """What paging has learned about a list. It is valid as long as the list only grows.
+
+    If the list `has_holes`, it holds only those of its entries that are `outstanding`.
+    """
+
+    __slots__ = ("_first_loaded_position", "_has_holes", "_lowest_by_slice", "entries")
+
+    def __init__(self, entries: list[QueueEntry], has_holes: bool) -> None:
+        self.entries = entries
+        self._has_holes = has_holes
+        # All entries before this position are paged out or settled.
+        self._first_loaded_position: i64 = 0
+        # For each full slice that has been examined, the result of `_lowest_loaded_indexes`.
+        # Settling or paging out an entry leaves it valid as a lower bound.
+        self._lowest_by_slice: dict[int, dict[int, int]] = {}
+
+    def remove_prefix(self, count: i64) -> None:
+        """Note that the first `count` entries have been deleted from the list."""
+        self._first_loaded_position = max(self._first_loaded_position - count, 0)
+        self._lowest_by_slice = {}
+
+    def slices(self, start: i64, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
+        """Yield the held entries from position `start` on, as `Holder.paging_slices` describes."""
+        entries = self.entries
+        position = max(self._first_loaded_position, start)
+        size: i64 = len(entries)
+        while position < size and not self._is_loaded(entries[position]):
+            position += 1
+        self._first_loaded_position = position
+        while position < size:
+            end: i64 = (position // SLICE_SIZE + 1) * SLICE_SIZE
+            if end > size or self._is_slice_needed(position, end, cutoffs):
+                yield [each for each in entries[position:end] if self._holds(each)]
+            position = end
+
+    def _holds(self, entry: QueueEntry) -> bool:
+        return entry.outstanding or not self._has_holes
+
+    def _is_loaded(self, entry: QueueEntry) -> bool:
+        return self._holds(entry) and not entry.message.is_evicted()
+
+    def _is_slice_needed(self, start: i64, end: i64, cutoffs: dict[int, int]) -> bool:
+        """Return whether a full slice has an in-memory entry below its line's cutoff."""
+        lowest = self._lowest_by_slice.get(end)
+        if lowest is not None and not _is_any_below(lowest, cutoffs):
+            return False
+        lowest = self._lowest_by_slice[end] = self._lowest_loaded_indexes(self.entries[start:end])
+        return _is_any_below(lowest, cutoffs)
+
+    def _lowest_loaded_indexes(self, entries: list[QueueEntry]) -> dict[int, int]:
+        """Return the lowest index of the held in-memory entries, by line id."""
+        by_line: dict[int, int] = {}
+        line_id: i64 = -1
+        lowest: i64 = INDEX_MAX
+        for entry in entries:
+            if entry.queue_id != line_id:
+                line_id = entry.queue_id
+                lowest = by_line.get(line_id, INDEX_MAX)
+            if entry.index < lowest and self._is_loaded(entry):
+                lowest = entry.index
+                by_line[line_id] = lowest
+        return by_line
+
+
+def _is_any_below(indexes: dict[int, int], cutoffs: dict[int, int]) -> bool:
+    return any(index < cutoffs.get(line_id, INDEX_MAX) for line_id, index in indexes.items())
