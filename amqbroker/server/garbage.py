@@ -79,7 +79,7 @@ class Collector:
             return False
         self._counted_at_busy_s = busy_s
         is_due = abs(busy_s - self._collected_at_busy_s) > BUSY_S_PER_COLLECTION
-        if is_due or len(gc.get_objects(0)) > YOUNG_OBJECTS_MAX:
+        if is_due or count_objects(0) > YOUNG_OBJECTS_MAX:
             self._collected_at_busy_s = busy_s
             started_at = time.thread_time()
             gc.collect(OLDEST)
@@ -114,10 +114,19 @@ class Collector:
         self._grown_count = 0
 
 
+def count_objects(generation: int | None) -> int:
+    """Return the number of objects in a generation, or in all of them.
+
+    A thread fails if a list refers to the tuple that it is building. No bytecode may therefore run
+    while the list of objects exists, because the interpreter could switch threads there.
+    """
+    return next(map(len, map(gc.get_objects, [generation])))
+
+
 def freeze_survivors(phase: str, details: dict[str, int]) -> None:
     """Freeze the oldest generation if it is large after a collection. A `gc.callbacks` callback."""
     is_after_oldest = phase == "stop" and details["generation"] == OLDEST
-    if is_after_oldest and len(gc.get_objects()) > SURVIVORS_MAX:
+    if is_after_oldest and count_objects(None) > SURVIVORS_MAX:
         gc.freeze()
 
 

@@ -1,6 +1,8 @@
 """The garbage collection policy: small generations, and a full collection as the last resort."""
 
 import gc
+import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -123,3 +125,21 @@ def test_a_full_collection_frees_frozen_cycles(examined):
     gc.freeze()
     del cycles, each
     assert collect_everything(0, 0) >= 10_000 * garbage.BLOCK_BYTES
+
+
+def test_counting_objects_does_not_break_a_thread_that_builds_tuples():
+    def build():
+        return [tuple(str(number) for number in range(3)) for _ in range(20_000)]
+
+    interval_s = sys.getswitchinterval()
+    gc.freeze()
+    sys.setswitchinterval(1e-5)
+    try:
+        with ThreadPoolExecutor(1) as pool:
+            future = pool.submit(build)
+            while not future.done():
+                garbage.count_objects(0)
+        assert len(future.result()) == 20_000
+    finally:
+        sys.setswitchinterval(interval_s)
+        gc.unfreeze()
