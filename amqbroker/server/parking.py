@@ -35,9 +35,7 @@ if TYPE_CHECKING:
 ACTIVE_MAX: Final = 1024
 # Exchanging two sockets takes four system calls, whose cost this many reads share.
 READS_UNTIL_ACTIVE: Final = 64
-# If a round finds this many clients closing, the unread ones are probably closing too.
-MASS_CLOSE_MIN: Final = 16
-# The number of events that are collected in one iteration, unless clients are ending.
+# The number of events that are collected in one iteration, unless channels are closing.
 EVENTS_PER_POLL: Final = 2048
 
 # The flags of epoll(7), which the select module defines only on Linux.
@@ -111,6 +109,20 @@ class Parking:
         else:
             self._watched[descriptor] = parked
 
+    def suspend_unread(self) -> None:
+        """Suspend deliveries to the clients that have unread input, because a channel has closed.
+
+        They may be closing too. Each message that they got from that channel would lose an attempt.
+        """
+        if not self._watched:
+            return
+        self._collect_events(len(self._watched))
+        for parked in self._unread:
+            if not parked.is_suspended and self._is_watched(parked):
+                self._suspend_deliveries(parked)
+        if self._unread or self._hung_up:
+            self._schedule_round()
+
     def close(self) -> None:
         """Close the epoll set, because all connections are being aborted."""
         self._active.clear()
@@ -143,9 +155,6 @@ class Parking:
 
     def _poll(self) -> None:
         self._collect_events(EVENTS_PER_POLL)
-        if self._hung_up:
-            # No dead client must get the messages that the others return.
-            self._collect_events(len(self._watched))
         if not self._is_round_scheduled:
             self._run_round()
 
@@ -175,22 +184,11 @@ class Parking:
             if self._is_watched(parked):
                 self._unwatch(parked.connection)
                 _resume_transport(parked.connection)
-        closing_count = 0
         for _ in range(min(len(self._unread), CALLS_PER_ROUND)):
             parked = self._unread.popleft()
             parked.is_queued = False
             if self._is_watched(parked) and not parked.has_hung_up:
                 self._read(parked)
-                if self._unread and self._runner.is_ending(parked.connection.id):
-                    closing_count += 1
-        if closing_count >= MASS_CLOSE_MIN:
-            # Each message that they received from the closed ones would lose an attempt.
-            self._collect_events(len(self._watched))
-            for parked in self._unread:
-                if not parked.is_suspended and self._is_watched(parked):
-                    self._suspend_deliveries(parked)
-        if self._unread or self._hung_up:
-            self._schedule_round()
 
     def _schedule_round(self) -> None:
         if not self._is_round_scheduled:

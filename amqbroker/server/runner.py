@@ -278,11 +278,6 @@ class Runner:
             client.mark_output()
             self.end_turn()
 
-    def is_ending(self, connection_id: int) -> bool:
-        """Return whether a client is closing, or about to close."""
-        client = self.node.broker.clients.get(connection_id)
-        return client is None or client.is_closing() or client.awaits_teardown()
-
     def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
         """Unregister a connection whose socket has closed. `unread` is its remaining input."""
         self.pauses.switch_to(DISCONNECTS)
@@ -422,6 +417,9 @@ class Runner:
     def _finish_turn(self) -> None:
         node = self.node
         now = self.now
+        if node.broker.has_closed_busy_channel:
+            node.broker.has_closed_busy_channel = False
+            self.parking.suspend_unread()
         node.end_turn(now)
         if node.needs_disk_check():
             self.disk_check_requested.set()

@@ -37,10 +37,25 @@ class PendingCommands(Work):
     def prepend(self, commands: list[object]) -> None:
         """Insert commands at the front of the list."""
         self.commands = commands + self.commands
-        if self._client is not None and self.is_about_to_close():
-            # Each message that it received from other closing connections would lose an attempt.
-            self._client.suspend_deliveries(True)
+        if self._client is not None:
+            self._stop_pointless_deliveries(self._client)
         self.schedule()
+
+    def _stop_pointless_deliveries(self, client: Client) -> None:
+        """Deliver nothing to a connection or to channels that the next commands close.
+
+        Each message that they received from other closing channels would lose an attempt.
+        """
+        if self.is_about_to_close():
+            client.suspend_deliveries(True)
+        for command in self.commands:
+            if isinstance(command, Method) and isinstance(command.frame, m.ChannelClose):
+                channel = client.channels.get(command.channel)
+                if channel is not None and channel.waiting_position == 0:
+                    for consumer in channel.consumers.values():
+                        consumer.is_standby = True
+            elif not is_settlement(command):
+                return
 
     def schedule(self) -> None:
         """Schedule the pending commands to be retried in this turn."""

@@ -10,6 +10,7 @@ import pytest
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.queues.turn import WORK_PER_TURN
 from amqbroker.server import parking
 from amqbroker.server.connection import READ_BYTES, Connection
 from amqbroker.server.parking import READS_UNTIL_ACTIVE
@@ -24,6 +25,7 @@ pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="parking ne
 
 COUNT = CALLS_PER_ROUND + 20
 CLOSE = method(0, commands.Connection.Close(200, "", 0, 0))
+CHANNEL_CLOSE = method(1, commands.Channel.Close(200, "", 0, 0))
 CLOSE_OK = method(0, commands.Connection.CloseOk())
 
 
@@ -148,8 +150,9 @@ def test_an_iteration_notices_one_round_of_resets(run):
     run(test())
 
 
-@pytest.mark.parametrize("ending", ["eof", "reset", "connection.close"])
-def test_clients_that_end_together_get_no_requeued_messages(run, ending, monkeypatch):
+@pytest.mark.parametrize("work_max", [WORK_PER_TURN, 400])
+@pytest.mark.parametrize("ending", ["eof", "reset", "connection.close", "channel.close"])
+def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_max, monkeypatch):
     """Such a delivery would count as an attempt, and be lost without acknowledgements."""
     # Compiled code ignores this, and collects all events at once.
     monkeypatch.setattr(parking, "EVENTS_PER_POLL", CALLS_PER_ROUND + 1)
@@ -157,6 +160,7 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, monkeyp
     channels[0].fill("q", b"m")
     for ch in channels:
         ch.send(Basic.Consume(queue="q", no_ack=ch is not channels[0], nowait=True))
+    node.broker.turn.work_max = work_max
 
     async def test():
         async with parked(node, channels) as sockets:
@@ -166,7 +170,7 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, monkeyp
                 elif ending == "eof":
                     far.close()
                 else:
-                    far.send(CLOSE)
+                    far.send(CLOSE if ending == "connection.close" else CHANNEL_CLOSE)
             await until(lambda: not queue.consumers.all)
 
     run(test())
