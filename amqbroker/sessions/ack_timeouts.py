@@ -16,7 +16,8 @@ Once a checkpoint is older than the timeout, every lower tag is overdue. A timeo
 at most an eighth of its period late. Messages from basic.get are tracked per channel and queue.
 
 While a publish limit delays the client's input (read_ahead.py), ages are measured at the arrival
-time of the next buffered command, because the ack may be in the buffer.
+time of the next buffered command, because the ack may be in the buffer. Time in which the broker
+was frozen does not count either, because the ack may be in the socket.
 
 Source: RabbitMQ's `rabbit_channel` (`evaluate_consumer_timeout`).
 """
@@ -47,6 +48,8 @@ ACTION_CLOSE: Final = "close"
 
 CHECKPOINTS_PER_TIMEOUT: Final = 16
 INTERVAL_S_MIN: Final = 0.05
+# A timer that is later than this shows that the broker was frozen.
+FREEZE_S_MIN: Final = 1.0
 # A tolerance for the floating-point error that accumulates when timer intervals are summed.
 TOLERANCE_S: Final = 0.000_001
 
@@ -155,6 +158,9 @@ class AckWatch(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         """Requeue overdue deliveries and record the next checkpoint."""
+        late_s = 0.0 if self._timer is None else now - self._timer.deadline
+        if late_s > FREEZE_S_MIN:
+            self._checkpoint_times = [each + late_s for each in self._checkpoint_times]
         self._timer = None
         limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if limit_ms != NO_LIMIT:

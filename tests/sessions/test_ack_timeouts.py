@@ -404,3 +404,16 @@ def test_a_consumer_timeout_counts_as_a_failed_delivery(node: MemoryNode, ch: Ch
     ch.must_get("q")
     node.advance(LATE_S)
     assert ch.get_bodies("dead") == [b"hangs"]
+
+
+def test_a_freeze_of_the_broker_does_not_count_towards_a_timeout(
+    node: MemoryNode, ch: Channel
+) -> None:
+    _consume(ch, b"1", x_consumer_timeout=TIMEOUT_MS)
+    node.advance(1.0)
+    node.now += 60.0
+    node.node.fire_timers(node.now)
+    node.advance(5.0)
+    assert not ch.peer.waiting()
+    node.advance(3.0)
+    assert ch.expect(Basic.Cancel).consumer_tag == "c"
