@@ -126,7 +126,10 @@ class Run(Driver):
             key = self.node, delivery.queue, message.content.link_id or message
             assert link_id != message.content.link_id, f"{message.content} keeps its link id"
             assert self.link_ids.setdefault(key, link_id) == link_id, f"{key} has a new link id"
+            # After a restart, a new queue can get the id of one that no longer exists.
+            queues = list(self.model.queues.values())
             owners = [each for each, id in self.link_ids.items() if id == link_id]
+            owners = [each for each in owners if each == key or any(each[1] is q for q in queues)]
             assert sum(each[0] is self.node for each in owners) == 1, f"one link id for {owners}"
 
     def _compare(self, view):

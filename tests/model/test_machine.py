@@ -38,7 +38,10 @@ OVERTAKEN_AFTER_RESTART = 1132
 WAITS_FOR_NEXT_ROUND = 1497
 # A move skips messages for which a consumer waits without a token.
 MOVE_PAST_THROTTLED = 1634
+# After a restart, a queue gets the id of a transient queue, and a message with the same link id.
+QUEUE_ID_REUSED = 2124
 RARE_CASES = [
+    QUEUE_ID_REUSED,
     MOVE_PAST_THROTTLED,
     WAITS_FOR_NEXT_ROUND,
     OVERTAKEN_AFTER_RESTART,
