@@ -61,13 +61,12 @@ class Api:
 
     async def run_on_leader(self, command: str, **arguments: object) -> Item:
         """Like `run`, but repeat a command while its queue is moving to another leader."""
-        moved = leader_changed_error(str(arguments["name"])).text
         deadline = self.runner.loop.time() + LEADER_WAIT_S
         while True:
             try:
                 return await self.run(command, **arguments)
             except ApiError as error:
-                if error.reason != moved or self.runner.loop.time() >= deadline:
+                if not is_leader_change(error, arguments) or self.runner.loop.time() >= deadline:
                     raise
             await asyncio.sleep(LEADER_POLL_S)
 
@@ -128,6 +127,11 @@ class Api:
             vhosts = [""]
         run = self._commands.run
         return [await _listing(run, command, {"vhost": vhost, **arguments}) for vhost in vhosts]
+
+
+def is_leader_change(error: ApiError, arguments: Item) -> bool:
+    """Return whether a command failed because its queue is moving to another leader."""
+    return error.reason == leader_changed_error(str(arguments["name"])).text
 
 
 async def _listing(run: Run, command: str, arguments: Item) -> Rows:

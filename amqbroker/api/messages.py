@@ -13,7 +13,7 @@ from typing import Final
 
 from amqbroker.admin.commands.leases import WAIT_S_MAX
 from amqbroker.api import access
-from amqbroker.api.api import Api
+from amqbroker.api.api import LEADER_POLL_S, Api, is_leader_change
 from amqbroker.api.http import (
     ApiError,
     DeferredResponse,
@@ -231,6 +231,26 @@ async def _poll_peek(api: Api, user: User, arguments: Item, encoding: str, wait_
     return result
 
 
+async def _await_lease(api: Api, user: User, arguments: Item) -> list[Item]:
+    """Lease messages. If a handover ends the wait early, wait for the next leader's messages."""
+    loop, wait_s = api.runner.loop, arguments.get("wait_s", 0)
+    deadline = loop.time() + wait_s
+    while True:
+        rows: list[Item] = []
+        try:
+            rows = await api.rows("lease_messages", **arguments, **login_of(user))
+        except ApiError as error:
+            if wait_s == 0 or not is_leader_change(error, arguments):
+                raise
+        # The queue's leader has checked too, but it may not know of a change yet, or be too old.
+        _check_access(api, user, arguments)
+        remaining_s = round(deadline - loop.time())
+        if rows or remaining_s <= 0:
+            return rows
+        arguments = {**arguments, "wait_s": remaining_s}
+        await asyncio.sleep(LEADER_POLL_S)
+
+
 async def _lease_messages(
     api: Api, user: User, arguments: Item, outcome: str | None, encoding: str
 ) -> Response:
@@ -242,9 +262,7 @@ async def _lease_messages(
     lease = token_urlsafe(16)
     target = {"vhost": arguments["vhost"], "name": arguments["name"], "tokens": [lease]}
     try:
-        rows = await api.rows("lease_messages", lease=lease, **arguments, **login_of(user))
-        # The queue's leader has checked too, but it may not know of a change yet, or be too old.
-        _check_access(api, user, arguments)
+        rows = await _await_lease(api, user, {**arguments, "lease": lease})
         if rows and outcome is not None:
             result = await api.run_on_leader("settle_messages", outcome=outcome, **target)
             if not result["settled"]:

@@ -195,6 +195,7 @@ class Failover:
             return
         queue.role = REMOTE_LEADER
         self._convert_to_mirror(queue)
+        self._new_leader.handover_states.queue_recovered(queue, queue.placement)
         self._repairs.queue_recovered(queue)
         if not has_replica(self._nodes, queue.placement):
             self._release_replica(queue)

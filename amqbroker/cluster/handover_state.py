@@ -19,7 +19,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.queues.carry_over import CarryOver, encode_carry_over
+from amqbroker.queues.carry_over import CarryOver, encode_carry_over, take_stored_record
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
@@ -131,6 +131,13 @@ class HandoverStates:
             connection = self._nodes.connections.get(node)
             if connection is not None:
                 connection.send(protocol.HANDOVER_STATE, body)
+
+    def queue_recovered(self, queue: Queue, placement: Placement) -> None:
+        """Keep the record that this node stored when it stopped as the queue's leader."""
+        state = HandoverState(placement.term)
+        state.record = take_stored_record(queue)
+        if state.record:
+            self._states[queue.id] = state
 
     def on_handover_state(self, _node: str, unpacker: Unpacker) -> None:
         """Keep a state, unless it has arrived too late. Raises PacketError."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.message import Entry
-from amqbroker.queues.carry_over import take_stored_carry_over
+from amqbroker.queues.carry_over import CarryOver, take_stored_record
 from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
 from amqbroker.queues.entry import QueueEntry
@@ -27,7 +27,8 @@ def restore_messages(
     The queue must have opened its logs, and must be empty. `was_clean` is true if the messages come
     from a clean shutdown.
     """
-    carry_over = take_stored_carry_over(queue)
+    # A replicated queue's record is for its next term (cluster/handover_state.py).
+    carry_over = CarryOver(queue, take_stored_record(queue) if queue.placement is None else b"")
     delayed: dict[tuple[int, int], QueueEntry] = {}
     for line in queue.lines():
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.log import WARNING
 from amqbroker.message import evicted_message
 from amqbroker.queues.groups import NO_KEY
+from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.rate_limits import WHOLE_QUEUE
 from amqbroker.queues.retries import Retries
 from amqbroker.store.local_records import local_key, write_local_record
@@ -86,6 +88,13 @@ def encode_carry_over(queue: Queue) -> bytes:
             encode_held(entry, round((retries.due_at(entry) - turn.now) * 1000))
             for entry in retries.entries.first_n(DELAYS_MAX)
         ]
+        if retries.entries.count > DELAYS_MAX:
+            turn.log(
+                WARNING,
+                f"queue '{queue.name}' keeps only {DELAYS_MAX} of its {retries.entries.count} "
+                "retry delays across a handover or restart: the other messages are retried early",
+                queue=queue.name,
+            )
     delay_count = len(rows)
     for limit in (queue.rate_limit, None if queue.groups is None else queue.groups.rate_limit):
         if limit is not None:
@@ -154,21 +163,21 @@ class CarryOver:
 
 
 def store_carry_over(queue: Queue) -> None:
-    """Store the record of an unreplicated queue, because the node is stopping."""
+    """Store the record of a queue that this node serves, because the node is stopping."""
     log = queue.line.log
-    if log is not None and queue.placement is None:
+    if log is not None and queue.role != REMOTE_LEADER:
         record = encode_carry_over(queue)
         if record:
             write_local_record(log.journal, _name(queue), record)
 
 
-def take_stored_carry_over(queue: Queue) -> CarryOver:
+def take_stored_record(queue: Queue) -> bytes:
     """Load and delete the stored record, which would be out of date after a later crash."""
     log = queue.line.log
     record = b"" if log is None else log.journal.definitions.get(local_key(_name(queue)), b"")
     if log is not None and record:
         write_local_record(log.journal, _name(queue), None)
-    return CarryOver(queue, record if queue.placement is None else b"")
+    return record
 
 
 def _group_header(queue: Queue) -> bytes:

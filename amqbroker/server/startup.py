@@ -40,7 +40,11 @@ from amqbroker.admin.commands.history import HistoryCommands
 from amqbroker.admin.commands.leases import LeaseCommands
 from amqbroker.admin.commands.ledgers import LedgerCommands
 from amqbroker.admin.commands.links import LinkCommands
-from amqbroker.admin.commands.maintenance import MaintenanceCommands, set_draining
+from amqbroker.admin.commands.maintenance import (
+    MaintenanceCommands,
+    hand_over_before_stop,
+    set_draining,
+)
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.queues import QueueCommands
@@ -239,6 +243,7 @@ async def serve(
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
                 await stop.wait()
+                await hand_over_before_stop(runner, admin)
                 await close_admin_interfaces(http, control)
                 await history.close()
                 await stop_serving(runner, listeners, close_timeout_s)

@@ -59,6 +59,7 @@ def test_the_delays_beyond_the_limit_end_early(node, ch, monkeypatch):
     ch.declare_queue("q", durable=True, arguments=RETRIES)
     fail_all(ch, node.channel(), b"a0", b"a1", b"a2")
     node.restart(clean=True)
+    assert any("keeps only 2 of its 3 retry delays" in line for line in node.log_lines)
     worker = consumer(node)
     assert list(bodies(worker)) == [b"a2"]
     node.advance(61.0)
@@ -75,4 +76,16 @@ def test_a_handover_keeps_the_remaining_delay():
     cluster.advance(39.0)
     assert (queue(cluster, "c").leader, bodies(worker)) == ("c", {})
     cluster.advance(2.0)
+    assert list(bodies(worker)) == [b"a0"]
+
+
+def test_a_leader_that_restarts_and_leads_again_keeps_the_delay():
+    cluster = MemoryCluster()
+    ch = declared(cluster, "a", **RETRIES, **{"x-quorum-initial-group-size": 1})
+    fail_all(ch, channel(cluster, "a"), b"a0")
+    cluster.restart(clean=True)
+    worker = channel(cluster, "b")
+    worker.consume("q")
+    assert bodies(worker) == {}
+    cluster.advance(61.0)
     assert list(bodies(worker)) == [b"a0"]

@@ -29,6 +29,9 @@ CLOSE_REASON: Final = "Node was put into maintenance mode"
 # Handing queue leadership over to other nodes is given up after this long without progress.
 HANDOVER_TIMEOUT_S: Final = 30.0
 HANDOVER_POLL_S: Final = 0.1
+# The same timeout for a node that is stopping, and the most that all its handovers may take.
+STOP_HANDOVER_TIMEOUT_S: Final = 2.0
+STOP_HANDOVERS_S_MAX: Final = 10.0
 # The time allowed for replicas on other nodes to catch up before leadership is handed over.
 CATCH_UP_TIMEOUT_S: Final = 240.0
 CATCH_UP_POLL_S: Final = 0.25
@@ -46,7 +49,6 @@ class MaintenanceCommands:
         self._runner = runner
         self._listeners = listeners
         self._admin = admin
-        self._commands = admin.commands
         commands = admin.commands
         commands.add(On.NAMED_NODE, self.drain)
         commands.add(On.NAMED_NODE, self.revive)
@@ -80,7 +82,7 @@ class MaintenanceCommands:
         await self._wait_for_replicas()
         if not self._admin.under_maintenance:
             raise ManagementError(FAILED, "the drain was cancelled by revive")
-        await self._hand_over_leadership()
+        await _hand_over_leadership(self._runner, self._admin, HANDOVER_TIMEOUT_S)
         self._runner.administer(flush_all)
         broker = self._runner.node.broker
         open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
@@ -121,32 +123,6 @@ class MaintenanceCommands:
             if (placement := queue.placement) is not None
         )
 
-    async def _hand_over_leadership(self) -> None:
-        """Hand over the leadership of this node's replicated queues, or give up after a timeout."""
-        gateway = self._runner.node.broker.cluster
-        if not isinstance(gateway, ClusterGateway):
-            return
-        # The status precedes the requests below on the connection to the controller.
-        self._runner.administer(lambda _: gateway.broadcast_status())
-        leaders = gateway.queue_leaders
-        fewest, has_progressed = len(leaders.queues), False
-        with anyio.move_on_after(HANDOVER_TIMEOUT_S) as scope:
-            if not (
-                leaders.has_in_sync_mirrors() or gateway.why_unsupported(ONLY_DRAINING_RELEASE)
-            ):
-                # The controller may just have appointed this node. It must also know of this drain
-                # before the next one. A node that has nothing to hand over needs no controller.
-                with suppress(ManagementError):
-                    await self._commands.run("rebalance", {"only_draining": True})
-            while leaders.has_in_sync_mirrors():
-                if not has_progressed:
-                    await self._commands.run("rebalance", {"only_draining": True})
-                await anyio.sleep(HANDOVER_POLL_S)
-                has_progressed = len(leaders.queues) < fewest
-                if has_progressed:
-                    fewest = len(leaders.queues)
-                    scope.deadline = anyio.current_time() + HANDOVER_TIMEOUT_S
-
     async def revive(self) -> Result:
         """End maintenance mode and accept connections again."""
         await self.resume_listeners()
@@ -164,6 +140,44 @@ class MaintenanceCommands:
             "coordinator_answers": True,
             "members": [],
         }
+
+
+async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
+    """Hand over the queues of a stopping cluster node, so that they need no failover."""
+    node, gateway = runner.node, runner.node.broker.cluster
+    if not isinstance(gateway, ClusterGateway) or not gateway.queue_leaders.has_in_sync_mirrors():
+        return
+    is_impaired = node.broker.journal.broken or gateway.is_cut_off()
+    # An older controller would move the leaders of all nodes.
+    if not (is_impaired or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
+        gateway.is_draining = True
+        with anyio.move_on_after(STOP_HANDOVERS_S_MAX), suppress(ManagementError):
+            await _hand_over_leadership(runner, admin, STOP_HANDOVER_TIMEOUT_S)
+
+
+async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: float) -> None:
+    """Hand over this node's replicated queues, or give up after `timeout_s` without progress."""
+    gateway = runner.node.broker.cluster
+    if not isinstance(gateway, ClusterGateway):
+        return
+    # The status precedes the requests below on the connection to the controller.
+    runner.administer(lambda _: gateway.broadcast_status())
+    leaders = gateway.queue_leaders
+    fewest, has_progressed = len(leaders.queues), False
+    with anyio.move_on_after(timeout_s) as scope:
+        if not (leaders.has_in_sync_mirrors() or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
+            # The controller may just have appointed this node. It must also know of this drain
+            # before the next one. A node that has nothing to hand over needs no controller.
+            with suppress(ManagementError):
+                await admin.commands.run("rebalance", {"only_draining": True})
+        while leaders.has_in_sync_mirrors():
+            if not has_progressed:
+                await admin.commands.run("rebalance", {"only_draining": True})
+            await anyio.sleep(HANDOVER_POLL_S)
+            has_progressed = len(leaders.queues) < fewest
+            if has_progressed:
+                fewest = len(leaders.queues)
+                scope.deadline = anyio.current_time() + timeout_s
 
 
 def set_draining(runner: Runner, admin: NodeCommands, *, is_draining: bool) -> None:

@@ -6,6 +6,7 @@ import re
 import signal
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from click.testing import CliRunner
@@ -216,6 +217,23 @@ def declared(node, count, **arguments):
         ch.publish(b"first", key=f"q{number}")
     ch.expect_confirms(count)
     return ch
+
+
+def test_a_stopping_leader_hands_over_its_retry_delays_and_long_polls(cluster):
+    first, second, _ = [cluster.start(name, management=["127.0.0.1:0"]) for name in "abc"]
+    second.management_url = second.expect_log("HTTP API on ").rpartition(" ")[2].strip("/")
+    wait_until(lambda: len(leads(second)) == 3, "all nodes have joined")
+    ch = declared(first, 1, **{"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000})
+    ch.reject(ch.must_get("q0").tag)
+    api = Api(second)
+    request = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto", "wait_s": 9}
+    with ThreadPoolExecutor(1) as pool:
+        poll = pool.submit(api.ask, "POST", "queues/%2F/q0/get", request)
+        wait_until(lambda: ch.declare_queue("q0", passive=True).consumer_count, "the poll waits")
+        assert first.stop() == 0
+        second.channel().publish(b"second", key="q0")
+        assert [each["payload"] for each in poll.result()[1]] == ["second"]
+    assert second.channel().get_bodies("q0") == []
 
 
 def test_rebalance_spreads_leaders_and_drain_moves_them_away(cluster):
