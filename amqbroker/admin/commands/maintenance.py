@@ -29,9 +29,10 @@ CLOSE_REASON: Final = "Node was put into maintenance mode"
 # Handing queue leadership over to other nodes is given up after this long without progress.
 HANDOVER_TIMEOUT_S: Final = 30.0
 HANDOVER_POLL_S: Final = 0.1
-# The same timeout for a node that is stopping, and the most that all its handovers may take.
-STOP_HANDOVER_TIMEOUT_S: Final = 2.0
+# The time that a stopping node spends on handovers, which outlasts the removal of a frozen peer.
 STOP_HANDOVERS_S_MAX: Final = 10.0
+# After this long without progress, a stopping node checks whether any peer could take over.
+SUCCESSOR_CHECK_S: Final = 1.0
 # The time allowed for replicas on other nodes to catch up before leadership is handed over.
 CATCH_UP_TIMEOUT_S: Final = 240.0
 CATCH_UP_POLL_S: Final = 0.25
@@ -145,14 +146,22 @@ class MaintenanceCommands:
 async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
     """Hand over the queues of a stopping cluster node, so that they need no failover."""
     node, gateway = runner.node, runner.node.broker.cluster
-    if not isinstance(gateway, ClusterGateway) or not gateway.queue_leaders.has_in_sync_mirrors():
+    if not isinstance(gateway, ClusterGateway) or not _may_find_successor(gateway):
         return
     is_impaired = node.broker.journal.broken or gateway.is_cut_off()
     # An older controller would move the leaders of all nodes.
     if not (is_impaired or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
         gateway.is_draining = True
         with anyio.move_on_after(STOP_HANDOVERS_S_MAX), suppress(ManagementError):
-            await _hand_over_leadership(runner, admin, STOP_HANDOVER_TIMEOUT_S)
+            while _may_find_successor(gateway):
+                await _hand_over_leadership(runner, admin, SUCCESSOR_CHECK_S)
+
+
+def _may_find_successor(gateway: ClusterGateway) -> bool:
+    """Return whether this node leads a queue with mirrors, and some peer is not stopping too."""
+    is_draining = gateway.placements.is_draining
+    has_peer = any(not is_draining(node) for node in gateway.nodes.connections)
+    return has_peer and gateway.queue_leaders.has_in_sync_mirrors()
 
 
 async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: float) -> None:
