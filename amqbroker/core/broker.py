@@ -119,8 +119,6 @@ class Broker:
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
-        # Set when a channel closes with unacknowledged messages, and cleared by the I/O layer.
-        self.has_closed_busy_channel = False
         # Channels that cannot send a reply until the journal is durable.
         self.channels_awaiting_journal: list[Channel] = []
         # Clients whose close-ok waits until all nodes have deleted their exclusive queues.

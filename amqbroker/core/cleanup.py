@@ -80,6 +80,8 @@ class Cleanup(Work):
         self.running_deletions: dict[int, Work] = {}
         # The ids of closed connections whose exclusive queues remain to be deleted.
         self.closed_owners: dict[int, None] = {}
+        # Set when a channel closes with unacknowledged messages, and cleared by the I/O layer.
+        self.has_closed_busy_channel = False
         # The connections that remain to be closed, as ids with explanations.
         self._closings: deque[tuple[int, str]] = deque()
         self._waiters: list[Callable[[], None]] = []

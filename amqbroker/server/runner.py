@@ -417,8 +417,8 @@ class Runner:
     def _finish_turn(self) -> None:
         node = self.node
         now = self.now
-        if node.broker.has_closed_busy_channel:
-            node.broker.has_closed_busy_channel = False
+        if node.broker.cleanup.has_closed_busy_channel:
+            node.broker.cleanup.has_closed_busy_channel = False
             self.parking.suspend_unread()
         node.end_turn(now)
         if node.needs_disk_check():

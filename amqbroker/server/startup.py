@@ -242,8 +242,7 @@ async def serve(
                         tasks.start_soon(statistics.run)
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
-                await stop.wait()
-                await hand_over_before_stop(runner, admin)
+                await _serve_until(stop, runner, admin)
                 await close_admin_interfaces(http, control)
                 await history.close()
                 await stop_serving(runner, listeners, close_timeout_s)
@@ -257,6 +256,12 @@ async def serve(
     finally:
         directory.close()
     logger.info("amqbroker stopped")
+
+
+async def _serve_until(stop: anyio.Event, runner: Runner, admin: NodeCommands) -> None:
+    """Wait until `stop` is set, and then until other nodes have taken over this node's queues."""
+    await stop.wait()
+    await hand_over_before_stop(runner, admin)
 
 
 def _start_all(tasks: TaskGroup, *groups: list[Callable[[], Awaitable[None]]]) -> None:

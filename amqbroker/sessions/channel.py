@@ -482,7 +482,7 @@ class Channel(Holder):
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:
-            self.client.broker.has_closed_busy_channel = True
+            self.client.broker.cleanup.has_closed_busy_channel = True
         RequeueJob(self, [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]).resume()
         self.client.broker.cleanup.channel_closed(id(self))
         if self.reply_consumer is not None:
