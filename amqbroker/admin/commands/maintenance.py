@@ -152,9 +152,13 @@ async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
     # An older controller would move the leaders of all nodes.
     if not (is_impaired or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
         gateway.is_draining = True
-        with anyio.move_on_after(STOP_HANDOVERS_S_MAX), suppress(ManagementError):
+        with anyio.move_on_after(STOP_HANDOVERS_S_MAX):
             while _may_find_successor(gateway):
-                await _hand_over_leadership(runner, admin, SUCCESSOR_CHECK_S)
+                try:
+                    await _hand_over_leadership(runner, admin, SUCCESSOR_CHECK_S)
+                except ManagementError:
+                    # The controller is being replaced.
+                    await anyio.sleep(HANDOVER_POLL_S)
 
 
 def _may_find_successor(gateway: ClusterGateway) -> bool:

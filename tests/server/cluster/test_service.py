@@ -236,6 +236,21 @@ def test_a_stopping_leader_hands_over_its_retry_delays_and_long_polls(cluster):
     assert second.channel().get_bodies("q0") == []
 
 
+def test_a_stopping_leader_waits_until_a_frozen_controller_is_replaced(cluster):
+    cluster.start_all("abc")
+    controller = cluster.nodes[cluster.controller()]
+    leader, other = (node for node in cluster.nodes.values() if node is not controller)
+    ch = declared(leader, 1, **{"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000})
+    ch.reject(ch.must_get("q0").tag)
+    assert ch.get_bodies("q0") == []
+    controller.send_signal(signal.SIGSTOP)
+    try:
+        assert leader.stop() == 0
+    finally:
+        controller.send_signal(signal.SIGCONT)
+    assert other.channel().get_bodies("q0") == []
+
+
 def test_rebalance_spreads_leaders_and_drain_moves_them_away(cluster):
     first, second, third = cluster.start_all("abc")
     ch = declared(first, 6)
