@@ -6,7 +6,8 @@ warning, so the reason is stored in the package (REASON_FILE) and the broker rep
 
     AMQBROKER_PURE=1              do not compile ("first": `make run` will compile later)
     AMQBROKER_REQUIRE_COMPILED=1  fail instead of falling back to the interpreted build
-    AMQBROKER_OPT_LEVEL=0..3      C optimization level for modules outside HOT (default: 1)
+    AMQBROKER_OPT_LEVEL=0..3      C optimization level for modules outside HOT (default: 1);
+                                  0 also applies to HOT, for the quickest build
 
 Editable installs are interpreted; `make compile` compiles in place.
 """
@@ -348,7 +349,7 @@ class BuildExtensions(build_ext):
         compile_sequentially = self.compiler.compile
 
         def compile_one(source: str, extra_postargs: list[str], **options: object) -> str:
-            if Path(source).name == HOT_PIECE:
+            if Path(source).name == HOT_PIECE and OPT_LEVEL != "0":
                 extra_postargs = [*extra_postargs, HOT_OPTION]
             return compile_sequentially([source], extra_postargs=extra_postargs, **options)[0]
 

@@ -30,6 +30,8 @@ SETTINGS = (
     *("/usr/local/share/ca-certificates", "/etc/pip.conf", "/etc/xdg/pip", "/root/.config/pip"),
     *("/root/.netrc", "/root/.pip"),
 )
+# Prefixes of the host's environment variables that apply inside the chroots.
+VARIABLES = ("PIP_", "AMQBROKER_OPT_LEVEL")
 # The unshare(2) flag for a new network namespace.
 CLONE_NEWNET = 0x40000000
 # Generous, because CI runs this script with a low CPU priority.
@@ -75,7 +77,7 @@ class Stage:
     def inside(self, command: list[str], user: str = "root") -> list[str]:
         """Return the host command that runs `command` in this stage's chroot."""
         variables = {"HOME": "/root" if user == "root" else "/", **self.environment}
-        variables |= {name: os.environ[name] for name in os.environ if name.startswith("PIP_")}
+        variables |= {name: os.environ[name] for name in os.environ if name.startswith(VARIABLES)}
         assignments = [f"{name}={value}" for name, value in variables.items()]
         in_workdir = ["sh", "-c", 'cd "$0" && exec "$@"', self.workdir, *command]
         return [

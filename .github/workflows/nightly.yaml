@@ -18,5 +18,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: .ci/run long compile
+      - run: PYTHON=python .ci/run long compile
       - run: .venv/bin/python -m tests.sim --seeds 100 --first "$((GITHUB_RUN_NUMBER * 100))" --jobs "$(nproc)"

@@ -18,7 +18,7 @@ jobs:
           python-version: "3.13"
       - name: Check that the tag matches the package version
         run: test "$GITHUB_REF_NAME" = "v$(python -c 'import amqbroker; print(amqbroker.__version__)')"
-      - run: .ci/run sdist
+      - run: PYTHON=python .ci/run sdist
       - uses: actions/upload-artifact@v4
         with:
           name: sdist
