@@ -172,6 +172,7 @@ class Broker:
                 shown = view.find(queue, message.state, message)
                 if shown and message.saved_returns <= shown.returns < message.returns:
                     message.returns = shown.returns
+                message.is_count_unseen = not shown
 
     def keep_only_definitions(self):
         """Model an import into a new node: all non-exclusive queues exist, and are empty."""
@@ -366,8 +367,10 @@ class Broker:
         return True
 
     def _check_attempts(self, letter, shown):
-        """Check a dead letter's attempts. Paging may lose a count that was not stored."""
-        unsaved = letter.message.returns - letter.message.saved_returns if self.pages else 0
+        """Check a dead letter's attempts. Paging or a restart may lose an unsaved count."""
+        message = letter.message
+        may_forget = self.pages or message.is_count_unseen
+        unsaved = message.returns - message.saved_returns if may_forget else 0
         allowed = (
             [None]
             if letter.attempts is None

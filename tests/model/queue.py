@@ -68,6 +68,7 @@ class Message:
     redelivered: bool = False
     returns: int = 0
     saved_returns: int = 0  # the part of `returns` that must survive a restart
+    is_count_unseen: bool = False  # it left before the node showed how much of `returns` survived
     offered: bool = False  # it has been offered to consumers, so it may expire
     due_at: float = 0  # the end of its retry delay
     jitter: float = 0  # how much earlier the delay may end, until the node has shown its choice

@@ -40,7 +40,10 @@ WAITS_FOR_NEXT_ROUND = 1497
 MOVE_PAST_THROTTLED = 1634
 # After a restart, a queue gets the id of a transient queue, and a message with the same link id.
 QUEUE_ID_REUSED = 2124
+# A message is requeued before its queue gets retries, and expires during a crash.
+UNSAVED_ATTEMPT = 2619
 RARE_CASES = [
+    UNSAVED_ATTEMPT,
     QUEUE_ID_REUSED,
     MOVE_PAST_THROTTLED,
     WAITS_FOR_NEXT_ROUND,
