@@ -7,7 +7,7 @@ from tests.sim.breaks import BREAKS, find
 from tests.support.interpreted import needs_interpreted
 
 # The first seed to try for each break. A code change alters what a seed does, which can lengthen
-# the search.
+# the search by minutes. `python -m tests.sim --break NAME --first SEED` prints the new seed.
 SEEDS = {
     "controller-counts-late": 80,
     "controller-adds-behind": 0,
@@ -30,11 +30,11 @@ SEEDS = {
     "keep-numbers": 58,
     "unmarked": 36,
     "settle-early": 325,
-    "push-out-early": 225,
+    "push-out-early": 280,
     "confirm-few-copies": 16,
     "return-unmarked": 347,
     "promise-uncommitted": 356,
-    "lose-a-turn": 347,
+    "lose-a-turn": 355,
     "forget-settings": 319,
     "expire-anywhere": 306,
     "hand-over-early": 59,
@@ -51,7 +51,7 @@ SEEDS = {
     "auto-delete-in-snapshot": 11,
     "forget-recent-origins": 0,
     "drop-successors": 2,
-    "drop-before-claims": 5,
+    "drop-before-claims": 6,
     "keep-guards-local": 2,
     "slow-delays-all": 0,
     "slow-ack-ignores-mirrors": 0,
