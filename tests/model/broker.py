@@ -344,7 +344,8 @@ class Broker:
                 letter.content = late
         letter = next((each for each in new if view.deaths and view.deaths[0].is_of(each)), None)
         # The witness queue gets no second copy if the source's checkpoint has recorded the first.
-        unseen = next((each for each in new if each.message.was_witnessed), None)
+        witnessed = (each for each in new if each.message.was_witnessed)
+        unseen = next((each for each in witnessed if not view.shows_death(each)), None)
         if unseen is not None and (letter is None or self._goes_first(unseen, letter)):
             letter = unseen
         elif letter is None:
@@ -353,7 +354,8 @@ class Broker:
             self._check_attempts(letter, view.deaths.pop(0).attempts)
         source, target = letter.source, self.queues.get(letter.key)
         if not (source.rules.has_groups or source.rules.counts_returns):
-            first = next(each for each in new if each.source is source)
+            own = (each for each in new if each.source is source)
+            first = next(each for each in own if not self._may_overtake(letter, each))
             assert letter is first, f"{letter.content} died before {first.content}"
         if not target or not self._is_refused(letter, target, view):
             return self._arrive(letter, target)
@@ -365,6 +367,11 @@ class Broker:
             key=lambda each: each is letter
         )  # keep it after the dead letters that were refused earlier
         return True
+
+    def _may_overtake(self, letter, earlier):
+        """Return whether a rejection may precede an overflow, which can wait for a disk read."""
+        reasons = [each.content.death[1] for each in (letter, earlier)]
+        return self.pages and reasons == ["rejected", "maxlen"]
 
     def _check_attempts(self, letter, shown):
         """Check a dead letter's attempts. Paging or a restart may lose an unsaved count."""

@@ -42,7 +42,13 @@ MOVE_PAST_THROTTLED = 1634
 QUEUE_ID_REUSED = 2124
 # A message is requeued before its queue gets retries, and expires during a crash.
 UNSAVED_ATTEMPT = 2619
+# A commit rejects a message while the overflow of its requeue waits for a disk read.
+OVERFLOW_WAITS_FOR_DISK = 3520
+# After a crash, two queues send eight waiting dead letters again, in alternating order.
+LETTERS_RESENT = 3530
 RARE_CASES = [
+    LETTERS_RESENT,
+    OVERFLOW_WAITS_FOR_DISK,
     UNSAVED_ATTEMPT,
     QUEUE_ID_REUSED,
     MOVE_PAST_THROTTLED,

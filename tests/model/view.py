@@ -119,6 +119,10 @@ class View:
         shown = [each for state in STATES for each in self.messages.get((queue.name, state), [])]
         return any(each.is_of(letter) for each in shown) or self.delivers(letter)
 
+    def shows_death(self, letter):
+        """Return whether a dead letter is among those that the model has not explained yet."""
+        return any(shown.is_of(letter) for shown in self.deaths)
+
     def delivers(self, message):
         """Return whether a message or dead letter is among the unexplained deliveries."""
         return any(shown.is_of(message) for _, shown in self.deliveries)
