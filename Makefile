@@ -44,9 +44,9 @@ help:
 	@echo 'make run       install the broker and start it on 127.0.0.1:5672 (compiled, given a C compiler)'
 	@echo 'make cluster   start ZooKeeper and a three-node cluster on loopback'
 	@echo 'make demo      run the examples: work queue, publish/subscribe, Celery task, administration'
-	@echo 'make test      run the tests, with a sample of the simulation runs'
+	@echo 'make test      run the tests, with a sample of the long ones'
 	@echo '                 test-quick  only the fast, deterministic tests'
-	@echo '                 test-long   the other simulation runs'
+	@echo '                 test-long   the other long tests: simulation, crash points and random faults'
 	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
 	@echo 'make compile   compile the package in place (make clean reverts this)'
 	@echo 'make sdist     build the source distribution in dist/'
@@ -87,11 +87,11 @@ test-quick: $(DEV)/.collected
 	$(PYTEST) -n logical -m 'not (io or slow or long)' --ignore tests/test_architecture.py $(ARGS)
 
 test-long: $(DEV)/.ready
-	$(PYTEST) -n logical -m long tests/sim tests/model $(ARGS)
+	$(PYTEST) -n logical -m long $(ARGS)
 
-# Records which tests are io or slow, in tests/durations.txt. Run it interpreted, on an idle machine.
+# Records which tests are io, slow or long, in tests/durations.txt. Run it interpreted, on an idle machine.
 durations: $(DEV)/.collected
-	$(PYTEST) -n auto -m 'not long' --record-durations $(ARGS)
+	$(PYTEST) -n auto --record-durations $(ARGS)
 
 check: $(DEV)/.ready
 	$(DEV)/bin/ruff format --check .

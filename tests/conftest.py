@@ -67,6 +67,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.timeout(0), append=False)
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Skip a test that needs the interpreted build, if the package is compiled."""
+    if item.get_closest_marker("interpreted") and amqbroker.build() == "compiled":
+        pytest.skip("only interpreted modules can be changed")
+
+
 def pytest_collection_finish() -> None:
     """Freeze the collected tests, so that the garbage collector does not keep traversing them."""
     gc.collect()

@@ -66,6 +66,14 @@ def test_io_and_slow_tests_are_recorded_and_can_be_deselected(run, tmp_path):
     assert "1 failed, 1 passed, 6 deselected" in run("-m", "not io and not slow")
 
 
+def test_the_cases_of_a_deterministic_test_are_long_beyond_a_cpu_budget(run, tmp_path):
+    rows = ["test_busy 0.60 -", "test_quick 1.00 -", "test_marked 9.00 io"]
+    lines = [DURATIONS_HEADER, *(f"tests/test_sample.py::{row}" for row in rows)]
+    (tmp_path / DURATIONS_FILE).write_text("\n".join(lines) + "\n")
+    listed = run("-m", "long", "--collect-only").splitlines()
+    assert [line for line in listed if "::" in line] == ["tests/test_sample.py::test_busy[c]"]
+
+
 def test_only_failures_of_io_tests_allow_a_retry(run, tmp_path):
     outdated = "tests/test_sample.py::test_failing_logic 0.00 io"
     (tmp_path / DURATIONS_FILE).write_text(f"{DURATIONS_HEADER}\n{outdated}\n")

@@ -1,4 +1,4 @@
-# The long simulation runs. Unlike `.ci/run`, each night uses new seeds.
+# The long tests, and the simulation. Unlike `.ci/run`, each night uses new seeds.
 name: Nightly
 
 on:
@@ -18,5 +18,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - run: PYTHON=python .ci/run long compile
+      - run: make test-long compile
       - run: .venv/bin/python -m tests.sim --seeds 100 --first "$((GITHUB_RUN_NUMBER * 100))" --jobs "$(nproc)"

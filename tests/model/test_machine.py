@@ -67,11 +67,9 @@ RARE_CASES = [
     SLOT_COMES_LATE,
     ROOM_AT_CONSUMERS,
 ]
-# The first ten seeds include each kind of run.
-SEEDS = [pytest.param(seed, marks=[pytest.mark.long] if seed >= 10 else []) for seed in range(RUNS)]
 
 
-@pytest.mark.parametrize("seed", [*SEEDS, *RARE_CASES])
+@pytest.mark.parametrize("seed", [*range(RUNS), *RARE_CASES])
 def test_the_node_matches_the_reference_model(seed):
     outcome = play(seed)
     assert not outcome.finding, str(outcome)

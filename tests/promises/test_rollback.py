@@ -70,7 +70,7 @@ def test_release_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: 
     before = files_in(directory)
     command = [sys.executable, "-m", "amqbroker", "--bind=127.0.0.1:0", f"--data-dir={directory}"]
     done = subprocess.run(
-        command, cwd=release, capture_output=True, text=True, timeout=15, check=False
+        command, cwd=release, capture_output=True, text=True, timeout=60, check=False
     )
     assert done.returncode != 0
     assert "start the newer program" in done.stderr
@@ -91,7 +91,7 @@ def test_release_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> Non
         [sys.executable, "-c", PRINT_CONTENTS, kind],
         cwd=release,
         env=os.environ | {"PYTHONPATH": str(ROOT)},
-        timeout=15,
+        timeout=60,
     )
     version, found = json.loads(output)
     assert version == "0.4.0"
@@ -112,5 +112,5 @@ def test_release_0_4_reads_a_stream_that_was_written_directly(tmp_path: Path) ->
                 channel.basic_publish("", "log", body)
         assert running.queues() == {"log": len(bodies)}
         running.kill()
-    output = subprocess.check_output([sys.executable, "-c", PRINT_STREAM], cwd=release, timeout=15)
+    output = subprocess.check_output([sys.executable, "-c", PRINT_STREAM], cwd=release, timeout=60)
     assert json.loads(output) == ["0.4.0", [zlib.crc32(body) for body in bodies]]

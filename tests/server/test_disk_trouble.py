@@ -207,8 +207,11 @@ def test_a_full_disk_blocks_publishers_until_space_is_freed(tmp_path: Path) -> N
 def test_consuming_frees_space_on_a_full_disk_and_unblocks_publishers(tmp_path: Path) -> None:
     with full_disk(tmp_path, store=SMALL_FILES) as (process, _):
         ch, confirmed, sent = fill_disk(process)
+        # The last message may still be confirmed, and only a waiting publisher is blocked.
+        publish(ch, sent)
         ch.peer.expect(commands.Connection.Blocked)
         drain(process, 0, sent)
+        sent += 1
         process.expect_log(ROOM)
         ch.peer.expect(commands.Connection.Unblocked)
         while confirmed < sent:

@@ -2,8 +2,5 @@
 
 import pytest
 
-from amqbroker import build
-
-needs_interpreted = pytest.mark.skipif(
-    build() == "compiled", reason="only interpreted modules can be changed"
-)
+# tests/conftest.py skips these tests in a compiled build.
+needs_interpreted = pytest.mark.interpreted

@@ -1,8 +1,11 @@
-"""A pytest plugin that marks tests as `io` and `slow`.
+"""A pytest plugin that marks tests as `io`, `slow` and `long`.
 
 A test is `io` if it opens a socket, sleeps, or starts a thread, a process or an event loop, either
 itself or through a fixture. Its result may depend on the machine's load, whereas all other tests
 are deterministic. The plugin observes this while the test runs.
+
+A deterministic test may use `SAMPLE_S` of CPU time in `make test`. Its cases beyond that are
+`long`, and left to `make test-long`.
 
 Selecting tests needs the markers before the run, so they also come from tests/durations.txt.
 `make durations` regenerates that file. A test that is not listed there counts as quick.
@@ -13,7 +16,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Generator
 from functools import wraps
 from pathlib import Path
@@ -28,6 +31,7 @@ DURATIONS_HEADER = (
 )
 # A test is slow if its cases take this much CPU time on average.
 SLOW_S = 0.05
+SAMPLE_S = 1.0
 # Audit events. An event loop counts too, because it opens a socket pair.
 IO_EVENTS = frozenset(
     ["socket.__new__", "os.fork", "os.posix_spawn", "os.system", "subprocess.Popen"]
@@ -159,6 +163,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "io: depends on real time, sockets, threads or processes")
     config.addinivalue_line("markers", f"slow: takes at least {SLOW_S} s of CPU time")
+    config.addinivalue_line("markers", "long: `make test` leaves it to `make test-long`")
     config.pluginmanager.register(Observer())
     if config.getoption("--record-durations") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Recorder())
@@ -167,8 +172,13 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     durations = read_durations(config.rootpath)
+    case_counts: Counter[str] = Counter()
     for item in items:
-        cpu_s, is_io = durations.get(function_id(item.nodeid), Duration(0.0, False))
+        name = function_id(item.nodeid)
+        cpu_s, is_io = durations.get(name, Duration(0.0, False))
+        case_counts[name] += 1
+        if not is_io and case_counts[name] * cpu_s > SAMPLE_S:
+            item.add_marker(pytest.mark.long)
         if cpu_s >= SLOW_S:
             item.add_marker(pytest.mark.slow)
         if is_io:
