@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from amqbroker.core.deletion_jobs import may_delete
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
@@ -15,9 +15,17 @@ async def wait_for_cleanup(runner: Runner) -> None:
         await runner.wait_turn()
 
 
+async def wait_for_requeues(runner: Runner) -> None:
+    """Wait until the channels that have closed so far have requeued their deliveries."""
+    await _wait_for_current(runner, runner.node.broker.closing_channels)
+
+
 async def wait_for_running_deletions(runner: Runner) -> None:
     """Wait until the queues and exchanges that are being deleted now are gone."""
-    running = runner.node.broker.cleanup.running_deletions
+    await _wait_for_current(runner, runner.node.broker.cleanup.running_deletions)
+
+
+async def _wait_for_current(runner: Runner, running: Mapping[int, object]) -> None:
     for key, job in list(running.items()):
         while running.get(key) is job:
             await runner.wait_turn()

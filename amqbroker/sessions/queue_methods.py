@@ -43,7 +43,7 @@ from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
-from amqbroker.sessions.commit_wait import defer_until_committed
+from amqbroker.sessions.commit_wait import defer_until_committed, defer_until_requeued
 from amqbroker.sessions.deletions import start_if_large, take_finished, wait_if_being_deleted
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import requester_node
@@ -278,7 +278,7 @@ def purge(channel: Channel, frame: Frame) -> None:
     access.check_owner(channel.client, queue, vhost.name)
     refuse_on_stream(queue, vhost.name, "queue.purge", "purge")
     require_leader(queue)
-    if defer_until_committed(channel, queue, frame):
+    if defer_until_requeued(channel, queue, frame):
         return
     client = channel.client
     cleanup = client.broker.cleanup
@@ -317,7 +317,7 @@ def delete(channel: Channel, frame: Frame) -> None:
         return
     access.check_owner(channel.client, queue, vhost.name)
     require_leader(queue)
-    if defer_until_committed(channel, queue, frame):
+    if defer_until_requeued(channel, queue, frame):
         return
     resource = queue_resource(name, vhost.name)
     queue.catch_up()

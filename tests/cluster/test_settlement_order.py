@@ -1,7 +1,7 @@
 """A leader applies a remote client's settlements before anything that the client sent later."""
 
 import pytest
-from pamqp.commands import Basic, Connection, Tx
+from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.frame import marshal
 
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
@@ -50,6 +50,20 @@ def test_a_close_does_not_undo_a_commit(cluster):
     worker.peer.close()
     cluster.late = set()
     assert ready_counts(cluster) == [0, COUNT]
+
+
+def test_a_purge_does_not_overtake_the_requeues_of_a_close(cluster):
+    count = 2 * SETTLE_BATCH_SIZE + 1
+    worker, other = holding_worker(cluster, count), channel(cluster, "b")
+    leader = broker(cluster, "b")
+    (holder,) = filter(is_holding, broker(cluster, "c").clients.values())
+    holder.receive(CLOSE)
+    cluster.until(lambda: leader.closing_channels)
+    *_, purger = leader.local_clients()
+    purger.receive(marshal(Queue.Purge(queue="q"), other.number))
+    assert ready_counts(cluster) == [0, 0]
+    assert other.expect(Queue.PurgeOk).message_count == count
+    worker.peer.expect(Connection.CloseOk)
 
 
 def test_a_publish_does_not_overtake_requeues(cluster):

@@ -7,6 +7,7 @@ from itertools import pairwise
 
 import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
+from pamqp.commands import Channel as ChannelMethods
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
@@ -101,6 +102,34 @@ def test_a_closed_connections_deliveries_are_requeued_over_several_turns(
     assert (queue.unacked_count, queue.ready_count()) == (0, COUNT)
     assert not broker.closing_channels
     assert broker.memory.evicted_unacked_count == 0
+
+
+def close_then(node, closing, other, command):
+    """Close a channel, and send a command on another one in the same turn."""
+    node.paused = True
+    closing.send(ChannelMethods.Close(200, "", 0, 0))
+    other.send(command)
+    node.hand_over()
+    node.paused = False
+    node.run()
+    closing.expect(ChannelMethods.CloseOk)
+
+
+def test_a_purge_removes_the_deliveries_of_a_channel_that_has_just_closed(node, out):
+    other = node.channel()
+    close_then(node, out, other, Queue.Purge(queue="q"))
+    assert other.expect(Queue.PurgeOk).message_count == COUNT
+    assert (node.queue("q").ready_count(), node.queue("q").unacked_count) == (0, 0)
+
+
+def test_if_empty_protects_the_deliveries_of_a_channel_that_has_just_closed(node, out):
+    other = node.channel()
+    other.declare_queue("last")
+    other.fill("last", b"keep")
+    out.must_get("last")
+    close_then(node, out, other, Queue.Delete(queue="last", if_empty=True))
+    other.expect_channel_close(406)
+    assert node.queue("last").ready_count() == 1
 
 
 def test_a_clean_stop_waits_for_a_requeue_that_takes_several_turns(node: MemoryNode) -> None:

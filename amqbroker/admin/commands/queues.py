@@ -13,7 +13,7 @@ from typing import Annotated, Final, final
 
 import anyio
 
-from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion
+from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion, wait_for_requeues
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
@@ -79,6 +79,7 @@ class QueueCommands:
 
     async def purge_queue(self, vhost: str, name: str) -> Result:
         """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
+        await wait_for_requeues(self._runner)
         count = self._runner.administer(lambda broker: actions.purge_queue(broker, vhost, name))
         await wait_for_cleanup(self._runner)
         return {"messages": count}
@@ -133,6 +134,7 @@ class QueueCommands:
             job = pace_queue_deletion(broker, broker.vhosts[vhost], queue, if_empty=if_empty)
             return job or actions.delete_queue(broker, vhost, name, if_empty, if_unused)
 
+        await wait_for_requeues(self._runner)
         outcome = self._runner.administer(delete)
         if isinstance(outcome, DestinationDeletion):
             await wait_for_deletion(self._runner, queue_key(vhost, name), outcome.exists)

@@ -36,6 +36,19 @@ def test_list_commands_show_the_objects_that_clients_created(process: BrokerProc
     assert str(text).startswith("queues have no column 'size'")
 
 
+def test_purge_queue_waits_for_the_requeues_of_a_closed_channel(tmp_path: Path) -> None:
+    count = 20_000
+    with broker_process(tmp_path / "data") as process:
+        ch = process.channel()
+        ch.declare_queue("q")
+        ch.fill("q", *[b""] * count)
+        ch.consume("q")
+        for _ in range(count):
+            ch.expect_delivery()
+        ch.close()
+        assert ask(process, "purge_queue", vhost="/", name="q")["result"] == {"messages": count}
+
+
 def test_delete_queue_survives_a_crash(process: BrokerProcess, tmp_path: Path) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
