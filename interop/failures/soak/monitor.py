@@ -85,12 +85,13 @@ class Monitor:
         pid = self._machines.brokers[name].pid
         process = Path(f"/proc/{pid}")
         status = (process / "status").read_text().splitlines()
-        resident_kib = next(int(line.split()[1]) for line in status if line.startswith("VmRSS"))
+        # VmRSS includes the pages of program files, which the kernel may reclaim at any time.
+        anonymous_kib = next(int(line.split()[1]) for line in status if line.startswith("RssAnon"))
         files = (self._machines.data(name) / "broker").rglob("*")
         return Usage(
             at_s=self.elapsed_s(),
             pid=pid,
-            memory_mib=resident_kib / 1024,
+            memory_mib=anonymous_kib / 1024,
             descriptors=len(list((process / "fd").iterdir())),
             disk_mib=sum(file.stat().st_blocks for file in files) * 512 / MIB,
         )
