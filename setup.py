@@ -158,8 +158,8 @@ void *PyCapsule_GetPointer(PyObject *, const char *);
 void PyErr_Clear(void);
 """
 # Hidden visibility makes calls between translation units direct. Warnings about generated code are
-# noise.
-COMPILER_OPTIONS = ("-fvisibility=hidden", "-w")
+# noise. GCC checks the indentation even with -w, which takes minutes for HOT_PIECE.
+COMPILER_OPTIONS = ("-fvisibility=hidden", "-w", "-Wno-misleading-indentation")
 
 # mypyc's runtime forwards an exception to an awaited coroutine with the three-argument throw(),
 # which Python 3.12 deprecated. If warnings are errors, that breaks every cancellation.
