@@ -102,6 +102,7 @@ logger = logging.getLogger("amqbroker")
 # Parameters of mallopt(), from malloc.h.
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
+M_ARENA_MAX: Final = -8
 # The amount of free heap that glibc may keep for reuse. With glibc's default, every 64 KiB body
 # costs a system call and sixteen page faults. That is a third of the CPU time for 64 KiB messages,
 # and half for 16 MiB messages. monitor.py still returns unused memory within seconds.
@@ -482,11 +483,16 @@ def report_recovery(directory: DataDirectory) -> None:
 
 
 def keep_freed_memory() -> None:
-    """Make glibc reuse the memory of large bodies instead of mapping and unmapping each one."""
+    """Make glibc reuse the memory of large bodies instead of mapping and unmapping each one.
+
+    All threads share one arena, because malloc_trim() does not shrink the others. Each would keep
+    the most that its threads ever needed, and new worker threads reach up to eight arenas per core.
+    """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
         mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        mallopt(M_ARENA_MAX, 1)
 
 
 def raise_file_limit() -> None:
