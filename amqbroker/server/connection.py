@@ -74,6 +74,7 @@ class Connection:
         "descriptor",
         "id",
         "parked",
+        "tls_socket",
         "yield_until",
     )
 
@@ -99,6 +100,8 @@ class Connection:
         self.id = 0
         self.descriptor = -1
         self.parked: ParkedSocket | None = None
+        # The transport below the TLS transport, which carries the encrypted bytes.
+        self.tls_socket: asyncio.Transport | None = None
         self._is_writable = True
         # Slices of input not yet passed to the node. The last element is passed first.
         self._slices: list[bytes] = []
@@ -121,8 +124,7 @@ class Connection:
         peer.mechanisms = self._mechanisms
         peer.tls = None if self._tls is None else self._tls(transport)
         self.id = self._runner.on_connected(self, peer)
-        if self._tls is None:
-            self._runner.parking.add(self)
+        self._runner.parking.add(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the shared read buffer."""
@@ -149,7 +151,7 @@ class Connection:
         # Deliveries to a parked client are suspended by now, and the deferred call resumes them.
         was_parked = self.parked is not None
         self._runner.parking.remove(self)
-        if was_parked or (self._tls is None and not self._runner.admit_disconnect()):
+        if self._tls is None and (was_parked or not self._runner.admit_disconnect()):
             self._runner.defer_disconnect(self.id, self._handle_deferred_eof)
             return True
         return self._handle_eof()
@@ -179,6 +181,7 @@ class Connection:
         self._transport = None
         # A closed TLS transport still refers to this object, and has a buffer of 256 KiB.
         self._write_pieces = _discard
+        self.tls_socket = None
         # This method can be called twice; see connecting.py.
         if self.id == 0 or transport is None:
             return
@@ -252,9 +255,10 @@ class Connection:
         # never reads block the connection forever.
         if self._feed_slice() if self._slices else self._runner.node.must_pause(self.id):
             self._runner.paused_connections[self.id] = self
-        elif self.parked is not None:
+            return
+        if self.parked is not None:
             self._runner.parking.resume(self.parked)
-        elif self._transport is not None:
+        if self._transport is not None and (self.parked is None or self._tls is not None):
             self._transport.resume_reading()
 
     def _feed_slice(self) -> bool:
@@ -298,6 +302,11 @@ class Connection:
     def transport(self) -> asyncio.Transport | None:
         """Return the transport, or None if it is closed or closing."""
         transport = self._transport
+        return None if transport is None or transport.is_closing() else transport
+
+    def socket_transport(self) -> asyncio.Transport | None:
+        """Return the transport that reads the socket, or None if it is closed or closing."""
+        transport = self._transport if self._tls is None else self.tls_socket
         return None if transport is None or transport.is_closing() else transport
 
     def abort(self) -> None:

@@ -12,8 +12,10 @@ time, although nothing measures the traffic of an active socket.
 Parking affects only reading. A socket whose peer has hung up returns to the event loop, which reads
 the remaining input and reports the EOF or the error as usual.
 
-Sockets are parked only on Linux. TLS sockets are never parked, because pausing a TLS transport does
-not stop the event loop from reading its socket.
+A TLS connection has two transports. Parking pauses the lower one, and passes the encrypted input to
+the TLS layer itself. Backpressure pauses the upper one, independently of parking.
+
+Sockets are parked only on Linux.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ import select
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, Final, cast, final
 
 from amqbroker.server.socket_pacing import CALLS_PER_ROUND
 
@@ -35,6 +37,9 @@ if TYPE_CHECKING:
 ACTIVE_MAX: Final = 1024
 # Exchanging two sockets takes four system calls, whose cost this many reads share.
 READS_UNTIL_ACTIVE: Final = 64
+# The size of one read of a parked TLS socket. It is too small to make the TLS layer pause and
+# resume the lower transport. A socket that fills it becomes active.
+TLS_READ_BYTES: Final = 16_384
 # The number of events that are collected in one iteration, unless channels are closing.
 EVENTS_PER_POLL: Final = 2048
 
@@ -83,9 +88,14 @@ class Parking:
             self._park(self._active.pop(next(iter(self._active))))
 
     def remove(self, connection: Connection) -> None:
-        """Forget a connection for good. If it was parked, nothing reads its socket any more."""
+        """Forget a connection for good.
+
+        If it was parked, the caller must resume its transport to get any more input.
+        """
         self._active.pop(connection.id, None)
         self._unwatch(connection)
+        if connection.parked is not None and connection.tls_socket is not None:
+            _resume_transport(connection)
         connection.parked = None
 
     def pause(self, parked: ParkedSocket) -> None:
@@ -132,12 +142,16 @@ class Parking:
             self._epoll = None
 
     def _park(self, connection: Connection) -> None:
-        transport = connection.transport()
-        if transport is None:
+        transport, socket = connection.transport(), connection.socket_transport()
+        if transport is None or socket is None:
+            return
+        if socket is not transport and not socket.is_reading():
+            # The TLS layer has paused the socket, and will resume it.
             return
         parked = connection.parked = ParkedSocket(connection)
-        if transport.is_reading():
-            transport.pause_reading()
+        is_reading = transport.is_reading()
+        socket.pause_reading()
+        if is_reading:
             self.resume(parked)
 
     def _unpark(self, connection: Connection) -> None:
@@ -198,22 +212,21 @@ class Parking:
     def _read(self, parked: ParkedSocket) -> None:
         """Read a socket once.
 
-        The set is edge-triggered, but no input is left behind: a read that fills the buffer pauses
-        the connection, and `resume` then has the socket's state reported again.
+        The set is edge-triggered, but no input is left behind. A read that fills the buffer pauses
+        the connection, and `resume` then has the socket's state reported again. With TLS, such a
+        read returns the socket to the event loop.
         """
         connection = parked.connection
         if connection.transport() is None:
             return
         self._resume_deliveries(parked)
-        try:
-            size = os.readv(connection.descriptor, [self._runner.read_buffer])
-        except OSError:
-            # Any error but EAGAIN is also reported as a hangup.
-            return
-        if size > 0:
+        has_more = False
+        if connection.tls_socket is not None:
+            has_more = _read_encrypted(connection.descriptor, connection.tls_socket)
+        elif size := _read_into(connection.descriptor, self._runner.read_buffer):
             connection.buffer_updated(size)
         parked.read_count += 1
-        if parked.read_count >= READS_UNTIL_ACTIVE:
+        if connection.parked is parked and (has_more or parked.read_count >= READS_UNTIL_ACTIVE):
             if self._is_watched(parked):
                 _resume_transport(connection)
             self.remove(connection)
@@ -229,8 +242,27 @@ class Parking:
             self._runner.resume_deliveries(parked.connection.id)
 
 
+def _read_into(descriptor: int, buffer: memoryview) -> int:
+    try:
+        return os.readv(descriptor, [buffer])
+    except OSError:
+        # Any error but EAGAIN is also reported as a hangup.
+        return 0
+
+
+def _read_encrypted(descriptor: int, socket: asyncio.Transport) -> bool:
+    """Pass one read to the TLS layer, and return whether the socket may have more input."""
+    if socket.is_closing():
+        return False
+    tls = cast("asyncio.BufferedProtocol", socket.get_protocol())
+    size = _read_into(descriptor, memoryview(tls.get_buffer(TLS_READ_BYTES))[:TLS_READ_BYTES])
+    if size > 0:
+        tls.buffer_updated(size)
+    return size == TLS_READ_BYTES
+
+
 def _resume_transport(connection: Connection) -> None:
-    transport = connection.transport()
+    transport = connection.socket_transport()
     if transport is not None:
         transport.resume_reading()
 

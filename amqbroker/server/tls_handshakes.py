@@ -10,7 +10,9 @@ import logging
 import socket
 import ssl
 import time
-from collections.abc import Mapping
+from asyncio import sslproto
+from collections.abc import Callable, Mapping
+from importlib import import_module
 from typing import Final, cast, final
 
 from amqbroker.auth.certificates import (
@@ -66,13 +68,7 @@ class TlsHandshake:
         """Perform the handshake, and start an AMQP connection if it succeeds."""
         connection = Connection(self._runner, mechanisms, self._describe_peer, self._peer)
         try:
-            await self._runner.loop.connect_accepted_socket(
-                lambda: ClientProtocol(connection),
-                accepted,
-                ssl=self._certificates.context,
-                ssl_handshake_timeout=self._timeout_s,
-                ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
-            )
+            await accept_tls(connection, accepted, self._certificates.context, self._timeout_s)
         except OSError as error:
             self._log_failure(str(self._peer), error)
 
@@ -126,6 +122,46 @@ class TlsHandshake:
         if reason in NON_TLS_REASONS:
             return f"non-TLS data on a TLS port; is the client configured for TLS? ({reason})"
         return f"the TLS handshake failed ({reason or error})"
+
+
+async def accept_tls(
+    connection: Connection, accepted: socket.socket, context: ssl.SSLContext, timeout_s: float
+) -> None:
+    """Perform the server's handshake, and attach `connection` to the TLS layer. Raises OSError.
+
+    This equals `connect_accepted_socket` with `ssl`, which does not reveal the transport below the
+    TLS layer. parking.py needs that transport.
+    """
+    loop = asyncio.get_running_loop()
+    handshake: asyncio.Future[None] = loop.create_future()
+    tls = _tls_layer_of(loop)(
+        loop,
+        ClientProtocol(connection),
+        context,
+        handshake,
+        server_side=True,
+        ssl_handshake_timeout=timeout_s,
+        ssl_shutdown_timeout=CLOSE_TIMEOUT_S,
+    )
+    try:
+        transport, _ = await loop.connect_accepted_socket(lambda: tls, accepted)
+        connection.tls_socket = transport
+        await handshake
+    except asyncio.CancelledError:
+        if connection.tls_socket is not None:
+            connection.tls_socket.abort()
+        raise
+    finally:
+        handshake.cancel()
+        if connection.transport() is None:
+            connection.tls_socket = None
+
+
+def _tls_layer_of(loop: asyncio.AbstractEventLoop) -> Callable[..., asyncio.BaseProtocol]:
+    """Return the class of the protocol with which an event loop implements TLS."""
+    module = sslproto if isinstance(loop, asyncio.BaseEventLoop) else import_module("uvloop.loop")
+    protocol: Callable[..., asyncio.BaseProtocol] = module.SSLProtocol
+    return protocol
 
 
 def seconds_until_expiry(certificate: Mapping[str, object]) -> float:

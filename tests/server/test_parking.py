@@ -3,13 +3,17 @@
 import asyncio
 import select
 import socket
+import ssl
 import struct
 from contextlib import asynccontextmanager
+from functools import cache
 
 import pytest
+import trustme
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.auth.certificates import TlsPeer
 from amqbroker.queues.turn import WORK_PER_TURN
 from amqbroker.server import parking
 from amqbroker.server.connection import READ_BYTES, Connection
@@ -17,6 +21,7 @@ from amqbroker.server.parking import READS_UNTIL_ACTIVE
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.socket_pacing import CALLS_PER_ROUND
+from amqbroker.server.tls_handshakes import accept_tls
 from amqbroker.wire.frames import HEARTBEAT_FRAME
 from tests.support.client import method, publish
 from tests.support.node import MemoryNode
@@ -29,10 +34,13 @@ CHANNEL_CLOSE = method(1, commands.Channel.Close(200, "", 0, 0))
 CLOSE_OK = method(0, commands.Connection.CloseOk())
 
 
-@pytest.fixture(params=["asyncio", "uvloop"])
-def run(request):
-    """A function that runs a coroutine on each of the supported event loops."""
-    return pytest.importorskip(request.param).run
+@pytest.fixture(params=["asyncio", "uvloop", "asyncio-tls", "uvloop-tls"])
+def run(request, monkeypatch):
+    """A function that runs a coroutine on each supported event loop, with and without TLS."""
+    loop, _, tls = request.param.partition("-")
+    if tls:
+        monkeypatch.setattr(Sockets, "end_type", TlsEnd)
+    return pytest.importorskip(loop).run
 
 
 def message(body):
@@ -43,8 +51,87 @@ async def read_nothing(*_):
     return b""
 
 
+class End:
+    """The client's end of a TCP connection."""
+
+    def __init__(self, listener):
+        self.socket = socket.create_connection(listener.getsockname())
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.socket.setblocking(False)
+
+    async def connect(self, runner, accepted):
+        connection = Connection(runner)
+        await runner.loop.connect_accepted_socket(lambda: ClientProtocol(connection), accepted)
+        return connection
+
+    def encode(self, data):
+        return data
+
+    def send(self, data):
+        self.socket.sendall(self.encode(data))
+
+    async def receive(self):
+        return await asyncio.get_running_loop().sock_recv(self.socket, 65536)
+
+    def close(self):
+        self.socket.close()
+
+
+@cache
+def tls_contexts():
+    authority = trustme.CA()
+    server, client = (
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
+    )
+    server.num_tickets = 0
+    authority.issue_cert("localhost").configure_cert(server)
+    authority.configure_trust(client)
+    return server, client
+
+
+class TlsEnd(End):
+    """The client's end of a TLS connection."""
+
+    async def connect(self, runner, accepted):
+        server, client = tls_contexts()
+        self.input, self.output = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self.tls = client.wrap_bio(self.input, self.output, server_hostname="localhost")
+        connection = Connection(runner, tls=lambda _: TlsPeer("TLSv1.3", "", False, "", 0, 0))
+        accepting = asyncio.create_task(accept_tls(connection, accepted, server, 15))
+        await self._complete(self.tls.do_handshake)
+        await accepting
+        return connection
+
+    def encode(self, data):
+        self.tls.write(data)
+        return self.output.read()
+
+    async def receive(self):
+        return await self._complete(lambda: self.tls.read(65536))
+
+    async def _complete(self, operation):
+        while True:
+            try:
+                result = operation()
+            except ssl.SSLWantReadError:
+                self._flush()
+                data = await super().receive()
+                assert data
+                self.input.write(data)
+            else:
+                self._flush()
+                return result
+
+    def _flush(self):
+        if self.output.pending:
+            self.socket.sendall(self.output.read())
+
+
 class Sockets:
     """A runner on which the clients of an in-memory node have TCP sockets."""
+
+    end_type = End
 
     def __init__(self, node):
         self.node = node
@@ -57,13 +144,8 @@ class Sockets:
 
     async def attach(self, listener, ch):
         node, runner = self.node, self.runner
-        far = socket.create_connection(listener.getsockname())
-        far.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        far.setblocking(False)
-        connection = Connection(runner)
-        await runner.loop.connect_accepted_socket(
-            lambda: ClientProtocol(connection), listener.accept()[0]
-        )
+        far = self.end_type(listener)
+        connection = await far.connect(runner, listener.accept()[0])
         runner.parking.remove(connection)
         del runner.connections[connection.id]
         node.node.client_lost(connection.id, "", node.now)
@@ -76,12 +158,14 @@ class Sockets:
     async def receive(self, index, wanted):
         data = b""
         while wanted not in data:
-            more = await self.runner.loop.sock_recv(self.ends[index], 65536)
+            more = await self.ends[index].receive()
             assert more
             data += more
 
     def reset(self, index):
-        self.ends[index].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.ends[index].socket.setsockopt(
+            socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+        )
         self.ends[index].close()
 
 
@@ -199,7 +283,7 @@ def test_a_parked_client_that_half_closes_gets_close_ok(run):
     async def test():
         async with parked(node, channels) as sockets:
             sockets.ends[0].send(message(b"m") + CLOSE)
-            sockets.ends[0].shutdown(socket.SHUT_WR)
+            sockets.ends[0].socket.shutdown(socket.SHUT_WR)
             await sockets.receive(0, CLOSE_OK)
             await until(lambda: len(sockets.runner.connections) == 1)
 
@@ -225,8 +309,9 @@ def test_input_that_exceeds_a_read_is_not_left_in_the_socket(run):
 
     async def test():
         async with parked(node, channels) as sockets:
-            data = message(bytes(1000)) * count
-            await sockets.runner.loop.sock_sendall(sockets.ends[0], data)
+            far = sockets.ends[0]
+            data = far.encode(message(bytes(1000)) * count)
+            await sockets.runner.loop.sock_sendall(far.socket, data)
             await until(lambda: queue.ready_count() == count)
 
     run(test())
@@ -250,6 +335,8 @@ def test_a_busy_client_takes_the_place_of_the_oldest_active_one(run):
 
 @pytest.mark.parametrize("hangs_up", [False, True])
 def test_an_alarm_stops_the_reading_of_a_parked_socket_until_it_ends(run, hangs_up):
+    if hangs_up and Sockets.end_type is TlsEnd:
+        pytest.skip("a TLS connection cannot be half-closed")
     node, channels, queue = node_with_queue(1)
     client = node.core_client(channels[0].peer)
     node.measured(memory_is_low=True)
@@ -259,7 +346,7 @@ def test_an_alarm_stops_the_reading_of_a_parked_socket_until_it_ends(run, hangs_
             runner, far = sockets.runner, sockets.ends[0]
             far.send(message(b"1"))
             if hangs_up:
-                far.shutdown(socket.SHUT_WR)
+                far.socket.shutdown(socket.SHUT_WR)
             await until(lambda: runner.paused_connections)
             # Otherwise a declaration of its exclusive queue would wait until the alarm ends.
             assert not client.awaits_teardown()
@@ -307,8 +394,9 @@ def test_a_parked_client_that_the_broker_closes_is_read_until_it_closes_too(run)
         async with parked(node, channels) as sockets:
             runner = sockets.runner
             runner.administer(lambda broker: broker.clients[sockets.connections[0].id].finish())
-            assert await runner.loop.sock_recv(sockets.ends[0], 1) == b""
-            assert sockets.connections[0].transport().is_reading()
+            assert await sockets.ends[0].receive() == b""
+            transport = sockets.connections[0].socket_transport()
+            assert transport is None or transport.is_reading()
             sockets.ends[0].close()
             await until(lambda: len(runner.connections) == 1)
 
