@@ -26,7 +26,7 @@ def is_head_known(queue: Queue, is_administrator: bool) -> bool:
     line = queue.first_line()
     if queue.watermark is not None and is_administrator and line.is_head_uncommitted():
         # Only administrative requests wait for a commit here. Clients wait in
-        # sessions/commit_wait.py.
+        # sessions/queue_waits.py.
         return not queue.watermark.is_pending()
     # A tampered segment stops the queue indefinitely, so requests do not wait for it.
     is_stopped = line.backlog is not None and line.backlog.is_tampered()

@@ -29,7 +29,7 @@ from amqbroker.sessions.ack_timeouts import (
     watch_consumer,
 )
 from amqbroker.sessions.channel import WAITING_FOR_DISK
-from amqbroker.sessions.commit_wait import defer_until_committed
+from amqbroker.sessions.queue_waits import defer_until_committed, defer_until_requeued
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.deletions import wait_if_being_deleted
 from amqbroker.sessions.reply_to import ReplyConsumer
@@ -215,7 +215,8 @@ def get(channel: Channel, frame: Frame) -> None:
     access.check_owner(client, queue, vhost.name)
     refuse_on_stream(queue, vhost.name, "basic.get", "get messages from")
     require_leader(queue)
-    if not queue.has_committed_head() and defer_until_committed(channel, queue, frame):
+    may_wait = bool(client.broker.closing_channels) or not queue.has_committed_head()
+    if may_wait and defer_until_requeued(channel, queue, frame):
         return
     # Connection id 0 marks an administrative command.
     if queue.rules.policy is not None and client.id != 0:

@@ -43,7 +43,7 @@ from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
-from amqbroker.sessions.commit_wait import defer_until_committed, defer_until_requeued
+from amqbroker.sessions.queue_waits import defer_until_requeued
 from amqbroker.sessions.deletions import start_if_large, take_finished, wait_if_being_deleted
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
 from amqbroker.sessions.reply_to import requester_node
@@ -61,7 +61,8 @@ def declare(channel: Channel, frame: Frame) -> None:
 def declare_for_node(channel: Channel, method: m.QueueDeclare, client_node: str) -> None:
     """Declare a queue for a client of `client_node`, or of this node if that is empty."""
     name = strip_line_ends(method.queue)
-    if not method.nowait and defer_until_committed(channel, channel.vhost.queues.get(name), method):
+    counted = None if method.nowait else channel.vhost.queues.get(name)
+    if counted is not None and defer_until_requeued(channel, counted, method):
         return
     client = channel.client
     # Do not count a remote client's declaration, which the client's own node has counted.

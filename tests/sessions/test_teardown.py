@@ -122,6 +122,21 @@ def test_a_purge_removes_the_deliveries_of_a_channel_that_has_just_closed(node, 
     assert (node.queue("q").ready_count(), node.queue("q").unacked_count) == (0, 0)
 
 
+def test_a_declaration_counts_the_deliveries_of_a_channel_that_has_just_closed(node, out):
+    other = node.channel()
+    close_then(node, out, other, Queue.Declare(queue="q", passive=True))
+    assert other.expect(Queue.DeclareOk).message_count == COUNT
+
+
+def test_a_get_finds_the_delivery_of_a_channel_that_has_just_closed(node, out):
+    other = node.channel()
+    other.declare_queue("last")
+    other.fill("last", b"returned")
+    out.must_get("last")
+    close_then(node, out, other, Basic.Get(queue="last", no_ack=True))
+    assert node.queue("last").ready_count() == 0
+
+
 def test_if_empty_protects_the_deliveries_of_a_channel_that_has_just_closed(node, out):
     other = node.channel()
     other.declare_queue("last")

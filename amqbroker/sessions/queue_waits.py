@@ -1,12 +1,12 @@
-"""Makes commands on a queue wait until earlier publishes to that queue are committed.
+"""Makes commands on a queue wait for earlier publishes to that queue, and for earlier requeues.
 
 A client that publishes and then sends basic.get expects to receive its message, but a queue
 delivers only committed messages (queues/watermark.py). A command that takes, counts or redirects
 messages therefore waits until the messages published before it are committed.
 
-Likewise, a client that has closed a channel expects a purge to remove the channel's deliveries, and
-`if-empty` to protect them. Requeueing them can take several turns (teardown.py), so a purge or a
-deletion also waits for the channels that were closed before it.
+Likewise, a client that has closed a channel expects the channel's deliveries to be back in their
+queue. Requeueing them can take several turns (teardown.py), so a command that counts, fetches or
+deletes messages also waits for the channels that were closed before it.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
-def defer_until_committed(channel: Channel, queue: Queue | None, frame: Frame) -> bool:
+def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
     """Defer the command if the queue has uncommitted messages, and return True if deferred.
 
     A deferred command is later executed again from the start. A command is deferred at most once,
     so that a steady flow of publishes cannot starve it. Administrative commands are never deferred.
     """
-    watermark = None if queue is None else queue.watermark
+    watermark = queue.watermark
     if watermark is None or not watermark.is_pending() or not _may_defer(channel, frame):
         return False
     watermark.wait(_defer(channel, frame))
@@ -49,12 +49,12 @@ def defer_until_requeued(channel: Channel, queue: Queue, frame: Frame) -> bool:
 
 def _may_defer(channel: Channel, frame: Frame) -> bool:
     previous_wait = channel.waiting_get
-    has_waited = isinstance(previous_wait, CommitWait) and previous_wait.frame is frame
+    has_waited = isinstance(previous_wait, DeferredCommand) and previous_wait.frame is frame
     return not has_waited and channel.client.id != 0
 
 
-def _defer(channel: Channel, frame: Frame) -> CommitWait:
-    wait = CommitWait(channel, frame)
+def _defer(channel: Channel, frame: Frame) -> DeferredCommand:
+    wait = DeferredCommand(channel, frame)
     channel.waiting_get = wait
     channel.waiting_position = WAITING_FOR_DISK
     channel.defer(Method(channel.number, frame))
@@ -62,8 +62,8 @@ def _defer(channel: Channel, frame: Frame) -> CommitWait:
 
 
 @final
-class CommitWait(WaitingGet):
-    """A command that is waiting for a queue's messages to be committed."""
+class DeferredCommand(WaitingGet):
+    """A command that is waiting for a queue's messages to be committed or requeued."""
 
     def __init__(self, channel: Channel, frame: Frame) -> None:
         self.channel = channel
@@ -86,7 +86,7 @@ class CommitWait(WaitingGet):
 class RequeueWait(Work):
     """A job that holds back a command until the channels that are closing now have finished."""
 
-    def __init__(self, queue: Queue, wait: CommitWait) -> None:
+    def __init__(self, queue: Queue, wait: DeferredCommand) -> None:
         self._queue = queue
         self._wait = wait
         self._channels = list(wait.channel.client.broker.closing_channels.values())
