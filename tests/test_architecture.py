@@ -143,7 +143,7 @@ ATTRIBUTE_COUNTS = {
     "sessions/client.py:Client": 48,
     "core/broker.py:Broker": 46,
     "sessions/channel.py:Channel": 37,
-    "queues/turn.py:Turn": 40,
+    "queues/turn.py:Turn": 41,
 }
 # How often other modules assign the attributes of these classes. An attribute that one module sets
 # for another to read is a hidden argument, and a nested call can overwrite it. Pass an argument, or

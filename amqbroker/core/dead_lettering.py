@@ -3,7 +3,8 @@
 `Queue.discard` only records a message. At the end of the turn, `DeadLettering.route_discarded`
 routes a limited number of them through the current dead-letter exchange, to queues that may discard
 them again. The rest waits for the next turn, so long chains and wide fanouts can neither overflow
-the stack nor prolong a turn.
+the stack nor prolong a turn. A dead letter with thousands of targets takes several turns, and later
+ones wait behind it.
 
 Dead letters wait for a slow disk whenever publishers would (`must_wait_for_disk`). Meanwhile, queue
 rules stop discarding messages that would need dead-lettering, and their queues wait in
@@ -39,7 +40,7 @@ from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
 from amqbroker.core.dead_letter_routes import next_hop, route_letter, vhost_of, without_cycles
 from amqbroker.core.dead_letter_warnings import DeadLetterWarnings
 from amqbroker.core.delay_queues import is_shared
-from amqbroker.core.pending_letters import OutgoingLetter, PendingDeadLetter
+from amqbroker.core.pending_letters import LetterFanOut, OutgoingLetter, PendingDeadLetter
 from amqbroker.core.unroutable_letters import FailedRoute, UnroutableLetters
 from amqbroker.message import PENDING, WRITTEN, Message
 from amqbroker.queues import reasons
@@ -114,6 +115,8 @@ class DeadLettering(TimerTarget):
         # Dead letters rejected by a full `reject-publish-dlx` queue. They must now be routed to
         # that queue's own dead-letter exchange.
         self._overflowed_letters: list[OutgoingLetter] = []
+        # The dead letter that has been offered to only some of its targets.
+        self._fan_out: LetterFanOut | None = None
         # Entries whose dead letters are not on disk yet, with the journal position to wait for.
         self._unsynced_entries: list[tuple[int, PendingDeadLetter]] = []
         # Unconfirmed dead letters sent to other nodes, keyed by `id(message)` and target queue id.
@@ -136,6 +139,9 @@ class DeadLettering(TimerTarget):
             self.unroutable.sweep()
         done = 0
         while budget > 0 and not self.must_wait_for_disk():
+            if self._fan_out is not None:
+                budget -= self._continue_fan_out(self._fan_out)
+                continue
             if self._overflowed_letters:
                 budget -= self._send_overflowed(self._overflowed_letters.pop())
                 continue
@@ -165,6 +171,7 @@ class DeadLettering(TimerTarget):
         return (
             self.should_retry
             or can_send
+            or self._fan_out is not None
             or bool(self._overflowed_letters)
             or self.unroutable.has_work()
         ) and not self.must_wait_for_disk()
@@ -220,6 +227,7 @@ class DeadLettering(TimerTarget):
         is_busy = (
             backlog.loader is not None
             or backlog.unrouted_count > backlog.postponed_count
+            or (self._fan_out is not None and self._fan_out.pending.queue is queue)
             or not self._broker.is_durable(backlog.copies_position)
         )
         return max(count, 1 if is_busy else 0)
@@ -248,7 +256,11 @@ class DeadLettering(TimerTarget):
         taken: dict[PendingDeadLetter, bool] = {}
         for letter in self._take_blocked(queue):
             self._unblock(letter)
-            taken[letter.pending] = True
+            if self._fan_out is not None and self._fan_out.pending is letter.pending:
+                # The remaining targets still get their copies.
+                letter.pending.copies_pending -= 1
+            else:
+                taken[letter.pending] = True
         if taken:
             self._overflowed_letters = [
                 letter for letter in self._overflowed_letters if letter.pending not in taken
@@ -281,6 +293,8 @@ class DeadLettering(TimerTarget):
             entries.extend(discard.entries[discard.position :])
         for postponed in self._broker.turn.postponed_discards.values():
             entries.extend([entry for discard in postponed for entry in discard.entries])
+        if self._fan_out is not None:
+            entries.append(self._fan_out.pending.entry)
         entries.extend([letter.pending.entry for letter in self._overflowed_letters])
         for letters in self.blocked_letters.values():
             entries.extend([letter.pending.entry for letter in letters])
@@ -295,7 +309,14 @@ class DeadLettering(TimerTarget):
         if backlog is not None:
             for entry in backlog.take_refused():
                 backlog.mark_routed(entry)
+                self.finish_fan_out()
                 self._send(PendingDeadLetter(queue, entry, MAXLEN))
+                self.finish_fan_out()
+
+    def finish_fan_out(self) -> None:
+        """Offer a dead letter that has reached only some of its targets to all the others."""
+        while self._fan_out is not None:
+            self._continue_fan_out(self._fan_out)
 
     def abandon(self, queue: Queue) -> list[QueueEntry]:
         """Stop dead-lettering from a queue that another node now leads; return the affected
@@ -326,6 +347,11 @@ class DeadLettering(TimerTarget):
         for letter in _take_letters(self._overflowed_letters, queue) + self._take_blocked(queue):
             entries.append(letter.pending.entry)
             self._forget_sent(letter.pending)
+        fan_out = self._fan_out
+        if fan_out is not None and fan_out.pending.queue is queue:
+            self._fan_out = None
+            entries.append(fan_out.pending.entry)
+            self._forget_sent(fan_out.pending)
         entries.extend(queue.loading_dead_letters())
         entries.extend(self.unroutable.take_all(queue))
         self._unsaved_queues.pop(queue.id, None)
@@ -347,6 +373,7 @@ class DeadLettering(TimerTarget):
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked_letters = {}
         self._overflowed_letters = []
+        self._fan_out = None
         self._unsynced_entries = []
         self._broker.turn.discards = []
         self._broker.turn.postponed_discards.clear()
@@ -372,11 +399,13 @@ class DeadLettering(TimerTarget):
         if not queues:
             return
         checkpoints = {queue_id: self._new_checkpoint(queue) for queue_id, queue in queues.items()}
+        blocked: dict[PendingDeadLetter, list[Queue]] = {}
         for letters in self.blocked_letters.values():
             for letter in letters:
-                checkpoint = checkpoints.get(letter.pending.queue.id)
-                if checkpoint is not None:
-                    self._record_progress(letter, checkpoint)
+                if letter.pending.queue.id in checkpoints:
+                    blocked.setdefault(letter.pending, []).append(letter.target)
+        for pending, awaited in blocked.items():
+            self._record_progress(pending, awaited, checkpoints[pending.queue.id])
         for queue_id, queue in queues.items():
             if not queue.deleted:
                 store_record(queue, checkpoints[queue_id].encode())
@@ -396,16 +425,18 @@ class DeadLettering(TimerTarget):
             kept.add_to(checkpoint, CHECKPOINT_UNROUTABLE_MAX)
         return checkpoint
 
-    def _record_progress(self, letter: OutgoingLetter, checkpoint: DeadLetterCheckpoint) -> None:
+    def _record_progress(
+        self, pending: PendingDeadLetter, awaited: list[Queue], checkpoint: DeadLetterCheckpoint
+    ) -> None:
         """Add a blocked dead letter to a checkpoint, with those of its copies that are durable."""
-        pending = letter.pending
         entry = pending.entry
         if entry.state not in (PENDING, WRITTEN):
             return
         if pending.queue.rules.keeps_dead_letters:
             checkpoint.add(DIED, entry, pending.reason)
-            if _has_lasting_id(letter.target):
-                checkpoint.add(AWAITED, entry, letter.target.id)
+            for target in awaited:
+                if _has_lasting_id(target):
+                    checkpoint.add(AWAITED, entry, target.id)
         if not self._broker.is_durable(pending.position):
             self._request_checkpoint(pending.queue)
             return
@@ -440,7 +471,7 @@ class DeadLettering(TimerTarget):
         if restored is not None:
             # The route may have gone since the dead letter began to wait for these targets.
             awaited = restored.awaited_targets(pending.entry, vhost_of(queue).queues)
-            targets = targets + [target for target in awaited if target not in targets]
+            targets = list(dict.fromkeys(targets + awaited))
         if not targets and pending.must_be_kept():
             cyclic = [target.name for target in routed]
             self._keep(pending, FailedRoute(queue, reason, letter.keys, cyclic))
@@ -495,11 +526,34 @@ class DeadLettering(TimerTarget):
         """Offer a dead letter to its targets, and return the work units used. A copy that a target
         rejects is kept for a retry if `may_wait` is set, and dropped otherwise.
         """
+        if letter.has_bcc or may_have_escaped_headers(letter.message.header):
+            for target in targets:
+                target.enable_header_hiding()
+        return self._start_delivery(pending, letter.message, targets, may_wait)
+
+    def _start_delivery(
+        self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
+    ) -> i64:
+        if len(targets) <= self._broker.turn.fan_out_max:
+            return self._deliver_now(pending, message, targets, may_wait)
+        self._fan_out = LetterFanOut(pending, message, targets, may_wait)
+        return 1
+
+    def _continue_fan_out(self, fan_out: LetterFanOut) -> i64:
+        targets = fan_out.take_targets(self._broker.turn.fan_out_max)
+        if fan_out.is_finished():
+            self._fan_out = None
+        else:
+            fan_out.pending.copies_pending += 1
+        self._deliver_now(fan_out.pending, fan_out.message, targets, fan_out.may_wait)
+        return DEAD_LETTERS_PER_TURN
+
+    def _deliver_now(
+        self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
+    ) -> i64:
         position: i64 = 0
         for target in targets:
-            if letter.has_bcc or may_have_escaped_headers(letter.message.header):
-                target.enable_header_hiding()
-            position = max(position, self._deliver(pending, letter.message, target, may_wait))
+            position = max(position, self._deliver(pending, message, target, may_wait))
         self._copy_arrived(pending, position)
         return max(len(targets), 1)
 
@@ -514,11 +568,7 @@ class DeadLettering(TimerTarget):
     def _send_delayed(self, queue: Queue, message: Message, pending: PendingDeadLetter) -> i64:
         """Forward a message from a delay queue, without adding an `x-death` record."""
         message, queues = next_hop(self._broker, queue, message)
-        position: i64 = 0
-        for target in queues:
-            position = max(position, self._deliver(pending, message, target, True))
-        self._copy_arrived(pending, position)
-        return max(len(queues), 1)
+        return self._start_delivery(pending, message, queues, True)
 
     def _drop_cyclic(
         self, pending: PendingDeadLetter, letter: DeadLetter, routed: list[Queue]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
@@ -13,9 +13,12 @@ from amqbroker.queues.discard import MAXLEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.reasons import Reason
+from amqbroker.wire.properties import EXPIRATION, flags_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
+
+NO_IDS: Final[frozenset[int]] = frozenset()
 
 
 @final
@@ -47,7 +50,9 @@ class PendingDeadLetter:
         self.reason = reason
         self.served: list[Queue] = []
         restored = queue.ensure_dead_letters().restored
-        self.served_earlier = [] if restored is None else restored.values_of(COPIED, entry)
+        self.served_earlier = (
+            NO_IDS if restored is None else frozenset(restored.values_of(COPIED, entry))
+        )
         self.copies_pending: i64 = 1
         self.drop_reason = reasons.NO_DEAD_LETTER_TARGET
         self.position: i64 = 0
@@ -91,3 +96,36 @@ class OutgoingLetter:
         self.target = target
         self.may_wait = may_wait
         self.may_be_duplicate = False
+
+
+@final
+class LetterFanOut:
+    """A dead letter that has more targets than one turn serves, and the offset of the next one.
+
+    The remaining targets count as one of `pending.copies_pending`.
+    """
+
+    __slots__ = ("may_wait", "message", "offset", "pending", "targets")
+
+    def __init__(
+        self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
+    ) -> None:
+        self.pending = pending
+        self.message = message
+        self.targets = targets
+        self.may_wait = may_wait
+        self.offset = 0
+
+    def is_finished(self) -> bool:
+        return self.offset >= len(self.targets)
+
+    def take_targets(self, count: int) -> list[Queue]:
+        """Return the next targets, without those that have been deleted meanwhile."""
+        start = self.offset
+        self.offset += count
+        targets = [target for target in self.targets[start : self.offset] if not target.deleted]
+        if flags_of(self.message.header) & EXPIRATION != 0:
+            # A queue that has been empty since the routing has turned its expiry checks off again.
+            for target in targets:
+                target.enable_expiry_checks()
+        return targets

@@ -33,6 +33,7 @@ from amqbroker.sessions import consuming, settling
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.confirms import Confirms
+from amqbroker.sessions.fan_out import FanOut, FanOutStarted
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.publishing import publish
 from amqbroker.sessions.queue_methods import declare_for_node
@@ -83,6 +84,7 @@ class Session:
         client.user.channels += 1
         self._confirms = Confirms()
         self._channel.confirms = self._confirms
+        self._fan_out: FanOut | None = None
         broker.internal_channels.append(self._channel)
 
     def execute(self, frame: Frame, client_node: str = "") -> int:
@@ -103,27 +105,43 @@ class Session:
             raise invalid_request_error(error) from None
         return int(self._channel.waiting_position)
 
-    def publish(self, message: Message) -> tuple[bool, int]:
+    def publish(self, message: Message) -> bool:
         """Publish a mandatory message, or raise `ManagementError`.
 
-        Return whether the message was routed to any queue, and the journal position to wait for.
-        Another node may still reject the message while its confirm is pending.
+        Return whether the message was routed to any queue. Another node may still reject the
+        message while its confirm is pending. A message for thousands of queues takes several turns
+        (see `is_publishing`).
         """
         if self._broker.alarm_reason:
             text = f"publishers are blocked: the broker is {self._broker.alarm_reason}"
             raise ManagementError(REFUSED, text)
-        confirms = self._confirms
         # Discard the confirms of earlier publishes.
         self._client.output.take()
         try:
             publish(self._channel, message)
+        except FanOutStarted as started:
+            self._fan_out = started.job
         except AmqpError as error:
             raise refused_error(error) from None
-        if confirms.has_pending_nacks():
-            raise ManagementError(REFUSED, self.down_queue_text() or queue_full_text(self._broker))
+        if self._confirms.has_pending_nacks():
+            raise self._rejection_error()
         # Before the turn ends, the only possible output is a basic.return.
-        is_returned = self._client.output.size() > 0
-        return not is_returned, confirms.last_position()
+        return self._client.output.size() == 0
+
+    def is_publishing(self) -> bool:
+        """Return whether the last message has yet to reach some of its queues.
+
+        Raises `ManagementError` if it has reached them all, and one has rejected it.
+        """
+        job = self._fan_out
+        if job is not None and job.is_finished():
+            self._fan_out = None
+            if job.is_refused():
+                raise self._rejection_error()
+        return self._fan_out is not None
+
+    def _rejection_error(self) -> ManagementError:
+        return ManagementError(REFUSED, self.down_queue_text() or queue_full_text(self._broker))
 
     def down_queue_text(self) -> str:
         """Return an error text if the last message was routed to a queue that is down, else ""."""

@@ -53,6 +53,8 @@ METHOD_WORK: Final = 8
 CONNECTION_SHARE_DIVISOR: Final = 4
 # Once a turn has used this multiple of its budget, further input waits for the next turn.
 OVERRUN_FACTOR: Final = 2
+# The number of queues that get one message in one turn.
+FAN_OUT_MAX: Final = 2_048
 # The limit on a queue's blocked messages, and separately on its delayed messages. This many entries
 # use 160 MB, excluding bodies.
 WAITING_PER_QUEUE_MAX: Final = 1_000_000
@@ -151,8 +153,8 @@ class Turn:
         self.census = Census()
         # The work done in this turn: commands, entries created or settled, and queues served.
         self.work: i64 = 0
-        # The work budget of a turn. Input processing and deliveries each get this budget.
         self.work_max: i64 = WORK_PER_TURN
+        self.fan_out_max: i64 = FAN_OUT_MAX
         self.wall_clock = WallClock()
 
     def add_work(self, amount: i64) -> None:

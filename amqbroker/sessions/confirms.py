@@ -19,7 +19,7 @@ tag).
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_left, insort
 from typing import final
 
 from mypy_extensions import i64
@@ -87,7 +87,8 @@ class Confirms:
         if position < 0:
             position = 0
             self.is_halted = self.keeps_order
-            self._refused_seqs.append(seq)
+            if not self._is_refused(seq):
+                self._refused_seqs.append(seq)
             self._held_publishes.pop(seq, None)
         runs = self._runs
         if runs:
@@ -98,14 +99,22 @@ class Confirms:
         runs.append(PublishRun(position, seq))
 
     def refuse(self, seq: i64) -> None:
-        """Nack a publish that another node has rejected."""
+        """Nack a publish that another node has rejected.
+
+        This may be called before `add`, if the publish takes several turns (fan_out.py).
+        """
         self.is_halted = self.keeps_order
         is_held = self._held_publishes.pop(seq, 0) > 0
         if seq > self._last_confirmed_seq:
-            if seq not in self._refused_seqs:
+            if not self._is_refused(seq):
                 insort(self._refused_seqs, int(seq))
         elif is_held:
             self._late_results[seq] = False
+
+    def _is_refused(self, seq: i64) -> bool:
+        refused = self._refused_seqs
+        index = bisect_left(refused, int(seq))
+        return index < len(refused) and refused[index] == seq
 
     def resume(self) -> None:
         """Accept publishes again."""
@@ -118,8 +127,8 @@ class Confirms:
         publish.
         """
         count = self._held_publishes.get(seq, 0)
-        # After a disk failure, the publish may already have been nacked.
-        if count > 0 or seq > self._last_confirmed_seq:
+        # Another queue may have rejected the publish, or a disk failure may have caused its nack.
+        if count > 0 or (seq > self._last_confirmed_seq and not self._is_refused(seq)):
             self._held_publishes[seq] = count + 1
 
     def release(self, seq: i64) -> None:
@@ -131,10 +140,6 @@ class Confirms:
             del self._held_publishes[seq]
             if seq <= self._last_confirmed_seq:
                 self._late_results[seq] = True
-
-    def last_position(self) -> i64:
-        """Return the journal position that the latest publish is waiting for, or 0."""
-        return self._runs[-1].position if self._runs else 0
 
     def has_pending_nacks(self) -> bool:
         """Return whether any rejected publish is waiting to be nacked."""
@@ -237,6 +242,10 @@ class Confirms:
 
     def nack_pending(self, out: Outbox, channel: i64) -> None:
         """Nack all unconfirmed publishes after a disk failure."""
+        next_seq = self.publish_seq + 1
+        # A publish that takes several turns can be nacked only after its `add`.
+        is_held = self._held_publishes.pop(next_seq, 0) > 0
+        refuses_next = is_held or self._is_refused(next_seq)
         if self.has_pending():
             self._record_nack(min([*self._held_publishes, self._last_confirmed_seq + 1]))
             is_multiple = (
@@ -248,3 +257,5 @@ class Confirms:
             self._last_confirmed_seq = self.publish_seq
             self._runs = []
             self._refused_seqs = []
+        if refuses_next:
+            self.refuse(next_seq)

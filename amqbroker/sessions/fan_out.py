@@ -7,7 +7,7 @@ confirm covers all queues. Messages from other connections may overtake it in so
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
@@ -17,8 +17,6 @@ from amqbroker.queues.limits import REFUSED
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
-
-QUEUES_PER_TURN: Final = 2048
 
 
 @final
@@ -41,17 +39,21 @@ class FanOut(Work):
     def is_finished(self) -> bool:
         return self._done_count >= len(self._queues)
 
+    def is_refused(self) -> bool:
+        return self._position == REFUSED
+
     def resume(self) -> None:
         """Enqueue the message in the next queues."""
+        broker = self._channel.client.broker
         start = self._done_count
-        self._done_count += QUEUES_PER_TURN
+        self._done_count += broker.turn.fan_out_max
         position = self._enqueue(self._queues[start : self._done_count])
         if self._position != REFUSED and (position == REFUSED or position > self._position):
             self._position = position
         if self.is_finished():
             self._channel.confirm(self._position)
         else:
-            self._channel.client.broker.deferred_jobs.append(self)
+            broker.deferred_jobs.append(self)
 
 
 class FanOutStarted(Exception):

@@ -46,7 +46,7 @@ from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.sessions import access, remote_sessions
 from amqbroker.sessions.authorization import authorization_of
 from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.fan_out import QUEUES_PER_TURN, FanOut, FanOutStarted
+from amqbroker.sessions.fan_out import FanOut, FanOutStarted
 from amqbroker.sessions.reply_to import own_reply_address, reply
 from amqbroker.sessions.successors import successor_flag
 from amqbroker.sessions.tracing import trace_publish
@@ -94,32 +94,26 @@ def publish(channel: Channel, message: Message) -> None:
     message.address = route.address
     if channel.transaction is not None:
         channel.transaction.publishes.append(BufferedPublish(message, queues))
-    elif len(queues) > QUEUES_PER_TURN and _may_span_turns(channel):
+    elif len(queues) > 1 and len(queues) > channel.client.broker.turn.fan_out_max:
         job = FanOut(channel, queues, partial(_deliver_to_some, channel, message))
         job.resume()
         raise FanOutStarted(job)
-    elif channel.confirms is None or not channel.confirms.keeps_order:
-        channel.confirm(deliver(channel, message, queues, 0))
-    elif channel.confirms.is_halted:
-        channel.confirm(REFUSED)
     else:
-        channel.confirm(deliver(channel, message, queues, FROM_LINK))
+        channel.confirm(_deliver_in_order(channel, message, queues))
 
 
-def _may_span_turns(channel: Channel) -> bool:
-    """Return whether a publish may take several turns.
-
-    In a cluster, the confirms of other nodes could arrive before the last queue has the message.
-    """
-    broker = channel.client.broker
-    is_link = channel.confirms is not None and channel.confirms.keeps_order
-    return broker.cluster is None and not is_link and channel not in broker.internal_channels
+def _deliver_in_order(channel: Channel, message: Message, queues: list[Queue]) -> i64:
+    """Like `deliver`, but refuse a link's message if it would overtake one that was nacked."""
+    confirms = channel.confirms
+    if confirms is None or not confirms.keeps_order:
+        return deliver(channel, message, queues, 0)
+    return REFUSED if confirms.is_halted else deliver(channel, message, queues, FROM_LINK)
 
 
 def _deliver_to_some(channel: Channel, message: Message, queues: list[Queue]) -> int:
     # A queue that has been empty since the publish has turned its expiry checks off again.
     expect_expiry(message, queues)
-    return deliver(channel, message, queues, 0)
+    return _deliver_in_order(channel, message, queues)
 
 
 def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64) -> i64:

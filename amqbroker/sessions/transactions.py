@@ -33,7 +33,6 @@ from amqbroker.queues.admission import CAPACITY_CHECKED
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.sessions.commit_checks import check, current_targets
-from amqbroker.sessions.fan_out import QUEUES_PER_TURN
 from amqbroker.sessions.publishing import deliver, expect_expiry
 from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE
 from amqbroker.sessions.settled_jobs import LeaderWait, SettledJobs
@@ -213,11 +212,12 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     queues = current_targets(channel, publish)
     if publish.is_remainder and not queues:
         return
-    if len(queues) > QUEUES_PER_TURN and channel.client.broker.cluster is None:
-        for start in reversed(range(QUEUES_PER_TURN, len(queues), QUEUES_PER_TURN)):
-            remainder = queues[start : start + QUEUES_PER_TURN]
+    count_max = int(channel.client.broker.turn.fan_out_max)
+    if len(queues) > count_max:
+        for start in reversed(range(count_max, len(queues), count_max)):
+            remainder = queues[start : start + count_max]
             transaction.publishes.append(BufferedPublish(publish.message, remainder, True))
-        queues = queues[:QUEUES_PER_TURN]
+        queues = queues[:count_max]
     expect_expiry(publish.message, queues)
     if may_have_hidden_headers(publish.message.header):
         for queue in queues:

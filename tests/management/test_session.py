@@ -23,13 +23,12 @@ def test_a_session_publish_is_routed_like_a_client_publish() -> None:
     ch.declare_queue("copy")
     session = session_of(node)
     transient = make_message("", "q", {"headers": {"CC": ["copy"]}}, b"one")
-    assert session.publish(transient) == (True, 0)
-    routed, position = session.publish(make_message("", "q", {"delivery_mode": 2}, b"two"))
-    assert routed
-    assert position > 0
-    session.close(ack=True)
+    assert session.publish(transient)
+    assert session.publish(make_message("", "q", {"delivery_mode": 2}, b"two"))
+    assert session.has_unconfirmed()
     node.run()
-    assert node.broker.is_durable(position)
+    assert (session.has_unconfirmed(), session.accepted_count()) == (False, 2)
+    session.close(ack=True)
     assert ch.get_bodies("q") == [b"one", b"two"]
     assert ch.get_bodies("copy") == [b"one"]
 
@@ -37,7 +36,7 @@ def test_a_session_publish_is_routed_like_a_client_publish() -> None:
 def test_a_session_reports_unroutable_messages_and_unknown_exchanges() -> None:
     node = MemoryNode()
     session = session_of(node)
-    assert session.publish(make_message("", "nothing", {}, b"m")) == (False, 0)
+    assert not session.publish(make_message("", "nothing", {}, b"m"))
     with pytest.raises(ManagementError, match="no exchange 'x' in vhost '/'") as caught:
         session.publish(make_message("x", "", {}, b"m"))
     assert caught.value.code == "not-found"
@@ -49,7 +48,7 @@ def test_a_session_publish_to_a_full_queue_is_rejected() -> None:
     ch = node.channel()
     ch.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     session = session_of(node)
-    assert session.publish(make_message("", "q", {}, b"1")) == (True, 0)
+    assert session.publish(make_message("", "q", {}, b"1"))
     with pytest.raises(ManagementError, match="a queue rejected the message because it is full"):
         session.publish(make_message("", "q", {}, b"2"))
     session.close(ack=True)

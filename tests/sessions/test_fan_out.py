@@ -5,11 +5,13 @@ from pamqp.commands import Basic, Tx
 
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management import actions
-from amqbroker.sessions.fan_out import QUEUES_PER_TURN
+from amqbroker.management.errors import ManagementError
+from amqbroker.management.session import Session
+from amqbroker.queues.turn import FAN_OUT_MAX
 from tests.support.messages import PERSISTENT
 from tests.support.node import items
 
-COUNT = 2 * QUEUES_PER_TURN + 1
+COUNT = 2 * FAN_OUT_MAX + 1
 LAST = f"q{COUNT - 1}"
 
 
@@ -26,7 +28,7 @@ def begin_publish(node, ch, properties=PERSISTENT):
     node.paused = True
     ch.publish(b"first", exchange="amq.fanout", properties=properties)
     node.hand_over()
-    assert message_count(node) == QUEUES_PER_TURN
+    assert message_count(node) == FAN_OUT_MAX
 
 
 def finish(node):
@@ -46,7 +48,7 @@ def test_later_commands_and_the_confirm_wait_for_the_last_queue(node, ch):
     ch.publish(b"second", key=LAST, properties=PERSISTENT)
     node.hand_over()
     node.node.end_turn(node.now)
-    assert message_count(node) == 2 * QUEUES_PER_TURN
+    assert message_count(node) == 2 * FAN_OUT_MAX
     finish(node)
     assert (message_count(node), items(ch)) == (COUNT + 1, [])
     node.disk_is_slow = False
@@ -104,11 +106,11 @@ def test_a_commit_enqueues_a_message_over_several_turns(node, ch, deletes_last):
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(b"first", exchange="amq.fanout", properties=PERSISTENT, mandatory=True)
     ch.publish(b"second", key="q0", properties=PERSISTENT)
-    node.broker.turn.work_max = QUEUES_PER_TURN
+    node.broker.turn.work_max = FAN_OUT_MAX
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()
-    assert message_count(node) == QUEUES_PER_TURN
+    assert message_count(node) == FAN_OUT_MAX
     if deletes_last:
         node.broker.delete_queue(node.vhost(), node.queue(LAST))
     finish(node)
@@ -116,3 +118,18 @@ def test_a_commit_enqueues_a_message_over_several_turns(node, ch, deletes_last):
     assert message_count(node) == COUNT + 1 - deletes_last
     node.restart(clean=False)
     assert node.channel().get_bodies("q0") == [b"first", b"second"]
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_an_administrative_publish_takes_several_turns(node, is_full):
+    bind_queues(node, {"x-max-length": 0 if is_full else 1, "x-overflow": "reject-publish"})
+    session = Session(node.broker, node.vhost())
+    assert session.publish(actions.make_message("amq.fanout", "", {}, b"m"))
+    assert (session.is_publishing(), message_count(node)) == (True, FAN_OUT_MAX - is_full)
+    node.run()
+    assert message_count(node) == COUNT - is_full
+    if is_full:
+        with pytest.raises(ManagementError, match="full"):
+            session.is_publishing()
+    assert (session.is_publishing(), session.accepted_count()) == (False, 1 - is_full)
+    session.close(ack=True)

@@ -44,6 +44,7 @@ def _smallest_budget(_cluster, node):
     _check_settlements(node.node.broker)
     node.node.compaction.visits_per_turn = 1
     node.node.broker.turn.work_max = 16
+    node.node.broker.turn.fan_out_max = 1
     node.node.broker.cleanup.releases_per_turn = 1
     node.node.broker.turn.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.

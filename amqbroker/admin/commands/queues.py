@@ -194,7 +194,9 @@ class QueueCommands:
 
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         try:
-            routed = self._runner.administer(lambda _: session.publish(message))[0]
+            routed = self._runner.administer(lambda _: session.publish(message))
+            while session.is_publishing():
+                await self._runner.wait_turn()
             if confirm and await wait_for_confirms(self._runner, session) == 0:
                 raise ManagementError(REFUSED, session.down_queue_text() or NACK_ERROR_TEXT)
         finally:
