@@ -29,9 +29,9 @@ from amqbroker.sessions.ack_timeouts import (
     watch_consumer,
 )
 from amqbroker.sessions.channel import WAITING_FOR_DISK
-from amqbroker.sessions.queue_waits import defer_until_committed, defer_until_requeued
 from amqbroker.sessions.consumer import ChannelConsumer
 from amqbroker.sessions.deletions import wait_if_being_deleted
+from amqbroker.sessions.queue_waits import defer_until_committed, defer_until_requeued
 from amqbroker.sessions.reply_to import ReplyConsumer
 from amqbroker.sessions.tracing import trace_delivery
 from amqbroker.sessions.worker_names import note_consumed_queue

@@ -94,7 +94,7 @@ def publish(channel: Channel, message: Message) -> None:
     message.address = route.address
     if channel.transaction is not None:
         channel.transaction.publishes.append(BufferedPublish(message, queues))
-    elif len(queues) > 1 and len(queues) > channel.client.broker.turn.fan_out_max:
+    elif len(queues) > channel.client.broker.turn.fan_out_max:
         job = FanOut(channel, queues, partial(_deliver_to_some, channel, message))
         job.resume()
         raise FanOutStarted(job)

@@ -43,9 +43,9 @@ from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.sessions import access, audit
 from amqbroker.sessions.authorization import authorization_of
-from amqbroker.sessions.queue_waits import defer_until_requeued
 from amqbroker.sessions.deletions import start_if_large, take_finished, wait_if_being_deleted
 from amqbroker.sessions.exchange_methods import RESERVED_PREFIX, check_not_default
+from amqbroker.sessions.queue_waits import defer_until_requeued
 from amqbroker.sessions.reply_to import requester_node
 from amqbroker.wire import methods as m
 
