@@ -48,14 +48,14 @@ LOGIN = "Basic " + b64encode(b"guest:guest").decode()
 class Ports:
     """The HTTP ports of a broker, and the arguments that configure them."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, **other_settings: object) -> None:
         self.api, self.metrics = free_port(), free_port()
         places = {
             "listeners": [f"127.0.0.1:{self.api}"],
             "metrics_listeners": [f"127.0.0.1:{self.metrics}"],
         }
         settings = folder / "amqbroker.yaml"
-        settings.write_text(json.dumps({"management": places}))
+        settings.write_text(json.dumps({"management": places, **other_settings}))
         self.arguments = ("--config", str(settings))
 
     def of(self, path: str) -> int:

@@ -17,12 +17,14 @@ import multiprocessing
 import os
 import resource
 import signal
+import ssl
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import TypeVar
@@ -34,6 +36,7 @@ from many import cpu_seconds
 from pamqp import base
 from pamqp.commands import Basic, Channel, Exchange, Queue, Tx
 
+from tests.support.auth.certificates import Authority
 from tests.support.client import CHANNEL, Client, ack_frame, method, nack_frame, publish
 from tests.support.process import BrokerProcess
 
@@ -87,10 +90,11 @@ def message(key: str, exchange: str = "", headers: dict | None = None) -> bytes:
 class Run:
     """One scenario on a new broker."""
 
-    def __init__(self, broker: BrokerProcess, ports: Ports) -> None:
+    def __init__(self, broker: BrokerProcess, ports: Ports, tls: ssl.SSLContext) -> None:
         self.broker = broker
         self.results: Results = {}
         self._ports = ports
+        self._tls = tls
         self._pipe, other = multiprocessing.Pipe()
         self.probe = multiprocessing.get_context("fork").Process(
             target=probe, args=(broker.port, broker.pid, other), daemon=True
@@ -101,8 +105,10 @@ class Run:
         # The first request loads the HTTP server's modules.
         self.request("GET", "overview")
 
-    def connect(self) -> Client:
+    def connect(self, *, tls: bool = False) -> Client:
         """Open another connection."""
+        if tls:
+            return Client(self.broker.tls_port, tls=self._tls, timeout_s=TIMEOUT_S)
         return Client(self.broker.port, timeout_s=TIMEOUT_S)
 
     def measure(self, title: str, action: Callable[[], T]) -> T:
@@ -190,14 +196,20 @@ def imports(run: Run, count: int) -> None:
     }
     run.measure("import", lambda: run.request("POST", "definitions/%2F", document))
     run.measure("one message to all", lambda: send(run.client, [message("", "amq.fanout")]))
+    expires = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
+    send(run.client, [declare("expiring", expires)])
+    run.measure("one dead letter to all", lambda: send(run.client, [message("expiring")]))
+    path = "exchanges/%2F/amq.fanout/publish"
+    body = {"routing_key": "", "properties": {}, "payload": "m", "payload_encoding": "string"}
+    run.measure("one HTTP publish to all", lambda: run.request("POST", path, body))
 
 
-def connections(run: Run, count: int) -> None:
+def connections(run: Run, count: int, *, tls: bool = False) -> None:
     """Lose many connections at once. Each has its own queue, and also consumes shared ones."""
     send(run.client, [declare("shared"), declare("deleted")])
 
     def connect(number: int) -> Client:
-        client, name = run.connect(), f"q{number}"
+        client, name = run.connect(tls=tls), f"q{number}"
         consumes = (Basic.Consume(0, each, nowait=True) for each in (name, "shared", "deleted"))
         binding = Queue.Bind(0, name, "amq.fanout", nowait=True)
         send(client, [declare(name, exclusive=True), binding, *consumes])
@@ -326,6 +338,7 @@ SCENARIOS = {
     "queues": (queues, 100_000),
     "imports": (imports, 100_000),
     "connections": (connections, 19_000),
+    "tls": (partial(connections, tls=True), 19_000),
     "held": (held, 1_000_000),
     "blocked": (blocked, 1_000_000),
     "bindings": (bindings, 200_000),
@@ -339,9 +352,10 @@ SCENARIOS = {
 def measure(installed: Installed, scenario: Callable[[Run, int], None], size: int) -> Results:
     """Run a scenario on a new broker."""
     with tempfile.TemporaryDirectory(prefix="amqbroker-bench-") as name:
-        ports = Ports(Path(name))
+        authority = Authority(Path(name))
+        ports = Ports(Path(name), tls=authority.tls(), tls_listeners=["127.0.0.1:0"])
         with installed.broker(Path(name), arguments=ports.arguments) as broker:
-            run = Run(broker, ports)
+            run = Run(broker, ports, authority.client())
             try:
                 scenario(run, size)
             finally:

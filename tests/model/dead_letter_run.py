@@ -25,7 +25,8 @@ class DeadLetterRun(Driver):
     """The node, the model of its queues and routes, and one client."""
 
     def __init__(self, random):
-        super().__init__(random)
+        # A dead letter takes one turn for each of its targets.
+        super().__init__(random, fan_out_max=1)
         self.model = model.Broker()
         self.connect()
 

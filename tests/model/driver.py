@@ -12,10 +12,10 @@ from tests.support.messages import Message, show
 class Driver:
     """Sends methods and commands to a node, and collects the node's replies."""
 
-    def __init__(self, random):
+    def __init__(self, random, **node_options):
         self.random = random
         self.pages = random.random() < 0.4
-        self.node = Node(pages=self.pages)
+        self.node = Node(pages=self.pages, **node_options)
         self.view = View()
         self.wires = {}  # the real channel of each channel of the model
         self.answers = {}  # by channel: everything received except deliveries, cancels and confirms

@@ -17,6 +17,7 @@ from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
 from amqbroker.api.http import Request, encode_json
 from amqbroker.api.metrics import Metrics
+from amqbroker.queues.turn import FAN_OUT_MAX
 from amqbroker.server.runner import wait_until_durable
 from tests.model.rules import TICK_MS
 from tests.support.node import MemoryNode
@@ -36,10 +37,11 @@ class Node:
     is_stopping = False
     running_imports = 0
 
-    def __init__(self, *, pages):
+    def __init__(self, *, pages, fan_out_max=FAN_OUT_MAX):
         """Start a node. With `pages`, it pages out every message as soon as it can."""
+        self._fan_out_max = fan_out_max
         self.memory_node = LateDiskNode() if pages else MemoryNode()
-        self._verify()
+        self._configure()
         self._loop = asyncio.new_event_loop()
         self._tick_at = self.memory_node.now
         self._turns = 0
@@ -62,8 +64,9 @@ class Node:
         """Close the event loop."""
         self._loop.close()
 
-    def _verify(self):
-        """Make the node verify its files in every tick, in chunks that split their blocks."""
+    def _configure(self):
+        self.node.broker.turn.fan_out_max = self._fan_out_max
+        # Verify the files in every tick, in chunks that split their blocks.
         self.node.start_verification()
         self.node.verifier.pass_interval_s = TICK_MS / 1000
         self.node.verifier.read_bytes_max = 4096
@@ -94,7 +97,7 @@ class Node:
             self.node.stop(self.now)
             self.memory_node.run()
         self.memory_node.restart(clean=False)
-        self._verify()
+        self._configure()
         self._tick_at += 1.0
 
     # Queries and commands.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 import re
 import signal
 import socket
@@ -156,3 +157,23 @@ def test_a_torn_journal_tail_is_logged_only_on_the_first_restart(tmp_path: Path)
         assert process.channel().queue_exists("q")
     with broker_process(tmp_path) as process:
         assert not process.find_log("torn by a crash")
+
+
+PRINT_ARENAS = """
+import ctypes, threading
+from amqbroker.server.startup import keep_freed_memory
+
+keep_freed_memory()
+thread = threading.Thread(target=bytearray, args=[1 << 20])
+thread.start()
+thread.join()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="arenas are a feature of glibc")
+def test_threads_allocate_from_the_arena_that_a_trim_shrinks() -> None:
+    ended = subprocess.run(
+        [sys.executable, "-c", PRINT_ARENAS], capture_output=True, text=True, check=True
+    )
+    assert re.findall(r"Arena \d+", ended.stderr) == ["Arena 0"]

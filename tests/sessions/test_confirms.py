@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import groupby
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -219,3 +220,26 @@ def test_a_journal_failure_nacks_a_refused_publish_only_once() -> None:
     model.answered = 2
     model.publish(False)
     model.flush(0)
+
+
+@pytest.mark.parametrize("position", [0, REFUSED])
+def test_a_publish_that_is_refused_before_it_is_added_gets_one_nack(position) -> None:
+    confirms, out = Confirms(), Outbox([])
+    confirms.refuse(1)
+    confirms.hold(1)
+    assert not confirms.flush(out, 7, 0)
+    confirms.add(position)
+    confirms.flush(out, 7, 0)
+    confirms.release(1)
+    confirms.flush(out, 7, 0)
+    assert written_confirms(out) == [("Basic.Nack", 1, False)]
+
+
+def test_a_disk_failure_nacks_a_held_publish_only_after_it_is_added() -> None:
+    confirms, out = Confirms(), Outbox([])
+    confirms.hold(1)
+    confirms.nack_pending(out, 7)
+    assert written_confirms(out) == []
+    confirms.add(0)
+    confirms.flush(out, 7, 0)
+    assert written_confirms(out) == [("Basic.Nack", 1, False)]

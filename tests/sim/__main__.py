@@ -28,6 +28,7 @@ The main kinds of run:
                   faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,
                   last-node-erased and replaced-witness are scripted
     paced         one of several other kinds, on nodes that process one queue per turn (paced.py)
+    fan-outs      like messages, with publishes and dead letters that reach one queue per turn
 
 A seed always produces the same run. A violated guarantee is printed with its seed, and the exit
 code is 1. A run that exceeds a million turns is reported in the same way, as a livelock. --break
@@ -47,6 +48,7 @@ from tests.sim import (
     breaks,
     broken_links,
     discard_handovers,
+    fan_outs,
     hashes,
     jobs,
     local_clients,
@@ -79,6 +81,7 @@ RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
 RUNS |= slow_disk_runs.KINDS
 RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
 RUNS["paced"] = paced.play
+RUNS["fan-outs"] = fan_outs.play
 
 
 def attempt(task):

@@ -7,6 +7,7 @@ one held message per turn. In the interpreted build, paging skips held messages 
 A turn runs only a few of the clients' commands, but must not leave a remote settlement waiting.
 """
 
+from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from unittest.mock import patch
@@ -51,12 +52,19 @@ def _smallest_budget(_cluster, node):
     return 1 + len(node.node.broker.queues_by_id) // 8
 
 
-def play(seed):
-    """Play the kind of run that the seed selects, and return the number of confirmed messages."""
+@contextmanager
+def smallest_budgets():
+    """Give all nodes the smallest budgets within the block."""
     with (
         patch.object(MemoryCluster, "steps_per_turn", _smallest_budget),
         patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
         patch("amqbroker.queues.paging_index.SLICE_SIZE", 2),
         patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),
     ):
+        yield
+
+
+def play(seed):
+    """Play the kind of run that the seed selects, and return the number of confirmed messages."""
+    with smallest_budgets():
         return KINDS[seed % len(KINDS)](seed)
