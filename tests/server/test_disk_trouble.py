@@ -180,10 +180,13 @@ def test_a_full_disk_blocks_publishers_until_space_is_freed(tmp_path: Path) -> N
         ch, confirmed, sent = fill_disk(process)
         assert confirmed * BODY_BYTES > 7 * 1024 * 1024
         process.expect_log(FULL)
+        # The last message may still be confirmed, and only a waiting publisher is blocked.
+        publish(ch, sent)
+        sent += 1
+        ch.peer.expect(commands.Connection.Blocked)
         late = check_blocked(process)
         drain(process, 0, 50)
         assert not process.find_log(ROOM)
-        ch.peer.expect(commands.Connection.Blocked)
         ballast.unlink()
         process.expect_log(ROOM)
         for each in (late, ch):

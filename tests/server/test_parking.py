@@ -7,6 +7,7 @@ import ssl
 import struct
 from contextlib import asynccontextmanager
 from functools import cache
+from itertools import product
 
 import pytest
 import trustme
@@ -41,6 +42,12 @@ def run(request, monkeypatch):
     if tls:
         monkeypatch.setattr(Sockets, "end_type", TlsEnd)
     return pytest.importorskip(loop).run
+
+
+# Hundreds of TLS handshakes take seconds, so these tests use TLS with only one event loop.
+with_many_clients = pytest.mark.parametrize(
+    "run", ["asyncio", "uvloop", "uvloop-tls"], indirect=True
+)
 
 
 def message(body):
@@ -84,7 +91,7 @@ def tls_contexts():
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
     )
-    server.num_tickets = 0
+    server.maximum_version = ssl.TLSVersion.TLSv1_2
     authority.issue_cert("localhost").configure_cert(server)
     authority.configure_trust(client)
     return server, client
@@ -93,14 +100,20 @@ def tls_contexts():
 class TlsEnd(End):
     """The client's end of a TLS connection."""
 
+    # Resuming a TLS 1.2 session is ten times faster than a full handshake.
+    session = None
+
     async def connect(self, runner, accepted):
         server, client = tls_contexts()
         self.input, self.output = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = client.wrap_bio(self.input, self.output, server_hostname="localhost")
-        connection = Connection(runner, tls=lambda _: TlsPeer("TLSv1.3", "", False, "", 0, 0))
+        self.tls = client.wrap_bio(
+            self.input, self.output, server_hostname="localhost", session=TlsEnd.session
+        )
+        connection = Connection(runner, tls=lambda _: TlsPeer("TLSv1.2", "", False, "", 0, 0))
         accepting = asyncio.create_task(accept_tls(connection, accepted, server, 15))
         await self._complete(self.tls.do_handshake)
         await accepting
+        TlsEnd.session = TlsEnd.session or self.tls.session
         return connection
 
     def encode(self, data):
@@ -174,11 +187,11 @@ async def parked(node, channels):
     """Give each channel's client a parked socket. One further client is active."""
     channels = [*channels, node.channel()]
     sockets = Sockets(node)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        for ch in channels:
+            await sockets.attach(listener, ch)
+    assert [each.parked is None for each in sockets.connections].count(True) == 1
     async with asyncio.timeout(15):
-        with socket.create_server(("127.0.0.1", 0)) as listener:
-            for ch in channels:
-                await sockets.attach(listener, ch)
-        assert [each.parked is None for each in sockets.connections].count(True) == 1
         try:
             yield sockets
         finally:
@@ -205,6 +218,7 @@ def node_with_queue(count):
     return node, channels, node.queue("q")
 
 
+@with_many_clients
 def test_an_iteration_reads_one_round_of_parked_sockets_and_every_active_one(run):
     node, channels, queue = node_with_queue(COUNT)
 
@@ -218,6 +232,7 @@ def test_an_iteration_reads_one_round_of_parked_sockets_and_every_active_one(run
     run(test())
 
 
+@with_many_clients
 def test_an_iteration_notices_one_round_of_resets(run):
     node, channels, _ = node_with_queue(COUNT)
 
@@ -234,7 +249,11 @@ def test_an_iteration_notices_one_round_of_resets(run):
     run(test())
 
 
-@pytest.mark.parametrize("work_max", [WORK_PER_TURN, 400])
+@pytest.mark.parametrize(
+    ("run", "work_max"),
+    [*product(["asyncio", "uvloop"], [WORK_PER_TURN, 400]), ("uvloop-tls", WORK_PER_TURN)],
+    indirect=["run"],
+)
 @pytest.mark.parametrize("ending", ["eof", "reset", "connection.close", "channel.close"])
 def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_max, monkeypatch):
     """Such a delivery would count as an attempt, and be lost without acknowledgements."""
@@ -261,6 +280,7 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_ma
     assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
 
 
+@with_many_clients
 def test_a_client_that_was_read_after_many_closing_ones_gets_deliveries_again(run):
     node, channels, _ = node_with_queue(2 * CALLS_PER_ROUND + 1)
     channels[0].fill("q", b"returned")
