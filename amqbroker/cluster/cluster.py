@@ -196,12 +196,20 @@ class Cluster:
     # Peer connections.
 
     def addresses(self) -> dict[str, str]:
-        """Return the addresses of the other members, by id."""
+        """Return the addresses of the nodes to connect to, by id.
+
+        These are the other members. If the only member has returned with an empty disk, its
+        witnesses must compare their data with each other, although none of them is a member.
+        """
         register = self.election.register
         if register is None or self.refusal_reason:
             return {}
         addresses: dict[str, str] = {}
-        for member in register.members.values():
+        peers = list(register.members.values())
+        awaited = self.election.witnesses.awaited_nodes
+        if awaited and all(node in self.election.replaced_nodes() for node in register.members):
+            peers += [node for node in register.absent_members.values() if node.id in awaited]
+        for member in peers:
             successor = self.election.successor_of(member)
             is_address_reused = successor is not None and successor.address == member.address
             if member.id != self.own_id and not is_address_reused:

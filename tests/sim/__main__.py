@@ -26,7 +26,7 @@ The main kinds of run:
                   two clusters that are joined by links, with faults in and between them (sites/)
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
                   faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,
-                  last-node-erased and replaced-witness are scripted
+                  last-node-erased, survivor-erased and replaced-witness are scripted
     paced         one of several other kinds, on nodes that process one queue per turn (paced.py)
     fan-outs      like messages, with publishes and dead letters that reach one queue per turn
 

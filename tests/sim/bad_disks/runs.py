@@ -54,6 +54,7 @@ KINDS = {
     "change-on-last-node": Kind((Schedules.change_on_last_node,)),
     "reverted-candidate": Kind((Schedules.reverted_candidate,)),
     "last-node-erased": Kind((Schedules.last_node_erased,)),
+    "survivor-erased": Kind((Schedules.survivor_erased,)),
     "replaced-witness": Kind((Schedules.replaced_witness,), sizes=(4, 5)),
 }
 

@@ -208,6 +208,15 @@ class Schedules(Faults):
         self.strike(Damager.erasure)
         yield from self.start_all()
 
+    def survivor_erased(self, _fault):
+        """Two nodes stop at once, so both are witnesses. The directory of the third is emptied."""
+        for node in self.others:
+            self.stop(node, "shuts down")
+        yield from self.wait(2.0)
+        self.stop(self.bad, "shuts down")
+        self.strike(Damager.erasure)
+        yield from self.start_all()
+
     def replaced_witness(self, _fault):
         """In a cluster with spare nodes, two replicas of a queue stay down until they are replaced.
 
