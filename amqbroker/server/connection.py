@@ -18,9 +18,9 @@ connection.close and then wait for close-ok. asyncio does not support half-closi
 there the remaining output is written immediately. linger.py drains a peer that keeps sending after
 the broker's last byte.
 
-When a connection ends, the node receives every byte that has arrived: the pending slices and, after
-a reset, the bytes still in the socket's receive buffer. That buffer can hold a million commands, so
-the node processes them over many turns.
+When a connection ends, the node receives every byte that has arrived: the pending slices, the
+bytes that the TLS layer has buffered and, after a reset without TLS, those still in the socket's
+receive buffer. That buffer can hold a million commands, so the node processes them over many turns.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Final, cast, final
 
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.node import PeerInfo
-from amqbroker.server.linger import Linger, reset
+from amqbroker.server.linger import Linger, reset, send_eof
 from amqbroker.server.parking import ParkedSocket
 from amqbroker.wire.outbox import Piece
 
@@ -52,9 +52,8 @@ SHORT_READ_BYTES: Final = 4096
 # The longest time for which reading pauses after each full slice of input, if a publisher is faster
 # than its consumers. A publisher that sends less than SLICE_BYTES at a time is never paused.
 YIELD_S: Final = 0.001
-# An upper bound on the reads needed to drain a socket's receive buffer, which Linux limits to
-# 32 MiB by default.
-DRAIN_READS_MAX: Final = 1024
+# An upper bound on the size of a socket's receive buffer, which Linux limits to 32 MiB by default.
+DRAIN_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 @final
@@ -62,6 +61,7 @@ class Connection:
     """The asyncio protocol callbacks and the flow control of one client socket."""
 
     __slots__ = (
+        "_decrypt",
         "_is_writable",
         "_linger",
         "_mechanisms",
@@ -96,6 +96,8 @@ class Connection:
         self._peer = peer
         self._transport: asyncio.Transport | None = None
         self._write_pieces: Callable[[list[Piece]], None] = _discard
+        # Reads from the buffer of the TLS layer.
+        self._decrypt: Callable[[int], bytes] | None = None
         self._linger: Linger | None = None
         self.id = 0
         self.descriptor = -1
@@ -123,6 +125,8 @@ class Connection:
         self._write_pieces = writelines_of(self._transport)
         peer.mechanisms = self._mechanisms
         peer.tls = None if self._tls is None else self._tls(transport)
+        if self._tls is not None:
+            self._decrypt = transport.get_extra_info("ssl_object").read
         self.id = self._runner.on_connected(self, peer)
         self._runner.parking.add(self)
 
@@ -182,6 +186,7 @@ class Connection:
         # A closed TLS transport still refers to this object, and has a buffer of 256 KiB.
         self._write_pieces = _discard
         self.tls_socket = None
+        decrypt, self._decrypt = self._decrypt, None
         # This method can be called twice; see connecting.py.
         if self.id == 0 or transport is None:
             return
@@ -189,8 +194,13 @@ class Connection:
         unread = self._slices[::-1]
         self._slices.clear()
         is_broken = exc is not None or self._runner.node.must_reset(self.id)
-        if is_broken and self._tls is None and self._linger is None:
-            unread += self._drain_socket()
+        if decrypt is not None and self._linger is None:
+            # uvloop abandons the input of a paused TLS transport when the socket ends.
+            unread += _drain(decrypt)
+        elif is_broken and self._linger is None:
+            # The event loop stops reading a socket at the first failed write, but closes it only
+            # after this method returns.
+            unread += _drain(partial(os.read, self.descriptor))
         # A short remainder often ends with connection.close, which makes this a normal close.
         if len(unread) == 1:
             self._runner.on_data_received(self.id, unread.pop())
@@ -211,23 +221,6 @@ class Connection:
 
     def _report_normal_loss(self) -> None:
         self._runner.on_connection_lost(self.id, "", [])
-
-    def _drain_socket(self) -> list[bytes]:
-        """Return the bytes left in a broken socket, in slices.
-
-        The event loop stops reading a socket at the first failed write, but closes it only after
-        `connection_lost` returns.
-        """
-        slices: list[bytes] = []
-        for _ in range(DRAIN_READS_MAX):
-            try:
-                data = os.read(self.descriptor, SLICE_BYTES)
-            except OSError:
-                break
-            if not data:
-                break
-            slices.append(data)
-        return slices
 
     def pause_writing(self) -> None:
         """Stop taking output from the node: the write buffer is full."""
@@ -297,7 +290,7 @@ class Connection:
             self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
         if self._is_writable:
             self._is_writable = False
-            self._linger.half_close()
+            send_eof(transport)
 
     def transport(self) -> asyncio.Transport | None:
         """Return the transport, or None if it is closed or closing."""
@@ -313,6 +306,22 @@ class Connection:
         """Close the socket immediately, discarding unsent data."""
         if self._transport is not None:
             self._transport.abort()
+
+
+def _drain(read: Callable[[int], bytes]) -> list[bytes]:
+    """Return the input that is left in a buffer of an ended connection."""
+    pieces: list[bytes] = []
+    size = 0
+    while size < DRAIN_BYTES_MAX:
+        try:
+            data = read(SLICE_BYTES)
+        except OSError:
+            break
+        if not data:
+            break
+        pieces.append(data)
+        size += len(data)
+    return pieces
 
 
 def _discard(pieces: list[Piece]) -> None:

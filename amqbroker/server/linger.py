@@ -30,7 +30,11 @@ LINGER_ZERO: Final = struct.pack("ii", 1, 0)
 
 @final
 class Linger(asyncio.BufferedProtocol):
-    """An asyncio protocol that discards a socket's input after its AMQP connection has ended."""
+    """An asyncio protocol that discards a socket's input after its AMQP connection has ended.
+
+    Only its timer refers to the transport. asyncio's TLS layer keeps its protocol for good, so an
+    attribute would form a reference cycle that holds a buffer of 256 KiB.
+    """
 
     def __init__(
         self,
@@ -40,33 +44,28 @@ class Linger(asyncio.BufferedProtocol):
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self._connection = connection
-        self._transport = transport
         self._buffer = buffer
         self._loop = loop
         self._is_client_active = False
         self._deadline = loop.time() + LINGER_S_MAX
-        self._timer = self._schedule_check()
+        self._timer = self._schedule_check(transport)
         transport.set_protocol(self)
         # Reading may have been paused for backpressure.
         transport.resume_reading()
 
-    def half_close(self) -> None:
-        """Half-close the socket, if the transport supports it, after the broker's last write."""
-        send_eof(self._transport)
+    def _schedule_check(self, transport: asyncio.Transport) -> asyncio.TimerHandle:
+        quiet_s = IDLE_TIMEOUT_S if transport.can_write_eof() else TLS_IDLE_TIMEOUT_S
+        return self._loop.call_later(quiet_s, self._close_if_idle, transport)
 
-    def _schedule_check(self) -> asyncio.TimerHandle:
-        quiet_s = IDLE_TIMEOUT_S if self._transport.can_write_eof() else TLS_IDLE_TIMEOUT_S
-        return self._loop.call_later(quiet_s, self._close_if_idle)
-
-    def _close_if_idle(self) -> None:
+    def _close_if_idle(self, transport: asyncio.Transport) -> None:
         if self._is_client_active and self._loop.time() < self._deadline:
             self._is_client_active = False
-            self._timer = self._schedule_check()
+            self._timer = self._schedule_check(transport)
             return
         # asyncio cannot abort a TLS transport that has been closed twice.
-        if not self._transport.is_closing():
-            self._transport.close()
-        self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, self._transport.abort)
+        if not transport.is_closing():
+            transport.close()
+        self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, transport.abort)
 
     # Callbacks from the event loop.
 

@@ -13,7 +13,8 @@ Parking affects only reading. A socket whose peer has hung up returns to the eve
 the remaining input and reports the EOF or the error as usual.
 
 A TLS connection has two transports. Parking pauses the lower one, and passes the encrypted input to
-the TLS layer itself. Backpressure pauses the upper one, independently of parking.
+the TLS layer itself. Backpressure pauses the upper one. The socket is then not read, but is still
+watched for a hangup, as it would be by the event loop.
 
 Sockets are parked only on Linux.
 """
@@ -74,7 +75,7 @@ class Parking:
         self.active_max = ACTIVE_MAX
         # The active connections by id, in the order in which they became active.
         self._active: dict[int, Connection] = {}
-        # The sockets in the epoll set, by descriptor. A paused connection's socket is not in it.
+        # The sockets in the epoll set, by descriptor. A paused socket without TLS is not in it.
         self._watched: dict[int, ParkedSocket] = {}
         self._epoll: Epoll | None = None
         self._unread: deque[ParkedSocket] = deque()
@@ -104,12 +105,14 @@ class Parking:
         self._resume_deliveries(parked)
         if parked.has_hung_up:
             self.remove(parked.connection)
-        else:
+        elif parked.connection.tls_socket is None:
             self._unwatch(parked.connection)
 
     def resume(self, parked: ParkedSocket) -> None:
         """Watch a parked socket. If the kernel refuses, return the socket to the event loop."""
         descriptor = parked.connection.descriptor
+        # Registering a socket again has its waiting input reported again.
+        self._unwatch(parked.connection)
         try:
             if self._epoll is None:
                 self._epoll = Epoll(self._runner.loop, self._poll)
@@ -149,9 +152,8 @@ class Parking:
             # The TLS layer has paused the socket, and will resume it.
             return
         parked = connection.parked = ParkedSocket(connection)
-        is_reading = transport.is_reading()
-        socket.pause_reading()
-        if is_reading:
+        if socket.is_reading():
+            socket.pause_reading()
             self.resume(parked)
 
     def _unpark(self, connection: Connection) -> None:
@@ -196,13 +198,20 @@ class Parking:
         for _ in range(min(len(self._hung_up), CALLS_PER_ROUND)):
             parked = self._hung_up.popleft()
             if self._is_watched(parked):
-                self._unwatch(parked.connection)
-                _resume_transport(parked.connection)
+                self._hand_back(parked)
         for _ in range(min(len(self._unread), CALLS_PER_ROUND)):
             parked = self._unread.popleft()
             parked.is_queued = False
             if self._is_watched(parked) and not parked.has_hung_up:
                 self._read(parked)
+
+    def _hand_back(self, parked: ParkedSocket) -> None:
+        """Let the event loop read the rest of a socket whose peer has hung up."""
+        if _is_paused(parked.connection):
+            self.pause(parked)
+        else:
+            self._unwatch(parked.connection)
+            _resume_transport(parked.connection)
 
     def _schedule_round(self) -> None:
         if not self._is_round_scheduled:
@@ -220,6 +229,8 @@ class Parking:
         if connection.transport() is None:
             return
         self._resume_deliveries(parked)
+        if _is_paused(connection):
+            return
         has_more = False
         if connection.tls_socket is not None:
             has_more = _read_encrypted(connection.descriptor, connection.tls_socket)
@@ -240,6 +251,12 @@ class Parking:
         if parked.is_suspended:
             parked.is_suspended = False
             self._runner.resume_deliveries(parked.connection.id)
+
+
+def _is_paused(connection: Connection) -> bool:
+    """Return whether the connection of a watched socket is paused, which only TLS permits."""
+    transport = None if connection.tls_socket is None else connection.transport()
+    return transport is not None and not transport.is_reading()
 
 
 def _read_into(descriptor: int, buffer: memoryview) -> int:

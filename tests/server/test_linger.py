@@ -149,7 +149,8 @@ def test_a_socket_that_the_client_has_reset_is_closed_without_an_error() -> None
         # Wait for the reset without letting the event loop see it.
         select.select([accepted], [], [], 5.0)
         connection = EndedConnection()
-        server_closing.Linger(connection, transport, memoryview(bytearray(16)), loop).half_close()
+        server_closing.Linger(connection, transport, memoryview(bytearray(16)), loop)
+        server_closing.send_eof(transport)
         await asyncio.wait_for(connection.is_lost.wait(), 5.0)
 
     asyncio.run(half_close_after_reset())

@@ -1,10 +1,12 @@
 """Parked sockets behave like the others, and only a limited number is read in each iteration."""
 
 import asyncio
+import gc
 import select
 import socket
 import ssl
 import struct
+import weakref
 from contextlib import asynccontextmanager
 from functools import cache
 from itertools import product
@@ -385,6 +387,39 @@ def test_an_alarm_stops_the_reading_of_a_parked_socket_until_it_ends(run, hangs_
     run(test())
 
 
+@pytest.mark.parametrize("run", ["asyncio-tls", "uvloop-tls"], indirect=True)
+def test_a_parked_tls_client_that_dies_during_an_alarm_returns_its_deliveries(run):
+    node, channels, queue = node_with_queue(1)
+    channels[0].fill("q", b"held")
+    channels[0].must_get("q")
+    node.measured(memory_is_low=True)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            sockets.ends[0].send(message(b"blocked"))
+            await until(lambda: sockets.runner.paused_connections)
+            sockets.reset(0)
+            await until(lambda: queue.ready_count() == 1)
+
+    run(test())
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["parked", "active"])
+def test_a_long_input_before_an_eof_is_processed(run, index):
+    node, channels, queue = node_with_queue(1)
+    count = 3 * READ_BYTES // 200
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            far = sockets.ends[index]
+            data = b"".join(far.encode(message(bytes(150))) for _ in range(count))
+            await sockets.runner.loop.sock_sendall(far.socket, data)
+            far.close()
+            await until(lambda: queue.ready_count() == count)
+
+    run(test())
+
+
 def test_a_connection_that_is_parked_while_paused_is_read_only_after_the_pause(run):
     node, channels, queue = node_with_queue(1)
     node.measured(memory_is_low=True)
@@ -421,6 +456,26 @@ def test_a_parked_client_that_the_broker_closes_is_read_until_it_closes_too(run)
             await until(lambda: len(runner.connections) == 1)
 
     run(test())
+
+
+@pytest.mark.parametrize("run", ["asyncio-tls"], indirect=True)
+def test_the_tls_layer_of_a_lingering_connection_is_freed_without_a_collection(run):
+    node, channels, _ = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            connection = sockets.connections[0]
+            layer = weakref.ref(connection.tls_socket.get_protocol())
+            sockets.runner.administer(lambda broker: broker.clients[connection.id].finish())
+            assert await sockets.ends[0].receive() == b""
+            sockets.ends[0].close()
+            await until(lambda: layer() is None)
+
+    gc.disable()
+    try:
+        run(test())
+    finally:
+        gc.enable()
 
 
 @pytest.mark.parametrize("has_epoll", [False, True])
