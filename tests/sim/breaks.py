@@ -152,16 +152,17 @@ def _stale_stream(patch):
     """A mirror follows the leader of an older term."""
     follow = mirror.MirroredQueues._follow
 
-    def follow_anybody(self, node, queue_id, term, since):
-        queue = self._broker.queues_by_id.get(queue_id)
+    def follow_anybody(self, request):
+        node, term = request.leader, request.term
+        queue = self._broker.queues_by_id.get(request.queue_id)
         named = None if queue is None else queue.placement
         if named is None or term >= named.term:
-            follow(self, node, queue_id, term, since)
+            follow(self, request)
             return
         queue.placement = Placement(
             named.version, term, node, named.incarnation, named.in_sync, named.replicas
         )
-        follow(self, node, queue_id, term, since)
+        follow(self, request)
         queue.placement = named
 
     patch(mirror.MirroredQueues, "note_pending_term", lambda self, queue_id, term: None)

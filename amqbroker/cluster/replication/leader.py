@@ -33,6 +33,7 @@ from amqbroker.cluster.replication.catch_up import (
     pack_id_records,
     send_withdrawn,
 )
+from amqbroker.cluster.replication.follow import FollowReply
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
@@ -130,6 +131,7 @@ class QueueLeader(Replicator):
         "_spared_nodes",
         "awaits_connection",
         "first_missing_position",
+        "follow_rounds",
         "handover_position",
         "has_lagging_replica",
         "in_sync",
@@ -159,6 +161,8 @@ class QueueLeader(Replicator):
         # During a handover, the position of the last change sent to the mirrors. Otherwise 0.
         self.handover_position: i64 = 0
         self.mirrors: dict[str, Mirror] = {}
+        # How often each node has been removed from `mirrors` (follow.py).
+        self.follow_rounds: dict[str, int] = {}
         # Whether an in-sync replica is missing messages.
         self.has_lagging_replica = False
         # The first journal position that a lagging replica prevents from being confirmed, or 0.
@@ -381,7 +385,7 @@ class QueueLeader(Replicator):
                 mirror.sync_position = 0
         for node in list(self.mirrors):
             if node not in placement.replicas:
-                del self.mirrors[node]
+                self._pop_mirror(node)
         self.refresh()
         if self.queue.type.has_offsets:
             # The stream may have been waiting for more offsets.
@@ -478,7 +482,7 @@ class QueueLeader(Replicator):
         The mirror may be missing every message that it has not reported as stored, including this
         turn's messages.
         """
-        mirror = self.mirrors.pop(node, None)
+        mirror = self._pop_mirror(node)
         if mirror is None:
             return
         since = mirror.connection.peer_stored_position + 1
@@ -490,6 +494,11 @@ class QueueLeader(Replicator):
             self._led_queues.lagging_queues[self.queue.id] = self
         self._requested_at.pop(node, None)
         self.refresh()
+
+    def _pop_mirror(self, node: str) -> Mirror | None:
+        if node in self.mirrors:
+            self.follow_rounds[node] = self.follow_rounds.get(node, 0) + 1
+        return self.mirrors.pop(node, None)
 
     def has_stored(self, position: i64) -> bool:
         """Return whether all in-sync replicas have stored all messages up to `position`."""
@@ -572,7 +581,7 @@ class QueueLeader(Replicator):
         connection = self._led_queues.nodes.connection_to(node)
         if connection is None or not self._led_queues.nodes.is_member(node):
             return False
-        request = pack_integers(self.queue.id, self.placement.term)
+        request = pack_integers(self.queue.id, self.placement.term, self.follow_rounds.get(node, 0))
         if self.placement.term == 0 and self.first_missing_position == 0:
             # The request can be deferred, because a new queue needs no mirrors until its first
             # publish.
@@ -863,18 +872,12 @@ class QueueLeaders:
 
     def on_mirror_ranges(self, node: str, unpacker: Unpacker) -> None:
         """Process a mirror's list of index ranges."""
-        queue_id, term = unpacker.number(), unpacker.number()
-        mirror_ranges: dict[int, list[tuple[int, int]]] = {}
-        while unpacker.has_more():
-            priority, count = unpacker.number(), unpacker.number()
-            ranges: list[tuple[int, int]] = []
-            for _ in range(count):
-                first = unpacker.number()
-                ranges.append((first, unpacker.number()))
-            mirror_ranges[queue_id + priority] = ranges
-        led, connection = self.queues.get(queue_id), self.nodes.connection_to(node)
-        if led is not None and led.placement.term == term and connection is not None:
-            led.add_mirror(node, connection, mirror_ranges)
+        reply = FollowReply(unpacker)
+        led, connection = self.queues.get(reply.queue_id), self.nodes.connection_to(node)
+        if led is None or connection is None:
+            return
+        if reply.answers(led.placement.term, led.follow_rounds.get(node, 0)):
+            led.add_mirror(node, connection, reply.ranges)
 
     def on_not_following(self, node: str, unpacker: Unpacker) -> None:
         """Remove a mirror that has stopped following."""

@@ -13,6 +13,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.append import Append
+from amqbroker.cluster.replication.follow import FollowRequest
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.repair import Repairs
@@ -55,8 +56,8 @@ class MirroredQueues:
         self._followed_leaders: dict[int, str] = {}
         # The newest leader term found in uncommitted definition changes, by queue id.
         self._pending_terms: dict[int, int] = {}
-        # FOLLOW requests that cannot be answered yet, as (leader, term, arrival time) by queue id.
-        self._deferred_follows: dict[int, tuple[str, int, float]] = {}
+        # FOLLOW requests that cannot be answered yet, by queue id.
+        self._deferred_follows: dict[int, FollowRequest] = {}
         self._follows_to_retry: dict[int, None] = {}
         # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
@@ -76,8 +77,9 @@ class MirroredQueues:
             del self._follows_to_retry[queue_id]
             deferred = self._deferred_follows.pop(queue_id, None)
             # Drop old requests, since the queue may have been deleted.
-            if deferred is not None and self._broker.now - deferred[2] < DEFERRED_FOLLOW_TIMEOUT_S:
-                self._follow(deferred[0], queue_id, deferred[1], deferred[2])
+            oldest = self._broker.now - DEFERRED_FOLLOW_TIMEOUT_S
+            if deferred is not None and deferred.received_at > oldest:
+                self._follow(deferred)
 
     # Following a leader.
 
@@ -123,18 +125,18 @@ class MirroredQueues:
             self._pending_terms.pop(queue.id, None)
         deferred = self._deferred_follows.pop(queue.id, None)
         if deferred is not None:
-            self._follow(deferred[0], queue.id, deferred[1], deferred[2])
+            self._follow(deferred)
 
     def on_follow(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's request for this node's index ranges."""
-        queue_id = unpacker.number()
-        self._follow(node, queue_id, unpacker.number(), self._broker.now)
+        self._follow(FollowRequest(node, unpacker, self._broker.now))
 
-    def _follow(self, node: str, queue_id: i64, term: i64, since: float) -> None:
+    def _follow(self, request: FollowRequest) -> None:
+        node, queue_id, term = request.leader, request.queue_id, request.term
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if queue is None or placement is None or term > placement.term:
-            self._deferred_follows[queue_id] = (node, int(term), since)
+            self._deferred_follows[queue_id] = request
             return
         if not self._may_follow(node, queue_id, term, placement):
             return
@@ -142,7 +144,7 @@ class MirroredQueues:
         if not is_prepared or self._must_scan_segments(queue) or _is_settling(queue):
             # Defer the reply until the segments are scanned and pending removals are written, so
             # that a resent message is written after the removal of its old copy.
-            self._deferred_follows[queue_id] = (node, int(term), since)
+            self._deferred_follows[queue_id] = request
             return
         # This FOLLOW request supersedes a deferred one: the leader processes one reply per queue.
         self._deferred_follows.pop(queue_id, None)
@@ -151,19 +153,9 @@ class MirroredQueues:
         self._publish_numbers.begin_catch_up(queue_id)
         if queue.deduplication is not None:
             queue.deduplication.begin_sync()
-        packer = Packer()
-        packer.number(queue_id)
-        packer.number(term)
         for line in queue.lines():
-            replica = attach(line, None)
-            replica.leader_next_index = 0
-            ranges = replica.indexes()
-            packer.number(line.id - queue_id)
-            packer.number(len(ranges))
-            for first, last in ranges:
-                packer.number(first)
-                packer.number(last)
-        self._nodes.send(node, protocol.MIRROR_RANGES, packer)
+            attach(line, None).leader_next_index = 0
+        self._nodes.send(node, protocol.MIRROR_RANGES, request.reply(queue))
 
     def _must_scan_segments(self, queue: Queue) -> bool:
         """Return whether segments must still be scanned to find out which messages this node
@@ -193,8 +185,8 @@ class MirroredQueues:
             if leader == node:
                 del self._followed_leaders[queue_id]
                 self._repairs.doubt_if_eligible(self._broker.queues_by_id[queue_id])
-        for queue_id, (leader, _, _) in list(self._deferred_follows.items()):
-            if leader == node:
+        for queue_id, request in list(self._deferred_follows.items()):
+            if request.leader == node:
                 del self._deferred_follows[queue_id]
 
     def forget(self, queue_id: i64) -> None:

@@ -142,9 +142,11 @@ RESERVE_OFFSETS: Final = 61
 
 # Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
 
-# Asks a mirror which message indexes it has. Fields: queue id, term.
+# Asks a mirror which message indexes it has. Fields: queue id, term, and since 0.5 the round
+# (replication/follow.py).
 FOLLOW: Final = 41
-# Answers FOLLOW. Fields: queue id, term, repeated (priority, range count, index ranges).
+# Answers FOLLOW. Fields: queue id, term, (-1, round) if the request had a round, and repeated
+# (priority, range count, index ranges).
 MIRROR_RANGES: Final = 42
 # Notifies a leader that the sender is not mirroring its queue. Field: queue id.
 NOT_FOLLOWING: Final = 43
