@@ -27,7 +27,7 @@ from interop.failures.promises import check_all_there
 from interop.failures.soak import chart, growth
 from interop.failures.soak.churn import Churn, DefinitionsChurn, TopologyChurn
 from interop.failures.soak.cluster import SecureMachines
-from interop.failures.soak.monitor import Monitor
+from interop.failures.soak.monitor import PERIOD_S, Monitor
 from interop.failures.soak.priorities import Prioritised
 from interop.failures.soak.throttled import Throttled
 from interop.failures.soak.traffic import BoundedStream, Federated, Shovelled
@@ -167,6 +167,9 @@ class Run:
             for name, samples in self.monitor.usage.items():
                 medians = growth.quarter_medians(resource, samples)
                 print(f"{resource.title:<18}{name}", *(f"{median:8.1f}" for median in medians))
+        # The clients send as fast as the machine allows, and more traffic needs more memory.
+        rates = [len(period.seconds) / PERIOD_S for period in self.monitor.latencies]
+        print(f"{'confirms/s':<19}", *(f"{median:8.1f}" for median in growth.quarters(rates)))
         print("\nmemory (MiB) in the four quarters of each node's longest process")
         for name, samples in self.monitor.usage.items():
             if longest := growth.longest_process(samples):

@@ -59,13 +59,18 @@ def longest_process(samples: Sequence[Usage]) -> list[Usage]:
     return max(by_process(samples), key=len, default=[])
 
 
-def quarter_medians(resource: Resource, samples: Sequence[Usage]) -> list[float]:
-    """Return the median of each quarter of the samples, or nothing if there are too few."""
-    size = len(samples) // QUARTERS
+def quarters(values: Sequence[float]) -> list[float]:
+    """Return the median of each quarter of the values, or nothing if there are too few."""
+    size = len(values) // QUARTERS
     if size == 0:
         return []
-    starts = range(len(samples) % QUARTERS, len(samples), size)
-    return [statistics.median(map(resource.value, samples[at : at + size])) for at in starts]
+    starts = range(len(values) % QUARTERS, len(values), size)
+    return [statistics.median(values[at : at + size]) for at in starts]
+
+
+def quarter_medians(resource: Resource, samples: Sequence[Usage]) -> list[float]:
+    """Return the `quarters` of one resource."""
+    return quarters([resource.value(sample) for sample in samples])
 
 
 def unbounded_growth(samples: Sequence[Usage]) -> Iterator[str]:
