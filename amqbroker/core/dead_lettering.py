@@ -115,7 +115,7 @@ class DeadLettering(TimerTarget):
         # Dead letters rejected by a full `reject-publish-dlx` queue. They must now be routed to
         # that queue's own dead-letter exchange.
         self._overflowed_letters: list[OutgoingLetter] = []
-        # The dead letter that has been offered to only some of its targets.
+        # The dead letter whose fan-out is in progress.
         self._fan_out: LetterFanOut | None = None
         # Entries whose dead letters are not on disk yet, with the journal position to wait for.
         self._unsynced_entries: list[tuple[int, PendingDeadLetter]] = []
@@ -314,7 +314,7 @@ class DeadLettering(TimerTarget):
                 self.finish_fan_out()
 
     def finish_fan_out(self) -> None:
-        """Offer a dead letter that has reached only some of its targets to all the others."""
+        """Complete the fan-out that is in progress, regardless of the turn's budget."""
         while self._fan_out is not None:
             self._continue_fan_out(self._fan_out)
 

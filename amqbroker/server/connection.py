@@ -309,7 +309,7 @@ class Connection:
 
 
 def _drain(read: Callable[[int], bytes]) -> list[bytes]:
-    """Return the input that is left in a buffer of an ended connection."""
+    """Return the buffered input of a closed connection."""
     pieces: list[bytes] = []
     size = 0
     while size < DRAIN_BYTES_MAX:

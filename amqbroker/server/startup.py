@@ -485,8 +485,8 @@ def report_recovery(directory: DataDirectory) -> None:
 def keep_freed_memory() -> None:
     """Make glibc reuse the memory of large bodies instead of mapping and unmapping each one.
 
-    All threads share one arena, because malloc_trim() does not shrink the others. Each would keep
-    the most that its threads ever needed, and new worker threads reach up to eight arenas per core.
+    Also limit malloc to one arena, because malloc_trim() shrinks only the main arena. Every other
+    arena, of which there can be eight per core, would stay at its high-water mark.
     """
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:

@@ -158,7 +158,7 @@ async def accept_tls(
 
 
 def _tls_layer_of(loop: asyncio.AbstractEventLoop) -> Callable[..., asyncio.BaseProtocol]:
-    """Return the class of the protocol with which an event loop implements TLS."""
+    """Return the event loop's `SSLProtocol` class."""
     module = sslproto if isinstance(loop, asyncio.BaseEventLoop) else import_module("uvloop.loop")
     protocol: Callable[..., asyncio.BaseProtocol] = module.SSLProtocol
     return protocol

@@ -358,6 +358,8 @@ def test_a_busy_client_takes_the_place_of_the_oldest_active_one(run):
 @pytest.mark.parametrize("hangs_up", [False, True])
 def test_an_alarm_stops_the_reading_of_a_parked_socket_until_it_ends(run, hangs_up):
     if hangs_up and Sockets.end_type is TlsEnd:
+        # The TLS layer closes the connection at EOF, which discards its blocked publishes.
+        # test_a_parked_tls_client_that_dies_during_an_alarm_returns_its_deliveries covers TLS.
         pytest.skip("a TLS connection cannot be half-closed")
     node, channels, queue = node_with_queue(1)
     client = node.core_client(channels[0].peer)

@@ -161,7 +161,7 @@ class QueueLeader(Replicator):
         # During a handover, the position of the last change sent to the mirrors. Otherwise 0.
         self.handover_position: i64 = 0
         self.mirrors: dict[str, Mirror] = {}
-        # How often each node has been removed from `mirrors` (follow.py).
+        # The current FOLLOW round of each node, which every removal advances (follow.py).
         self.follow_rounds: dict[str, int] = {}
         # Whether an in-sync replica is missing messages.
         self.has_lagging_replica = False
