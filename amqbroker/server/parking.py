@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from amqbroker.server.runner import Runner
 
 ACTIVE_MAX: Final = 1024
+# TLS sockets have a separate limit, which is lower by this factor, because their events cost more.
+TLS_COST: Final = 4
 # Exchanging two sockets takes four system calls, whose cost this many reads share.
 READS_UNTIL_ACTIVE: Final = 64
 # The size of one read of a parked TLS socket. It is too small to make the TLS layer pause and
@@ -74,7 +76,8 @@ class Parking:
         self._runner = runner
         self.active_max = ACTIVE_MAX
         # The active connections by id, in the order in which they became active.
-        self._active: dict[int, Connection] = {}
+        self._active_plain: dict[int, Connection] = {}
+        self._active_tls: dict[int, Connection] = {}
         # The sockets in the epoll set, by descriptor. A paused socket without TLS is not in it.
         self._watched: dict[int, ParkedSocket] = {}
         self._epoll: Epoll | None = None
@@ -84,16 +87,20 @@ class Parking:
 
     def add(self, connection: Connection) -> None:
         """Make a connection active, and park the oldest active one if there are too many."""
-        self._active[connection.id] = connection
-        if len(self._active) > self.active_max and hasattr(select, "epoll"):
-            self._park(self._active.pop(next(iter(self._active))))
+        active, count_max = self._active_plain, self.active_max
+        if connection.tls_socket is not None:
+            active, count_max = self._active_tls, max(1, count_max // TLS_COST)
+        active[connection.id] = connection
+        if len(active) > count_max and hasattr(select, "epoll"):
+            self._park(active.pop(next(iter(active))))
 
     def remove(self, connection: Connection) -> None:
         """Forget a connection for good.
 
         If it was parked, the caller must resume its transport to get any more input.
         """
-        self._active.pop(connection.id, None)
+        self._active_plain.pop(connection.id, None)
+        self._active_tls.pop(connection.id, None)
         self._unwatch(connection)
         if connection.parked is not None and connection.tls_socket is not None:
             _resume_transport(connection)
@@ -138,7 +145,8 @@ class Parking:
 
     def close(self) -> None:
         """Close the epoll set, because all connections are being aborted."""
-        self._active.clear()
+        self._active_plain.clear()
+        self._active_tls.clear()
         self._watched.clear()
         if self._epoll is not None:
             self._epoll.close()

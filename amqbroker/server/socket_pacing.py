@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, final
 
 # The number of calls in one iteration.
-CALLS_PER_ROUND: Final = 256
+CALLS_PER_ROUND: Final = 128
 
 
 class Rounds:

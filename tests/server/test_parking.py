@@ -20,7 +20,7 @@ from amqbroker.auth.certificates import TlsPeer
 from amqbroker.queues.turn import WORK_PER_TURN
 from amqbroker.server import parking
 from amqbroker.server.connection import READ_BYTES, Connection
-from amqbroker.server.parking import READS_UNTIL_ACTIVE
+from amqbroker.server.parking import READS_UNTIL_ACTIVE, TLS_COST
 from amqbroker.server.protocol import ClientProtocol
 from amqbroker.server.runner import Runner
 from amqbroker.server.socket_pacing import CALLS_PER_ROUND
@@ -230,6 +230,21 @@ def test_an_iteration_reads_one_round_of_parked_sockets_and_every_active_one(run
                 far.send(message(b"m"))
             largest = await until(lambda: queue.ready_count() == COUNT + 1, queue.ready_count)
             assert largest == CALLS_PER_ROUND + 1
+
+    run(test())
+
+
+def test_fewer_tls_sockets_than_plain_ones_stay_active(run):
+    node, channels, _ = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            sockets.runner.parking.active_max = TLS_COST
+            with socket.create_server(("127.0.0.1", 0)) as listener:
+                for _ in range(TLS_COST):
+                    await sockets.attach(listener, node.channel())
+            active_count = sum(each.parked is None for each in sockets.connections)
+            assert active_count == (1 if sockets.end_type is TlsEnd else TLS_COST)
 
     run(test())
 
