@@ -110,7 +110,7 @@ class Session:
 
         Return whether the message was routed to any queue. Another node may still reject the
         message while its confirm is pending. A message for thousands of queues takes several turns
-        (see `is_publishing`).
+        (see `is_publishing` and `finish_publish`).
         """
         if self._broker.alarm_reason:
             text = f"publishers are blocked: the broker is {self._broker.alarm_reason}"
@@ -129,16 +129,14 @@ class Session:
         return self._client.output.size() == 0
 
     def is_publishing(self) -> bool:
-        """Return whether the last message has yet to reach some of its queues.
+        """Return whether the last message has yet to reach some of its queues."""
+        return self._fan_out is not None and not self._fan_out.is_finished()
 
-        Raises `ManagementError` if it has reached them all, and one has rejected it.
-        """
-        job = self._fan_out
-        if job is not None and job.is_finished():
-            self._fan_out = None
-            if job.is_refused():
-                raise self._rejection_error()
-        return self._fan_out is not None
+    def finish_publish(self) -> None:
+        """Raise `ManagementError` if a queue rejected the last message after `publish` returned."""
+        job, self._fan_out = self._fan_out, None
+        if job is not None and job.is_refused():
+            raise self._rejection_error()
 
     def _rejection_error(self) -> ManagementError:
         return ManagementError(REFUSED, self.down_queue_text() or queue_full_text(self._broker))

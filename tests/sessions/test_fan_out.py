@@ -130,6 +130,6 @@ def test_an_administrative_publish_takes_several_turns(node, is_full):
     assert message_count(node) == COUNT - is_full
     if is_full:
         with pytest.raises(ManagementError, match="full"):
-            session.is_publishing()
+            session.finish_publish()
     assert (session.is_publishing(), session.accepted_count()) == (False, 1 - is_full)
     session.close(ack=True)

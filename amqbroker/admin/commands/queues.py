@@ -197,6 +197,7 @@ class QueueCommands:
             routed = self._runner.administer(lambda _: session.publish(message))
             while session.is_publishing():
                 await self._runner.wait_turn()
+            session.finish_publish()
             if confirm and await wait_for_confirms(self._runner, session) == 0:
                 raise ManagementError(REFUSED, session.down_queue_text() or NACK_ERROR_TEXT)
         finally:
