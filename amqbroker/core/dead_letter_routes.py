@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.unroutable import record_unroutable
@@ -14,6 +14,7 @@ from amqbroker.queues import reasons
 from amqbroker.queues.dead_letters import DeadLetter
 from amqbroker.queues.delay_headers import has_only_delay, requested_delay_ms
 from amqbroker.queues.delays import remaining_delay_ms, without_deadline_header
+from amqbroker.queues.expiry import expect_expiry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.wire.addresses import (
     BCC_FIELD,
@@ -22,11 +23,14 @@ from amqbroker.wire.addresses import (
     split_address,
     without_bcc,
 )
-from amqbroker.wire.properties import EXPIRATION, flags_of, headers_of, may_contain_field
+from amqbroker.wire.properties import headers_of, may_contain_field
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.queue import Queue
+
+# For up to this many targets, searching the death history for each is cheaper than decoding it.
+FEW_TARGETS_MAX: Final = 16
 
 
 def next_hop(broker: Broker, queue: Queue, message: Message) -> tuple[Message, list[Queue]]:
@@ -65,8 +69,7 @@ def _route_delayed(
     for queue in queues:
         if has_other_headers and not queue.has_hidden_headers and may_have_hidden_headers(header):
             queue.enable_header_hiding()
-        if flags_of(header) & EXPIRATION != 0:
-            queue.enable_expiry_checks()
+    expect_expiry(message, queues)
     return queues
 
 
@@ -95,9 +98,12 @@ def route_letter(broker: Broker, queue: Queue, letter: DeadLetter) -> list[Queue
     return broker.target_queues(vhost, result)
 
 
-def without_cycles(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:
-    """Return the targets that would not form a dead-letter cycle."""
-    return [target for target in targets if not letter.deaths.is_cycle(target.name)]
+def cyclic_targets(letter: DeadLetter, targets: list[Queue]) -> list[Queue]:
+    """Return the targets that would form a dead-letter cycle."""
+    if len(targets) > FEW_TARGETS_MAX:
+        died_in = set(letter.deaths.queues())
+        targets = [target for target in targets if target.name in died_in]
+    return [target for target in targets if letter.deaths.is_cycle(target.name)]
 
 
 def vhost_of(queue: Queue) -> VirtualHost:

@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.dead_letter_barrier import DeadLetterBarrier
-from amqbroker.core.dead_letter_routes import next_hop, route_letter, vhost_of, without_cycles
+from amqbroker.core.dead_letter_routes import cyclic_targets, next_hop, route_letter, vhost_of
 from amqbroker.core.dead_letter_warnings import DeadLetterWarnings
 from amqbroker.core.delay_queues import is_shared
 from amqbroker.core.pending_letters import LetterFanOut, OutgoingLetter, PendingDeadLetter
@@ -465,16 +465,15 @@ class DeadLettering(TimerTarget):
             self._copy_arrived(pending, 0)
             return 1
         routed = route_letter(self._broker, queue, letter)
-        targets = routed if reason == REJECTED else without_cycles(letter, routed)
-        if len(targets) < len(routed):
-            self._drop_cyclic(pending, letter, routed)
+        cyclic = [] if reason == REJECTED else cyclic_targets(letter, routed)
+        targets = self._drop_cyclic(pending, letter, routed, cyclic)
         if restored is not None:
             # The route may have gone since the dead letter began to wait for these targets.
             awaited = restored.awaited_targets(pending.entry, vhost_of(queue).queues)
             targets = list(dict.fromkeys(targets + awaited))
         if not targets and pending.must_be_kept():
-            cyclic = [target.name for target in routed]
-            self._keep(pending, FailedRoute(queue, reason, letter.keys, cyclic))
+            names = [target.name for target in cyclic]
+            self._keep(pending, FailedRoute(queue, reason, letter.keys, names))
             return 1
         may_wait = reason != MAXLEN and not queue.rules.at_most_once
         return self._deliver_all(pending, letter, targets, may_wait)
@@ -486,15 +485,14 @@ class DeadLettering(TimerTarget):
         pending, queue = refused.pending, refused.target
         letter = self._build(queue, refused.message, MAXLEN, NO_ATTEMPTS)
         routed = [] if letter is None else route_letter(self._broker, queue, letter)
-        targets = [] if letter is None else without_cycles(letter, routed)
-        if not targets and pending.must_be_kept():
+        cyclic = [] if letter is None else cyclic_targets(letter, routed)
+        if len(cyclic) == len(routed) and pending.must_be_kept():
             self._warn_and_block(refused)
         elif letter is None:
             pending.drop_reason = reasons.DEAD_LETTER_REFUSED
             self._copy_arrived(pending, 0)
         else:
-            if len(targets) < len(routed):
-                self._drop_cyclic(pending, letter, routed)
+            targets = self._drop_cyclic(pending, letter, routed, cyclic)
             return self._deliver_all(pending, letter, targets, refused.may_wait)
         return 1
 
@@ -571,14 +569,21 @@ class DeadLettering(TimerTarget):
         return self._start_delivery(pending, message, queues, True)
 
     def _drop_cyclic(
-        self, pending: PendingDeadLetter, letter: DeadLetter, routed: list[Queue]
-    ) -> None:
-        """Give up the copies for those targets that would form a cycle, and log its path."""
-        if not without_cycles(letter, routed):
+        self,
+        pending: PendingDeadLetter,
+        letter: DeadLetter,
+        routed: list[Queue],
+        cyclic: list[Queue],
+    ) -> list[Queue]:
+        """Give up the copies for the cyclic targets, log their paths, and return the others."""
+        if not cyclic:
+            return routed
+        if len(cyclic) == len(routed):
             pending.drop_reason = reasons.CYCLE
-        for target in routed:
-            if letter.deaths.is_cycle(target.name):
-                self._warnings.cycle(pending.queue, letter, target)
+        for target in cyclic:
+            self._warnings.cycle(pending.queue, letter, target)
+        dropped = set(cyclic)
+        return [target for target in routed if target not in dropped]
 
     def _deliver(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool

@@ -11,9 +11,9 @@ from amqbroker.queues import reasons
 from amqbroker.queues.dead_letter_checkpoint import COPIED
 from amqbroker.queues.discard import MAXLEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.expiry import expect_expiry
 from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.reasons import Reason
-from amqbroker.wire.properties import EXPIRATION, flags_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -124,8 +124,6 @@ class LetterFanOut:
         start = self.offset
         self.offset += count
         targets = [target for target in self.targets[start : self.offset] if not target.deleted]
-        if flags_of(self.message.header) & EXPIRATION != 0:
-            # A queue that has been empty since the routing has turned its expiry checks off again.
-            for target in targets:
-                target.enable_expiry_checks()
+        # A queue that has been empty since the routing has turned its expiry checks off again.
+        expect_expiry(self.message, targets)
         return targets

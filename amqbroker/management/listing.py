@@ -488,7 +488,7 @@ CHANNELS: Final[ListingSpec[Channel]] = ListingSpec(
         Column(
             "acks_uncommitted",
             lambda channel: (
-                0 if channel.transaction is None else len(channel.transaction.settled_entries())
+                0 if channel.transaction is None else channel.transaction.settled_count()
             ),
         ),
         Column("prefetch_count", lambda channel: int(channel.prefetch_default)),

@@ -134,7 +134,7 @@ class DeathHistory:
 
     def queues(self) -> list[str]:
         """Return the names of the queues in which the message died, newest first."""
-        return [str(decode_checked_table(entry, 1).get("queue")) for entry in self.entries]
+        return [_as_name(decode_checked_table(entry, 1).get("queue")) for entry in self.entries]
 
 
 @final

@@ -40,6 +40,13 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 
+def expect_expiry(message: Message, queues: list[Queue]) -> None:
+    """Prepare the target queues for a message that has an expiration property."""
+    if properties.flags_of(message.header) & properties.EXPIRATION != 0:
+        for queue in queues:
+            queue.enable_expiry_checks()
+
+
 def deadline_of(queue: Queue, message: Message) -> i64:
     """Return the expiry deadline of a message that is enqueued now, or 0 if it never expires.
 

@@ -226,9 +226,15 @@ class UnackedDeliveries:
         if not entries:
             return
         entries.extend(self.entries())
-        sort_by_tag(entries)
+        # One pass, because each visit to a million entries misses the CPU's cache.
+        is_sorted = True
+        previous_tag: i64 = 0
         for entry in entries:
             entry.outstanding = True
+            is_sorted = is_sorted and entry.delivery_tag >= previous_tag
+            previous_tag = entry.delivery_tag
+        if not is_sorted:
+            entries.sort(key=delivery_tag_of)
         self._entries = entries
         self._head = 0
         self._paging_index = None
@@ -305,16 +311,6 @@ def make_hole(taken: QueueEntry) -> QueueEntry:
 def delivery_tag_of(entry: QueueEntry) -> int:
     """Return an entry's delivery tag, as a sort key."""
     return entry.delivery_tag
-
-
-def sort_by_tag(entries: list[QueueEntry]) -> None:
-    """Sort entries by delivery tag. Checking their order is much faster, and usually suffices."""
-    previous: i64 = 0
-    for entry in entries:
-        if entry.delivery_tag < previous:
-            entries.sort(key=delivery_tag_of)
-            return
-        previous = entry.delivery_tag
 
 
 def clear_global_prefetch_flags(entries: list[QueueEntry]) -> i64:

@@ -438,7 +438,7 @@ class Channel(Holder):
     def roll_back(self, transaction: Transaction) -> None:
         """Discard a transaction's publishes, and make its deliveries unacknowledged again."""
         transaction.discard_publishes(self.client.broker.turn)
-        self.unacked.restore(transaction.settled_entries())
+        self.unacked.restore(transaction.take_settled_entries())
 
     def release_entries(self) -> None:
         self.unacked.take_all()

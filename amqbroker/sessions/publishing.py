@@ -40,6 +40,7 @@ from amqbroker.queues import reasons
 from amqbroker.queues.admission import FROM_LINK
 from amqbroker.queues.dead_letters import demote_marker, has_dead_letter_marker
 from amqbroker.queues.delay_headers import requested_delay_ms
+from amqbroker.queues.expiry import expect_expiry
 from amqbroker.queues.limits import REFUSED
 from amqbroker.queues.link_ids import may_have_link_id
 from amqbroker.queues.placement import SOLE_REPLICA
@@ -50,7 +51,6 @@ from amqbroker.sessions.fan_out import FanOut, FanOutStarted
 from amqbroker.sessions.reply_to import own_reply_address, reply
 from amqbroker.sessions.successors import successor_flag
 from amqbroker.sessions.tracing import trace_publish
-from amqbroker.sessions.transaction_buffer import BufferedPublish
 from amqbroker.wire import methods as m
 from amqbroker.wire import properties
 from amqbroker.wire.addresses import BCC_FIELD, CC_FIELD, without_bcc
@@ -93,7 +93,7 @@ def publish(channel: Channel, message: Message) -> None:
     # Share one address object among all messages on a route, to save memory.
     message.address = route.address
     if channel.transaction is not None:
-        channel.transaction.publishes.append(BufferedPublish(message, queues))
+        channel.transaction.publish(message, queues)
     elif len(queues) > channel.client.broker.turn.fan_out_max:
         job = FanOut(channel, queues, partial(_deliver_to_some, channel, message))
         job.resume()
@@ -260,13 +260,6 @@ def _process_properties(
     if route.is_reply or len(keys) > 1:
         reply(channel, route.exchange.name, keys, message)
     return queues
-
-
-def expect_expiry(message: Message, queues: list[Queue]) -> None:
-    """Prepare the target queues for a message that has an expiration property."""
-    if properties.flags_of(message.header) & properties.EXPIRATION != 0:
-        for queue in queues:
-            queue.enable_expiry_checks()
 
 
 def may_have_cc(header: bytes) -> bool:

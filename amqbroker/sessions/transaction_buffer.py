@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging_index import PagingIndex
-from amqbroker.queues.unacked import sort_by_tag
+from amqbroker.queues.unacked import delivery_tag_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -30,6 +33,9 @@ DELIVERY_REVOKED: Final = 3
 
 # Freeing a buffered publish costs as much as dropping this many references (queues/disposal.py).
 REFERENCES_PER_PUBLISH: Final = 4
+# A commit splits pieces of this size off a long settlement. Taking each batch from the front of
+# the whole list would move the rest of the list every time.
+SETTLEMENT_PIECE_SIZE: Final = 16_384
 
 
 @final
@@ -49,17 +55,27 @@ class BufferedPublish:
 class BufferedSettlement:
     """Deliveries to be settled with the same outcome when the transaction commits."""
 
-    __slots__ = ("_paging_index", "entries", "outcome")
+    __slots__ = ("_is_sorted", "_paging_index", "entries", "outcome")
 
     def __init__(self, entries: list[QueueEntry], outcome: int) -> None:
+        """`entries` must be in the order of their tags."""
         self.entries = entries
         self.outcome = outcome
+        self._is_sorted = True
         self._paging_index: PagingIndex | None = None
+
+    def extend(self, entries: list[QueueEntry]) -> None:
+        """Add deliveries, which must be in the order of their tags."""
+        if entries and self.entries and entries[0].delivery_tag < self.entries[-1].delivery_tag:
+            self._is_sorted = False
+        self.entries.extend(entries)
 
     def sort(self) -> None:
         """Put the deliveries in the order of their tags."""
-        sort_by_tag(self.entries)
-        self._paging_index = None
+        if not self._is_sorted:
+            self.entries.sort(key=delivery_tag_of)
+            self._is_sorted = True
+            self._paging_index = None
 
     def take_first(self, count: int) -> list[QueueEntry]:
         """Remove and return up to `count` deliveries."""
@@ -83,6 +99,7 @@ class Transaction:
 
     __slots__ = (
         "advances_name",
+        "body_bytes",
         "capacity_checked",
         "commit_started",
         "has_refused_publish",
@@ -95,10 +112,12 @@ class Transaction:
 
     def __init__(self) -> None:
         self.publishes: list[BufferedPublish] = []
-        self.settlements: list[BufferedSettlement] = []
-        # Once this flag is set, the commit continues even if the channel closes. The two lists
+        self.settlements: deque[BufferedSettlement] = deque()
+        # Once this flag is set, the commit continues even if the channel closes. The two sequences
         # above then hold only the unapplied operations, with the publishes in reverse order.
         self.commit_started = False
+        # The total size of the published bodies.
+        self.body_bytes: i64 = 0
         # Whether the journal writes the whole commit as one batch.
         self.is_atomic = False
         # Whether the commit stores the offset of a stream's named consumer, on a single node.
@@ -112,19 +131,45 @@ class Transaction:
         # Whether the commit checks covered the capacity of every target queue.
         self.capacity_checked = True
 
+    def publish(self, message: Message, queues: list[Queue]) -> None:
+        """Buffer a routed message."""
+        self.publishes.append(BufferedPublish(message, queues))
+        self.body_bytes += len(message.body)
+
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
         """Buffer a settlement, merging it with the previous settlement if the outcomes match."""
         last = self.settlements[-1] if self.settlements else None
         if last is None or last.outcome != outcome:
             self.settlements.append(BufferedSettlement(entries, outcome))
         else:
-            last.entries.extend(entries)
+            last.extend(entries)
+
+    def take_settlement(self, count_max: int) -> BufferedSettlement:
+        """Remove and return up to `count_max` deliveries of the first settlement."""
+        first = self.settlements[0]
+        if len(first.entries) <= count_max:
+            return self.settlements.popleft()
+        if len(first.entries) > SETTLEMENT_PIECE_SIZE:
+            first = BufferedSettlement(first.take_first(SETTLEMENT_PIECE_SIZE), first.outcome)
+            self.settlements.appendleft(first)
+        return BufferedSettlement(first.take_first(count_max), first.outcome)
+
+    def settled_count(self) -> int:
+        """Return the number of deliveries that the commit will settle."""
+        return sum([len(settlement.entries) for settlement in self.settlements])
 
     def settled_entries(self) -> list[QueueEntry]:
         """Return a new list of all deliveries that the commit will settle."""
         entries: list[QueueEntry] = []
         for settlement in self.settlements:
             entries.extend(settlement.entries)
+        return entries
+
+    def take_settled_entries(self) -> list[QueueEntry]:
+        """Remove all settlements and return their deliveries, without copying the first list."""
+        entries = self.settlements.popleft().entries if self.settlements else []
+        while self.settlements:
+            entries.extend(self.settlements.popleft().entries)
         return entries
 
     def discard_publishes(self, turn: Turn) -> None:

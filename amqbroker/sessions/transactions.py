@@ -30,10 +30,11 @@ from amqbroker import log
 from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import journal_failed_error, partial_commit_error, precondition_failed
 from amqbroker.queues.admission import CAPACITY_CHECKED
+from amqbroker.queues.expiry import expect_expiry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits import REFUSED
 from amqbroker.sessions.commit_checks import check, current_targets
-from amqbroker.sessions.publishing import deliver, expect_expiry
+from amqbroker.sessions.publishing import deliver
 from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE
 from amqbroker.sessions.settled_jobs import LeaderWait, SettledJobs
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
@@ -121,12 +122,8 @@ class SettlingCommit(LeaderWait):
 def _begin_commit(channel: Channel, transaction: Transaction) -> None:
     """Start a commit that has passed its checks. An atomic commit suspends journal writes."""
     broker = channel.client.broker
-    count: i64 = len(transaction.publishes)
-    for settlement in transaction.settlements:
-        count += len(settlement.entries)
-    size: i64 = 0
-    for publish in transaction.publishes:
-        size += len(publish.message.body)
+    count = len(transaction.publishes) + transaction.settled_count()
+    size = transaction.body_bytes
     if count <= ATOMIC_COUNT_MAX and size <= ATOMIC_BYTES_MAX:
         transaction.is_atomic = broker.cluster is None
     elif broker.cluster is None:
@@ -198,11 +195,8 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
 def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64) -> bool:
     """Apply settlements until the turn's budget is used up. Return whether all were applied."""
     while transaction.settlements:
-        settlement = transaction.settlements[0]
-        entries = settlement.take_first(SETTLE_BATCH_SIZE)
-        if not settlement.entries:
-            del transaction.settlements[0]
-        apply_outcome(channel, entries, settlement.outcome)
+        batch = transaction.take_settlement(SETTLE_BATCH_SIZE)
+        apply_outcome(channel, batch.entries, batch.outcome)
         if channel.client.broker.turn.work >= work_max and transaction.settlements:
             return False
     return True

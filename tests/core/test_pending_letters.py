@@ -1,11 +1,16 @@
 """A dead letter or a delayed message for many queues is enqueued over several turns."""
 
+from unittest.mock import patch
+
 import pytest
 from pamqp.commands import Basic, Exchange
 
+from amqbroker.core.dead_letter_routes import FEW_TARGETS_MAX
 from amqbroker.management import actions
+from amqbroker.queues.dead_letters import DeathHistory
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 
 TARGETS = ["a", "b", "c", "d"]
@@ -103,3 +108,32 @@ def test_a_delayed_message_expires_in_every_target(node, ch):
     assert counts(node) == [1] * 4
     node.advance(10)
     assert counts(node) == [0] * 4
+
+
+def expire_into_many_queues(node, ch):
+    """Expire a message in a queue that is among the many targets of its dead-letter exchange."""
+    names = [f"q{number}" for number in range(2 * FEW_TARGETS_MAX)]
+    for name in names:
+        ch.declare_queue(name)
+        ch.bind(name, "amq.fanout", "")
+    arguments = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
+    ch.declare_queue("source", arguments=arguments)
+    ch.bind("source", "amq.fanout", "")
+    ch.publish(b"m", key="source")
+    return bodies(node, ["source", *names])
+
+
+def test_only_the_cyclic_one_of_many_targets_gets_no_copy(node, ch):
+    kept, *received = expire_into_many_queues(node, ch)
+    assert (kept, received) == ([], [[b"m"]] * 2 * FEW_TARGETS_MAX)
+    assert sum("would form a cycle" in line for line in node.log_lines) == 1
+
+
+@needs_interpreted
+def test_the_death_history_is_not_searched_for_each_of_many_targets(node, ch):
+    search = patch.object(
+        DeathHistory, "is_cycle", autospec=True, side_effect=DeathHistory.is_cycle
+    )
+    with search as searches:
+        expire_into_many_queues(node, ch)
+    assert searches.call_count == 1

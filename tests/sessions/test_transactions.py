@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.sessions.transaction_buffer import BufferedPublish
 from tests.support.factories import make_message
 from tests.support.messages import PERSISTENT
 from tests.support.node import PENDING_BYTES_MAX, MemoryNode
@@ -220,8 +219,9 @@ def test_a_very_large_commit_logs_that_it_is_not_atomic(
     _select(ch)
     transaction = node.core_channel(ch).transaction
     assert transaction is not None
-    publish = BufferedPublish(make_message(bytes(size)), [node.queue("q")])
-    transaction.publishes = [publish] * count
+    message, queues = make_message(bytes(size)), [node.queue("q")]
+    for _ in range(count):
+        transaction.publish(message, queues)
     node.log_lines.clear()
     _commit(ch)
     assert [line for line in node.log_lines if "a transaction is not atomic" in line]
