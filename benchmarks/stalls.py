@@ -311,7 +311,7 @@ def transactions(run: Run, count: int) -> None:
     send(run.client, [declare("q"), message("q") * count])
     worker = run.hold("q", count)
     worker.call(Tx.Select())
-    send(worker, [ack_frame(count, True)])
+    run.measure("acknowledge", lambda: send(worker, [ack_frame(count, True)]))
     run.measure("roll back acknowledgements", lambda: worker.call(Tx.Rollback()))
     send(worker, [message("q") * count])
     run.measure("roll back publishes", lambda: worker.call(Tx.Rollback()))

@@ -18,7 +18,7 @@ from amqbroker.queues.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.transaction_buffer import ACK, DELIVERY_REVOKED, FAIL, REJECT, REQUEUE
+from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
 
@@ -32,13 +32,11 @@ SETTLE_BATCH_SIZE: Final = 512
 
 def ack(channel: Channel, command: Ack) -> None:
     """Handle basic.ack."""
-    if channel.transaction is not None:
-        settle(channel, int(command.delivery_tag), command.multiple, ACK)
-    elif command.multiple:
-        _forget_revoked_below(channel, command.delivery_tag)
-        command.delivery_tag = command.delivery_tag or channel.unacked.last_tag()
-        _settle_in_batches(channel, command.delivery_tag, ACK)
-        apply_outcome(channel, take_deliveries(channel, command.delivery_tag, True), ACK)
+    if command.multiple:
+        command.delivery_tag = _begin_multiple(channel, command.delivery_tag, ACK)
+        _settle_multiple(channel, command.delivery_tag, ACK)
+    elif channel.transaction is not None:
+        _settle_one(channel, command.delivery_tag, ACK)
     else:
         entry = channel.unacked.take(command.delivery_tag)
         if entry is None:
@@ -57,58 +55,52 @@ def nack(channel: Channel, frame: Frame) -> None:
     """Handle basic.nack."""
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
-    if method.multiple and channel.transaction is None:
-        _forget_revoked_below(channel, method.delivery_tag)
-        method.delivery_tag = method.delivery_tag or int(channel.unacked.last_tag())
-        _settle_in_batches(channel, method.delivery_tag, outcome)
-    settle(channel, method.delivery_tag, bool(method.multiple), outcome)
+    if method.multiple:
+        method.delivery_tag = int(_begin_multiple(channel, method.delivery_tag, outcome))
+        _settle_multiple(channel, method.delivery_tag, outcome)
+    else:
+        _settle_one(channel, method.delivery_tag, outcome)
 
 
 def reject(channel: Channel, frame: Frame) -> None:
     """Handle basic.reject. Unlike basic.nack, it records a failed delivery attempt on requeue."""
     method = cast("m.BasicReject", frame)
     outcome = FAIL if method.requeue else REJECT
-    settle(channel, cast("int", method.delivery_tag), False, outcome)
+    _settle_one(channel, cast("int", method.delivery_tag), outcome)
 
 
-def settle(channel: Channel, delivery_tag: int, multiple: bool, outcome: int) -> None:
-    """Settle one delivery, or with `multiple` all deliveries up to `delivery_tag`.
-
-    In a transaction, the settlement is buffered until the commit.
-    """
+def _settle_one(channel: Channel, delivery_tag: i64, outcome: int) -> None:
     transaction = channel.transaction
-    if transaction is None:
-        apply_outcome(channel, take_deliveries(channel, delivery_tag, multiple), outcome)
-        return
-    if (
-        channel.revoked_tags
-        and outcome in (ACK, REJECT)
-        and _covers_revoked_delivery(channel, delivery_tag, multiple)
-    ):
-        transaction.verdict = DELIVERY_REVOKED
-    transaction.settle(take_deliveries(channel, delivery_tag, multiple), outcome)
+    if transaction is not None and delivery_tag in channel.revoked_tags:
+        transaction.settle_revoked(outcome)
+    _settle(channel, take_deliveries(channel, delivery_tag, False), outcome, transaction)
 
 
-def _covers_revoked_delivery(channel: Channel, delivery_tag: int, multiple: bool) -> bool:
-    """Return whether a settlement covers a delivery that has been revoked."""
-    if not multiple:
-        return delivery_tag in channel.revoked_tags
-    return delivery_tag == 0 or min(channel.revoked_tags) <= delivery_tag
+def _begin_multiple(channel: Channel, delivery_tag: i64, outcome: int) -> i64:
+    """Settle the revoked deliveries that a `multiple` ack or nack covers, and return its last tag.
 
-
-def _forget_revoked_below(channel: Channel, delivery_tag: i64) -> None:
-    """Forget the revoked tags below `delivery_tag`, or all revoked tags if it is 0.
-
-    The client has settled those deliveries with a `multiple` ack or nack, so they must not cause a
-    later commit to fail.
+    The command must keep that tag, because 0 would cover later deliveries in a later turn.
     """
-    if channel.revoked_tags:
-        channel.revoked_tags = {
-            tag: None for tag in channel.revoked_tags if 0 < delivery_tag <= tag
-        }
+    revoked = channel.revoked_tags
+    if revoked:
+        if channel.transaction is None:
+            # The client has settled these deliveries, so they must not fail a later commit.
+            channel.revoked_tags = {tag: None for tag in revoked if 0 < delivery_tag <= tag}
+        elif delivery_tag == 0 or min(revoked) <= delivery_tag:
+            channel.transaction.settle_revoked(outcome)
+    return delivery_tag or channel.unacked.last_tag()
 
 
-def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> None:
+def _settle_multiple(channel: Channel, delivery_tag: i64, outcome: int) -> None:
+    """Settle all deliveries up to `delivery_tag`. Raises TurnExhausted."""
+    transaction = channel.transaction
+    _settle_in_batches(channel, delivery_tag, outcome, transaction)
+    _settle(channel, take_deliveries(channel, delivery_tag, True), outcome, transaction)
+
+
+def _settle_in_batches(
+    channel: Channel, delivery_tag: i64, outcome: int, transaction: Transaction | None
+) -> None:
     """Settle deliveries up to `delivery_tag` in batches, leaving the last batch to the caller.
 
     Raises TurnExhausted if the turn's budget runs out.
@@ -116,9 +108,21 @@ def _settle_in_batches(channel: Channel, delivery_tag: i64, outcome: int) -> Non
     turn = channel.client.broker.turn
     work_max = turn.connection_work_limit()
     while entries := channel.unacked.take_batch_before(delivery_tag, SETTLE_BATCH_SIZE):
-        apply_outcome(channel, entries, outcome)
+        if transaction is not None:
+            turn.add_work(len(entries))
+        _settle(channel, entries, outcome, transaction)
         if turn.work >= work_max:
             raise TurnExhausted
+
+
+def _settle(
+    channel: Channel, entries: list[QueueEntry], outcome: int, transaction: Transaction | None
+) -> None:
+    """Apply an outcome, or buffer it until the transaction commits."""
+    if transaction is None:
+        apply_outcome(channel, entries, outcome)
+    else:
+        transaction.settle(entries, outcome)
 
 
 def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> None:
@@ -222,7 +226,7 @@ def recover_async(channel: Channel, frame: Frame) -> None:
         raise not_implemented("requeue=false")
     if channel.recover_last_tag == 0:
         channel.recover_last_tag = channel.unacked.last_tag()
-    _settle_in_batches(channel, channel.recover_last_tag, REQUEUE)
+    _settle_in_batches(channel, channel.recover_last_tag, REQUEUE, None)
     entries = channel.unacked.take_below(channel.recover_last_tag + 1)
     channel.recover_last_tag = 0
     apply_outcome(channel, entries, REQUEUE)

@@ -98,6 +98,7 @@ class Transaction:
     """The publishes and settlements of a channel since its last commit or rollback."""
 
     __slots__ = (
+        "_has_named_deliveries",
         "advances_name",
         "body_bytes",
         "capacity_checked",
@@ -116,6 +117,7 @@ class Transaction:
         # Once this flag is set, the commit continues even if the channel closes. The two sequences
         # above then hold only the unapplied operations, with the publishes in reverse order.
         self.commit_started = False
+        self._has_named_deliveries = False
         # The total size of the published bodies.
         self.body_bytes: i64 = 0
         # Whether the journal writes the whole commit as one batch.
@@ -138,11 +140,27 @@ class Transaction:
 
     def settle(self, entries: list[QueueEntry], outcome: int) -> None:
         """Buffer a settlement, merging it with the previous settlement if the outcomes match."""
+        if not self._has_named_deliveries:
+            self._has_named_deliveries = any(_is_for_a_name(entry) for entry in entries)
         last = self.settlements[-1] if self.settlements else None
         if last is None or last.outcome != outcome:
             self.settlements.append(BufferedSettlement(entries, outcome))
         else:
             last.extend(entries)
+
+    def settle_revoked(self, outcome: int) -> None:
+        """Note the settlement of a revoked delivery. Only a requeue lets the commit succeed."""
+        if outcome in (ACK, REJECT):
+            self.verdict = DELIVERY_REVOKED
+
+    def settles_for_a_name(self) -> bool:
+        """Return whether a delivery to a stream's named consumer is acknowledged or rejected."""
+        return self._has_named_deliveries and any(
+            _is_for_a_name(entry) and not entry.line.queue.deleted
+            for settlement in self.settlements
+            if settlement.outcome in (ACK, REJECT)
+            for entry in settlement.entries
+        )
 
     def take_settlement(self, count_max: int) -> BufferedSettlement:
         """Remove and return up to `count_max` deliveries of the first settlement."""
@@ -176,3 +194,9 @@ class Transaction:
         """Drop the unapplied publishes. Many of them are freed over several turns."""
         turn.disposal.add(self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH, turn.now)
         self.publishes = []
+
+
+def _is_for_a_name(entry: QueueEntry) -> bool:
+    """Return whether an entry was delivered to a named consumer of a stream."""
+    progress = None if entry.consumer is None else entry.consumer.progress
+    return progress is not None and progress.is_named

@@ -38,7 +38,7 @@ from amqbroker.sessions.publishing import deliver
 from amqbroker.sessions.remote_sessions import WAITING_FOR_OTHER_NODE
 from amqbroker.sessions.settled_jobs import LeaderWait, SettledJobs
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE, apply_outcome
-from amqbroker.sessions.transaction_buffer import ACK, REJECT, BufferedPublish, Transaction
+from amqbroker.sessions.transaction_buffer import BufferedPublish, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 
@@ -138,20 +138,9 @@ def _begin_commit(channel: Channel, transaction: Transaction) -> None:
     transaction.publishes.reverse()
     for settlement in transaction.settlements:
         settlement.sort()
-    transaction.advances_name = broker.cluster is None and _settles_for_a_name(transaction)
+    transaction.advances_name = broker.cluster is None and transaction.settles_for_a_name()
     if transaction.is_atomic:
         broker.journal.hold()
-
-
-def _settles_for_a_name(transaction: Transaction) -> bool:
-    """Return whether the transaction acknowledges or rejects a delivery to a named consumer."""
-    for settlement in transaction.settlements:
-        if settlement.outcome in (ACK, REJECT):
-            for entry in settlement.entries:
-                progress = None if entry.consumer is None else entry.consumer.progress
-                if progress is not None and progress.is_named and not entry.line.queue.deleted:
-                    return True
-    return False
 
 
 def apply_commit(channel: Channel, transaction: Transaction) -> bool:

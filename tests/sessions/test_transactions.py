@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
+from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.factories import make_message
 from tests.support.messages import PERSISTENT
 from tests.support.node import PENDING_BYTES_MAX, MemoryNode
@@ -243,3 +244,25 @@ def test_a_commit_to_a_full_queue_succeeds_if_a_consumer_can_make_room(
     other.expect(Tx.CommitOk)
     ch.expect_delivery(b"1")
     ch.expect_delivery(b"2")
+
+
+@pytest.mark.parametrize("end", [Tx.Commit, Tx.Rollback])
+@pytest.mark.parametrize("settlement", [Basic.Ack(0, True), Basic.Nack(0, True, False)])
+def test_a_settlement_of_many_deliveries_is_buffered_over_several_turns(node, ch, settlement, end):
+    count, other = 4 * SETTLE_BATCH_SIZE, node.channel()
+    ch.declare_queue("q")
+    ch.fill("q", *[b"m"] * count)
+    _select(ch)
+    ch.consume("q")
+    node.broker.turn.work_max = 8
+    node.paused = True
+    ch.send(settlement)
+    node.hand_over()
+    channel = node.core_channel(ch)
+    assert channel.transaction.settled_count() == SETTLE_BATCH_SIZE
+    other.publish(b"later", key="q")
+    node.paused = False
+    node.run()
+    assert (channel.transaction.settled_count(), channel.unacked.count) == (count, 1)
+    ch.send(end())
+    assert node.queue("q").unacked_count == (1 if end is Tx.Commit else count + 1)
