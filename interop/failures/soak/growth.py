@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-# Caches fill and retention starts in this time. Growth in a shorter run is judged less strictly.
-WARM_UP_S: Final = 600.0
+# In this time caches fill, retention starts, and the heap reaches the size that the buffers of
+# short-lived TLS connections need. Growth is judged strictly only in a run twice as long.
+WARM_UP_S: Final = 1200.0
 WARM_UP_FACTOR: Final = 10
 # Growth has levelled off if it fell to this fraction of the previous quarter's growth.
 LEVELLING: Final = 0.5
