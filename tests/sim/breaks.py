@@ -18,8 +18,8 @@ from amqbroker.queues import deduplication, groups, limits, rate_limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import transactions
-from tests.sim import local_clients, members, messages, mixed
+from amqbroker.sessions import fan_out, transactions
+from tests.sim import fan_outs, local_clients, members, messages, mixed
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.features import runs
 from tests.sim.features import runs as feature_runs
@@ -427,6 +427,37 @@ def _keep_guards_local(patch):
     patch(forwarding.Forwarding, "_replicate_guard", lambda self, led, guards, original: None)
 
 
+def _fan_out_confirms_early(patch):
+    """The confirm of a fan-out waits only for its first queue."""
+    resume = fan_out.FanOut.resume
+
+    def confirm_first(self):
+        if self._done_count > 0:
+            self._enqueue(self._queues[self._done_count :])
+            self._done_count = len(self._queues)
+        else:
+            resume(self)
+            self._channel.confirm(self._position)
+
+    patch(fan_out.FanOut, "resume", confirm_first)
+
+
+def _fan_out_settles_early(patch):
+    """A dead letter leaves its source queue before its fan-out has reached all queues."""
+
+    def continue_uncounted(self, job):
+        targets = job.take_targets(1)
+        if job.is_finished():
+            self._fan_out = None
+        if job.offset == 1:
+            return self._deliver_now(job.pending, job.message, targets, job.may_wait)
+        for target in targets:
+            target.enqueue(job.message, 0)
+        return dead_lettering.DEAD_LETTERS_PER_TURN
+
+    patch(dead_lettering.DeadLettering, "_continue_fan_out", continue_uncounted)
+
+
 UNIQUE_BREAKS = {
     "drop-successors": _drop_successors,
     "drop-before-claims": _drop_before_claims,
@@ -474,6 +505,8 @@ BREAKS = {
     "forget-closed-queues": _forget_closed_queues,
     "auto-delete-in-snapshot": _auto_delete_in_snapshot,
     "forget-recent-origins": _forget_recent_origins,
+    "fan-out-confirms-early": _fan_out_confirms_early,
+    "fan-out-settles-early": _fan_out_settles_early,
     **UNIQUE_BREAKS,
     **slow_disk_breaks.BREAKS,
     **stream_breaks.BREAKS,
@@ -531,6 +564,8 @@ def find(name, seeds):
         play = local_clients.play
     elif name.startswith("rate-"):
         play = partial(feature_runs.play, "rate-limits")
+    elif name.startswith("fan-out-"):
+        play = fan_outs.play
     elif name in UNIQUE_BREAKS:
         play = partial(runs.play, "unique-jobs")
     elif name in SCRIPTED:

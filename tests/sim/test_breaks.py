@@ -50,6 +50,8 @@ SEEDS = {
     "forget-closed-queues": 6,
     "auto-delete-in-snapshot": 11,
     "forget-recent-origins": 0,
+    "fan-out-confirms-early": 0,
+    "fan-out-settles-early": 4,
     "drop-successors": 2,
     "drop-before-claims": 6,
     "keep-guards-local": 2,

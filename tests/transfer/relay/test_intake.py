@@ -134,3 +134,19 @@ def test_a_shovel_that_never_reconnects_still_retries_rejected_messages(sites):
     sites.here.declare_queue("out", arguments=FULL)
     sites.pull(reconnect_delay=0)
     assert collect(sites, 4) == numbers(4)
+
+
+@pytest.mark.parametrize("has_full_queue", [False, True])
+def test_a_fan_out_over_several_turns_keeps_the_order_in_every_queue(sites, has_full_queue):
+    sites.sites["here"].node.broker.turn.fan_out_max = 1
+    source = fill_source(sites, 6)
+    for name in ("first", "out", "last"):
+        sites.here.declare_queue(name, arguments=FULL if has_full_queue and name == "out" else None)
+        sites.here.bind(name, "amq.fanout")
+    sites.pull(dest_queue=None, dest_exchange="amq.fanout")
+    assert collect(sites, 6) == numbers(6)
+    for name in ("first", "last"):
+        received = sites.here.get_bodies(name)
+        # A message that the full queue rejects is sent again to all queues.
+        assert (list(dict.fromkeys(received)) if has_full_queue else received) == numbers(6)
+    assert (source.ready_count(), source.unacked_count) == (0, 0)
