@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
+from amqbroker.queues.placement import LEADER, OFFSETS_PER_RESERVATION
 from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.features import STREAMS
@@ -195,6 +195,45 @@ def test_a_new_consumer_name_is_replicated_before_consume_ok(cluster):
     kill(cluster, "b")
     publish(channel(cluster, "c"), [1])
     assert Reader(channel(cluster, "c"), "next", BILLING).numbers() == [1]
+
+
+@pytest.mark.parametrize("was_used", [False, True])
+def test_a_new_leader_replicates_an_unused_name_before_consume_ok(cluster, was_used):
+    if was_used:
+        Reader(channel(cluster, "b"), "next", BILLING)
+        cluster.advance(1.5)
+    else:
+        cluster.late = {("b", "c")}
+        stream(cluster, "b").set_named_offset("billing", 0)
+        cluster.advance(0.01)
+    ch = channel(cluster, "a")
+    ch.qos(1)
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.until(lambda: queue(cluster, "a", "s").leader == "a")
+    cluster.slow_disks = {"c"}
+    cluster.until(lambda: queue(cluster, "a", "s").role == LEADER)
+    ch.send(Basic.Consume(queue="s", arguments=BILLING))
+    assert len(items(ch)) == was_used
+    cluster.slow_disks = set()
+    assert len(items(ch)) == (not was_used)
+
+
+def test_the_only_in_sync_replica_refuses_a_new_name_but_serves_a_used_one(cluster):
+    Reader(channel(cluster, "b"), "next", BILLING).ch.peer.drop()
+    publish(channel(cluster, "b"), [0])
+    kill(cluster, "a")
+    kill(cluster, "c")
+    assert Reader(channel(cluster, "b"), "next", BILLING).numbers() == [0]
+    consume = Basic.Consume(queue="s", arguments={"x-stream-consumer-name": "new"})
+    ch = channel(cluster, "b")
+    ch.qos(1)
+    assert "only one replica of the stream is in sync" in ch.fails(consume, 406).reply_text
+    cluster.nodes["c"].start()
+    cluster.advance(FAILOVER_S)
+    ch = channel(cluster, "b")
+    ch.qos(1)
+    ch.call(consume, Basic.ConsumeOk)
 
 
 def test_a_connection_reset_skips_no_messages_and_keeps_the_active_consumer(cluster):

@@ -23,6 +23,10 @@ def test_a_publish_to_a_stream_with_a_failed_journal_keeps_the_ledger_balanced()
     assert runs.play("lost-writes", 17) > 0
 
 
+def test_a_consumer_name_does_not_depend_on_the_last_disk():
+    assert runs.play("last-node-erased", 1103) > 0
+
+
 def test_a_seed_always_produces_the_same_run():
     logs = [], []
     for log in logs:

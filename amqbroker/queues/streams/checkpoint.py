@@ -28,13 +28,15 @@ if TYPE_CHECKING:
 NAMES_MAX: Final = 256
 # The value of `Checkpoint.full_size_from` while all messages count by their bodies.
 BODIES_ONLY: Final = 1 << 62
+# The value of `Bookmark.created_position` if an earlier leader may not have replicated the name.
+UNKNOWN_POSITION: Final = -1
 
 
 @final
 class Bookmark:
     """The position that the broker stores for a consumer name."""
 
-    __slots__ = ("created_position", "progress", "repeats_until")
+    __slots__ = ("created_position", "is_unused", "progress", "repeats_until")
 
     def __init__(self, progress: Progress) -> None:
         # The progress of the last active consumer. It is kept after that consumer is
@@ -42,6 +44,8 @@ class Bookmark:
         self.progress = progress
         # The journal position at which the name is durable on all in-sync replicas.
         self.created_position: i64 = 0
+        # Whether no consumer has started since the offset was set. Some replicas may then lack it.
+        self.is_unused = False
         # Messages below this offset may have been delivered before the last active consumer began.
         self.repeats_until: i64 = 0
 
@@ -181,6 +185,9 @@ class Checkpoint:
         table: FieldTable = {"committed": int(self.committed_offset), "names": names}
         if names and self._queue.placement is None:
             table["delivered"] = [int(each.delivered_until()) for each in self.bookmarks.values()]
+        unused: FieldArray = [name for name, each in self.bookmarks.items() if each.is_unused]
+        if unused and self._queue.placement is not None:
+            table["unused"] = unused
         if self.unreadable_until > 0:
             table["unreadable_until"] = int(self.unreadable_until)
         if self.set_back_from_ms > 0:
@@ -219,6 +226,11 @@ class Checkpoint:
             assert isinstance(offset, int), row
             assert isinstance(since_ms, int), row
             self.bookmarks[str(name)] = Bookmark(Progress(offset, since_ms, True))
+        unused = table.get("unused", [])
+        assert isinstance(unused, list), unused
+        for name in unused:
+            self.bookmarks[str(name)].is_unused = True
+            self.bookmarks[str(name)].created_position = UNKNOWN_POSITION
         marks = table.get("delivered", [])
         assert isinstance(marks, list), marks
         self.has_delivery_marks = bool(marks)

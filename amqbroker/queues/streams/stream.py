@@ -24,7 +24,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.ledger import record
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
 from amqbroker.queues.streams import retention
-from amqbroker.queues.streams.checkpoint import NAMES_MAX, Bookmark, Checkpoint
+from amqbroker.queues.streams.checkpoint import NAMES_MAX, UNKNOWN_POSITION, Bookmark, Checkpoint
 from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
 from amqbroker.queues.streams.direct_writes import DirectWrites
 from amqbroker.queues.streams.peek import Peek
@@ -291,12 +291,16 @@ class Stream(TimerTarget):
         """Return the offset below which messages may be shown to clients."""
         queue = self._queue
         end = self.end_offset()
-        is_only_in_sync = queue.placement is not None and len(queue.placement.eligible) > 0
-        if queue.line.first_uncommitted_index == 0 or is_only_in_sync:
+        if queue.line.first_uncommitted_index == 0 or self._is_only_in_sync():
             # A replica that may lead next lacks the newest messages: a mirror of this new leader,
             # or an eligible replica, which takes over if this disk fails.
             end = min(end, self.checkpoint.committed_offset)
         return end if queue.placement is None else min(end, queue.placement.offsets.limit)
+
+    def _is_only_in_sync(self) -> bool:
+        """Return whether a replica that gets no changes now takes over if this disk fails."""
+        placement = self._queue.placement
+        return placement is not None and len(placement.eligible) > 0
 
     # Consumers.
 
@@ -304,8 +308,8 @@ class Stream(TimerTarget):
         """Store the starting point of a consumer whose name is new.
 
         Return the journal position that must be durable before the consumer starts, so that a crash
-        cannot make it start later. Raise StreamError if the stream has too many names, or if the
-        name would start far beyond the end.
+        cannot make it start later. Raise StreamError if the stream has too many names, if the
+        name would start far beyond the end, or if it would be on one disk only.
         """
         if not subscription.name:
             return 0
@@ -318,6 +322,10 @@ class Stream(TimerTarget):
                     f"stream ends at offset {self._next_offset}"
                 )
             return self._set_bookmark(subscription.name, progress)
+        if bookmark.is_unused:
+            self._require_mirror()
+        if bookmark.created_position == UNKNOWN_POSITION:
+            bookmark.created_position = self.checkpoint.commit()
         return bookmark.created_position
 
     def starting_point(self, subscription: Subscription) -> Progress:
@@ -347,8 +355,12 @@ class Stream(TimerTarget):
         subscription = Subscription(consumer.arguments)
         progress = consumer.progress or self.starting_point(subscription)
         consumer.progress = progress
-        if subscription.name and subscription.name not in self.checkpoint.bookmarks:
+        bookmark = self.checkpoint.bookmarks.get(subscription.name)
+        if bookmark is None and subscription.name:
             self.checkpoint.bookmarks[subscription.name] = Bookmark(progress.snapshot())
+        elif bookmark is not None and bookmark.is_unused:
+            bookmark.is_unused = False
+            self._schedule_upkeep()
         self.cursors.add(consumer, progress)
 
     def settle(self, entry: QueueEntry) -> None:
@@ -448,7 +460,7 @@ class Stream(TimerTarget):
         """Make a name continue at `offset`, and return the journal position to wait for.
 
         Raise StreamError if the name is invalid or in use, if it would exceed the limit on names,
-        or if the stream has not reached the offset.
+        if the stream has not reached the offset, or if only one replica is in sync.
         """
         if not is_valid_name(name):
             raise StreamError(f"a consumer name must have 1 to {NAME_BYTES_MAX} bytes")
@@ -481,7 +493,15 @@ class Stream(TimerTarget):
         if name in self.cursors.count_by_name():
             raise StreamError(f"the name '{name}' is in use: stop its consumers first")
 
+    def _require_mirror(self) -> None:
+        if self._is_only_in_sync():
+            raise StreamError(
+                "only one replica of the stream is in sync, so a name's starting offset cannot be "
+                "stored safely: try again when another replica has returned"
+            )
+
     def _set_bookmark(self, name: str, progress: Progress) -> i64:
+        self._require_mirror()
         bookmarks = self.checkpoint.bookmarks
         if name not in bookmarks and len(bookmarks) >= NAMES_MAX:
             raise StreamError(
@@ -489,6 +509,7 @@ class Stream(TimerTarget):
             )
         repeats_until = bookmarks[name].delivered_until() if name in bookmarks else 0
         bookmark = bookmarks[name] = Bookmark(progress)
+        bookmark.is_unused = True
         # The previous offset may have been beyond the end.
         bookmark.repeats_until = min(repeats_until, self._next_offset)
         bookmark.created_position = self.checkpoint.commit()
