@@ -58,6 +58,9 @@ class History:
         self.forced_at = 0
         # The time of the latest forced recovery that may have lost messages, or 0.
         self.lost_at = 0
+        # Retention on a sole in-sync replica has removed the offsets below this one. They return
+        # if its disk is lost, after consumers may have passed them.
+        self.removed_alone_until = 0
         self._clock = count(1)
 
     # Events.
@@ -206,7 +209,7 @@ class History:
                 ],
                 default=NEVER,
             )
-        offsets = contents[bisect_left(contents, start) :]
+        offsets = contents[bisect_left(contents, max(start, self.removed_alone_until)) :]
         return [offset for offset in offsets if self._matches(subscription, self.bodies[offset])]
 
     def _matches(self, subscription, body):

@@ -1,6 +1,7 @@
 """Streams with random options, their clients, and the checks at the end of a run."""
 
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.placement import LEADER
 from tests.sim.features.ledger import RecordingDisk
 from tests.sim.parts import Part
 from tests.sim.streams.clients import (
@@ -93,8 +94,17 @@ class Streams(Part):
         return [self]
 
     def step(self):
+        self._note_unreplicated_retention(self.histories[RECENT])
         for client in (*self.publishers, *self.consumers):
             client.step()
+
+    def _note_unreplicated_retention(self, history):
+        for node in self.cluster.up():
+            vhost = node.node.broker.vhosts.get("/")
+            queue = vhost and vhost.queues.get(history.name)
+            if queue and queue.role == LEADER and queue.placement and queue.placement.eligible:
+                first = queue.stream.storage.first_offset()
+                history.removed_alone_until = max(history.removed_alone_until, first)
 
     def close(self):
         """Disconnect the publishers. The consumers stay, and must receive everything."""
