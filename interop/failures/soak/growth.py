@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-# In this time caches fill, retention starts, and the heap reaches the size that the buffers of
-# short-lived TLS connections need. Growth is judged strictly only in a run twice as long.
+# In this time retention starts, and the caches and the heap do most of their growing. Growth is
+# judged strictly only in a run that is at least twice as long.
 WARM_UP_S: Final = 1200.0
 WARM_UP_FACTOR: Final = 10
 # Growth has levelled off if it fell to this fraction of the previous quarter's growth.
