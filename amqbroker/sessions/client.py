@@ -65,7 +65,7 @@ from amqbroker.timers import Timer, TimerTarget
 from amqbroker.traffic import SocketCounters
 from amqbroker.wire import frames, handshake
 from amqbroker.wire import methods as m
-from amqbroker.wire.commands import Ack, Method, is_settlement
+from amqbroker.wire.commands import Ack, Method, is_settlement, is_urgent
 from amqbroker.wire.handshake import ClientHello, Handshake
 from amqbroker.wire.outbox import Outbox, Piece
 from amqbroker.wire.parser import Parser
@@ -438,8 +438,7 @@ class Client(TimerTarget):
             self._channel = channel
         if channel.closing:
             return None
-        # A proxy never delays a settlement (see proxies.py).
-        if channel.waiting_position != 0 and not (self.proxy_for and is_settlement(command)):
+        if channel.waiting_position != 0 and not (self.proxy_for and is_urgent(command)):
             if channel.committing:
                 raise channel_error("unexpected command while processing 'tx.commit'")
             channel.defer(command)

@@ -16,7 +16,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.sessions.client import UNLIMITED_PAYLOAD, Client
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
-from amqbroker.wire.commands import is_settlement
+from amqbroker.wire.commands import is_urgent
 from amqbroker.wire.handshake import ClientHello
 
 if TYPE_CHECKING:
@@ -65,21 +65,21 @@ def open_proxy(
     return proxy
 
 
-def run_pending_settlements(proxy: Client) -> bool:
-    """Execute the settlements that the turn's budget did not cover. Return whether there were any.
+def run_urgent_commands(proxy: Client) -> bool:
+    """Execute urgent commands that the turn's budget did not cover. Return whether there were any.
 
     Settlements have no reply, so the client's node regards them as applied once their packet has
     been processed. A later publish, a handover or the end of the session must not overtake them.
     The commands before them run first, unless those wait for a job such as a large deletion.
     """
     pending = proxy.pending_commands
-    if not any(is_settlement(each) for each in pending.commands):
+    if not any(is_urgent(each) for each in pending.commands):
         return False
     commands, pending.commands = pending.commands, []
     proxy.run(commands, ignores_budget=True)
-    settlements = [each for each in pending.commands if is_settlement(each)]
-    pending.commands = [each for each in pending.commands if not is_settlement(each)]
-    proxy.run(settlements, ignores_budget=True)
+    urgent = [each for each in pending.commands if is_urgent(each)]
+    pending.commands = [each for each in pending.commands if not is_urgent(each)]
+    proxy.run(urgent, ignores_budget=True)
     return True
 
 

@@ -63,3 +63,14 @@ def is_settlement(command: object) -> bool:
     if isinstance(command, Method):
         return isinstance(command.frame, (m.BasicNack, m.BasicReject))
     return isinstance(command, Ack)
+
+
+def is_urgent(command: object) -> bool:
+    """Return whether a proxy must execute a command although earlier ones wait.
+
+    Apart from settlements, that is a no-wait cancel. Its node has abandoned the consumer, and would
+    requeue each further delivery, which costs the message an attempt.
+    """
+    if isinstance(command, Method) and isinstance(command.frame, m.BasicCancel):
+        return bool(command.frame.nowait)
+    return is_settlement(command)

@@ -4,9 +4,11 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.frame import marshal
 
+from amqbroker.sessions.read_ahead import InputDrain
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import declared
+from tests.support.messages import PERSISTENT
 
 COUNT = 40
 DIES = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -64,6 +66,26 @@ def test_a_purge_does_not_overtake_the_requeues_of_a_close(cluster):
     assert ready_counts(cluster) == [0, 0]
     assert other.expect(Queue.PurgeOk).message_count == count
     worker.peer.expect(Connection.CloseOk)
+
+
+def test_an_abandoned_consumer_is_cancelled_while_its_channel_waits(cluster):
+    """Otherwise the nodes would pass the message back and forth until it has no attempt left."""
+    owner = declared(cluster, "b", **{"x-delivery-limit": 3})
+    owner.declare_queue("uncommitted", durable=True, arguments={"x-queue-type": "quorum"})
+    owner.fill("q", b"held")
+    worker = channel(cluster, "c")
+    worker.consume("q", "worker")
+    worker.expect_delivery()
+    cluster.slow_disks = {"a"}
+    owner.publish(b"m", key="uncommitted", properties=PERSISTENT)
+    worker.send(Basic.Consume(queue="uncommitted"))
+    (client,) = broker(cluster, "c").local_clients()
+    # This happens when a client with buffered input disconnects.
+    departure = InputDrain(client)
+    departure.on_input_filtered()
+    departure.release()
+    cluster.run()
+    assert queue(cluster, "b", "q").ready_count() == 1
 
 
 def test_a_publish_does_not_overtake_requeues(cluster):

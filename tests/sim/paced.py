@@ -12,7 +12,7 @@ from functools import partial
 from itertools import chain
 from unittest.mock import patch
 
-from amqbroker.wire.commands import is_settlement
+from amqbroker.wire.commands import is_urgent
 from tests.sim import broken_links, messages, mixed
 from tests.sim.bad_disks import runs as disk_runs
 from tests.sim.features import runs
@@ -33,12 +33,12 @@ KINDS = (
 
 
 def _check_settlements(broker):
-    """Assert that no settlement waits in a proxy, where a peer's later messages overtake it."""
+    """Assert that no urgent command waits in a proxy, where later messages overtake it."""
     for client in broker.clients.values():
         if client.proxy_for:
             deferred = [each.deferred_commands for each in client.channels.values()]
             waiting = chain(client.pending_commands.commands, *deferred)
-            assert not any(map(is_settlement, waiting)), f"a settlement of {client.name} waits"
+            assert not any(map(is_urgent, waiting)), f"a command of {client.name} waits"
 
 
 def _smallest_budget(_cluster, node):

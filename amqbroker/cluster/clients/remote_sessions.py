@@ -203,7 +203,7 @@ class RemoteSessions:
         proxy = self.proxy(node, client_id)
         if proxy is not None:
             proxy.receive(data)
-            if proxy.pending_commands.commands and proxies.run_pending_settlements(proxy):
+            if proxy.pending_commands.commands and proxies.run_urgent_commands(proxy):
                 # The following packets wait for the next turn instead.
                 self._nodes.pace.spend(self._nodes.pace.steps_per_turn)
             return
