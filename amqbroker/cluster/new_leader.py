@@ -40,7 +40,7 @@ from amqbroker.queues.replica import attach
 from amqbroker.queues.states import held_count
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.sessions import leader_changes, remote_sessions, revoked, settling
+from amqbroker.sessions import leader_changes, proxies, remote_sessions, revoked, settling
 from amqbroker.sessions.access import has_lost_access
 from amqbroker.sessions.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
 from amqbroker.sessions.consumer import ChannelConsumer
@@ -586,6 +586,7 @@ class NewLeader:
                 claim.arguments,
             )
             consumer.progress = claim.progress
+            consumer.awaits_barrier = proxies.has_deferred_barrier(channel)
             channel.consumers[claim.consumer_tag] = consumer
             queue.consumers.had_consumer = True
             queue.consumers.add(consumer)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class ChannelConsumer(Consumer):
     """A consumer created by basic.consume."""
 
-    __slots__ = ("channel", "deliver_frame_prefix", "wants_link_ids")
+    __slots__ = ("awaits_barrier", "channel", "deliver_frame_prefix", "wants_link_ids")
 
     def __init__(
         self,
@@ -43,6 +43,9 @@ class ChannelConsumer(Consumer):
         self.channel = channel
         channel.add_source(queue)
         self.deliver_frame_prefix = deliver_prefix(tag)
+        # Whether a reattached remote consumer waits for the basic.qos of `RemoteSession.rejoin`.
+        # Until then its node would requeue each delivery, which costs the message an attempt.
+        self.awaits_barrier = False
         self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
 
     def join(self) -> None:
@@ -62,7 +65,7 @@ class ChannelConsumer(Consumer):
 
     def can_take(self) -> bool:
         channel = self.channel
-        if self.is_standby or not channel.client.has_buffer_space():
+        if self.is_standby or self.awaits_barrier or not channel.client.has_buffer_space():
             return False
         # The channel's prefetch limit applies even to a no-ack consumer, because other consumers on
         # the channel may have reached it.

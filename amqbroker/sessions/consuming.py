@@ -6,7 +6,7 @@ Source: RabbitMQ's `rabbit_channel` (`basic.consume`, `basic.get`, `basic.qos`),
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast, final
+from typing import TYPE_CHECKING, Final, cast, final
 
 from pamqp.base import Frame
 
@@ -41,6 +41,9 @@ from amqbroker.wire.writer import deliver_prefix, write_get_ok, write_position
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
+
+# The number of consumers that can be examined in one unit of `Turn.work`.
+CONSUMERS_PER_WORK: Final = 64
 
 
 def consume(channel: Channel, frame: Frame) -> None:
@@ -337,6 +340,17 @@ def qos(channel: Channel, frame: Frame) -> None:
             _set_channel_prefetch(channel, 0)
     remote_sessions.forward_qos(channel, method)
     channel.send(m.BasicQosOk())
+    if channel.client.proxy_for:
+        _pass_barrier(channel)
+
+
+def _pass_barrier(channel: Channel) -> None:
+    """Start deliveries to the reattached consumers that have waited for a basic.qos."""
+    channel.client.broker.turn.add_work(len(channel.consumers) // CONSUMERS_PER_WORK)
+    for consumer in channel.consumers.values():
+        if consumer.awaits_barrier:
+            consumer.awaits_barrier = False
+            consumer.unblock()
 
 
 def _set_channel_prefetch(channel: Channel, limit: int) -> None:

@@ -13,10 +13,11 @@ from mypy_extensions import i64
 
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import UNLIMITED_PAYLOAD, Client
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
-from amqbroker.wire.commands import is_urgent
+from amqbroker.wire.commands import Method, is_urgent
 from amqbroker.wire.handshake import ClientHello
 
 if TYPE_CHECKING:
@@ -81,6 +82,14 @@ def run_urgent_commands(proxy: Client) -> bool:
     pending.commands = [each for each in pending.commands if not is_urgent(each)]
     proxy.run(urgent, ignores_budget=True)
     return True
+
+
+def has_deferred_barrier(channel: Channel) -> bool:
+    """Return whether a basic.qos, such as that of `RemoteSession.rejoin`, waits on a channel."""
+    return any(
+        isinstance(each, Method) and isinstance(each.frame, m.BasicQos)
+        for each in channel.deferred_commands
+    )
 
 
 def take_output(proxy: Client) -> bytes:

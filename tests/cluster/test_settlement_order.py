@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.frame import marshal
 
+from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.read_ahead import InputDrain
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.cluster.access import broker, channel, queue
@@ -128,3 +129,23 @@ def test_many_remote_rejections_take_several_turns(cluster, node):
 
 def is_holding(client):
     return any(each.unacked.count for each in client.channels.values())
+
+
+def test_a_consumer_that_moves_to_a_waiting_channel_loses_no_attempts(cluster):
+    """The client's node requeues the consumer's deliveries until the leader answers its barrier."""
+    owner = declared(cluster, "a", **{"x-delivery-limit": 3})
+    declared(cluster, "b", "other")
+    worker = channel(cluster, "c")
+    worker.consume("other", "other")
+    worker.consume("q", "worker")
+    (proxy,) = [each for each in broker(cluster, "b").clients.values() if each.proxy_for]
+    waiting = proxy.channels[worker.number]
+    waiting.waiting_position = WAITING_FOR_DISK
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "b")
+    cluster.advance(1.0)
+    owner.fill("q", b"new")
+    waiting.waiting_position = 0
+    proxy.run(waiting.take_deferred())
+    cluster.advance(0.2)
+    delivery = worker.expect_delivery()
+    assert (delivery.body, delivery.redelivered) == (b"new", False)
