@@ -2,8 +2,8 @@
 
 The event loop serves every ready socket before it does anything else. When 19,000 clients publish
 or die at once, that takes hundreds of milliseconds. It therefore watches at most `ACTIVE_MAX`
-client sockets itself. The others are *parked* in a second epoll set, which the loop watches as one
-descriptor, and of which `CALLS_PER_ROUND` are read in each iteration.
+plain client sockets itself, and fewer with TLS. The others are *parked* in a second epoll set,
+which the loop watches as one descriptor. Each iteration reads `CALLS_PER_ROUND` of them.
 
 A socket becomes active when it is accepted, and again after `READS_UNTIL_ACTIVE` reads. Each time,
 the socket that has been active the longest is parked. Busy clients are therefore active most of the

@@ -345,7 +345,7 @@ def qos(channel: Channel, frame: Frame) -> None:
 
 
 def _pass_barrier(channel: Channel) -> None:
-    """Start deliveries to the reattached consumers that have waited for a basic.qos."""
+    """Resume delivery to the reattached consumers that are waiting for their rejoin barrier."""
     channel.client.broker.turn.add_work(len(channel.consumers) // CONSUMERS_PER_WORK)
     for consumer in channel.consumers.values():
         if consumer.awaits_barrier:

@@ -85,7 +85,7 @@ def run_urgent_commands(proxy: Client) -> bool:
 
 
 def has_deferred_barrier(channel: Channel) -> bool:
-    """Return whether a basic.qos, such as that of `RemoteSession.rejoin`, waits on a channel."""
+    """Return whether the channel has deferred a basic.qos, which may be a rejoin barrier."""
     return any(
         isinstance(each, Method) and isinstance(each.frame, m.BasicQos)
         for each in channel.deferred_commands

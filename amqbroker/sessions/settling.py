@@ -79,7 +79,8 @@ def _settle_one(channel: Channel, delivery_tag: i64, outcome: int) -> None:
 def _begin_multiple(channel: Channel, delivery_tag: i64, outcome: int) -> i64:
     """Settle the revoked deliveries that a `multiple` ack or nack covers, and return its last tag.
 
-    The command must keep that tag, because 0 would cover later deliveries in a later turn.
+    The caller stores that tag in the command. If the command resumed with tag 0 in a later turn,
+    it would also settle the deliveries made in between.
     """
     revoked = channel.revoked_tags
     if revoked:

@@ -149,7 +149,7 @@ class Transaction:
             last.extend(entries)
 
     def settle_revoked(self, outcome: int) -> None:
-        """Note the settlement of a revoked delivery. Only a requeue lets the commit succeed."""
+        """Make the commit fail if a revoked delivery is acknowledged or rejected."""
         if outcome in (ACK, REJECT):
             self.verdict = DELIVERY_REVOKED
 
