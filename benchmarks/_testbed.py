@@ -119,7 +119,10 @@ def _start_rabbitmq(stack: ExitStack, prefix: Path, certificate: Path, amqload: 
 def in_turns(runs: dict[str, Callable[[], Figures]], rounds: int) -> dict[str, Figures]:
     """Call each broker's function once per round, and return the median of every figure."""
     results = [{broker: run() for broker, run in runs.items()} for _ in range(rounds)]
-    return {
-        broker: {name: median(each[broker][name] for each in results) for name in figures}
-        for broker, figures in results[0].items()
-    }
+    return {broker: _medians([each[broker] for each in results]) for broker in runs}
+
+
+def _medians(rounds: list[Figures]) -> Figures:
+    """Return the median of each figure over the rounds that measured it."""
+    names = dict.fromkeys(name for figures in rounds for name in figures)
+    return {name: median(each[name] for each in rounds if name in each) for name in names}

@@ -54,11 +54,11 @@ Row = tuple[str, dict[str, Figures]]
 def run_workload(load: Callable[..., Figures], key: str, seconds: float) -> Figures:
     """Run one of the W workloads through `load`, which takes amqload's options."""
     found = load("--seconds", str(seconds), "--warmup", str(seconds / 4), *WORKLOADS[key][1])
-    return {
-        "cpu_us": found["broker_cpu_us_per_message"],
-        "per_second": found["consume_rate"],
-        "p99_ms": found["latency_us"]["p99"] / 1000,
-    }
+    figures = {"cpu_us": found["broker_cpu_us_per_message"], "per_second": found["consume_rate"]}
+    # A short run may end while the consumers still receive the messages of the warm-up.
+    if found["latency_us"] is not None:
+        figures["p99_ms"] = found["latency_us"]["p99"] / 1000
+    return figures
 
 
 def measure_messages(options: argparse.Namespace) -> Iterator[Row]:
