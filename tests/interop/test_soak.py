@@ -29,6 +29,12 @@ def test_a_cache_that_fills_is_not_reported():
     assert list(unbounded_growth(samples)) == []
 
 
+@pytest.mark.parametrize(("last", "count"), [(81, 0), (83, 1)])
+def test_growth_after_a_dip_is_measured_from_the_earlier_peak(last, count):
+    samples = run_of(60, memory=lambda minute: (78, 80, 75, last)[minute // 15])
+    assert len(list(unbounded_growth(samples))) == count
+
+
 def test_the_sawtooth_of_compaction_is_not_reported():
     assert list(unbounded_growth(run_of(60, disk=lambda minute: 20 + 3 * (minute % 4)))) == []
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import statistics
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import accumulate, groupby
 from typing import Final
 
 # In this time retention starts, and the caches and the heap do most of their growing. Growth is
@@ -87,6 +87,7 @@ def unbounded_growth(samples: Sequence[Usage]) -> Iterator[str]:
             continue
         is_warm = judged[-1].at_s - judged[0].at_s >= 2 * WARM_UP_S
         noise = resource.noise * (1 if is_warm else WARM_UP_FACTOR)
-        *_, second, third, last = medians
+        # Only a new peak is growth. A recovery from a dip is not.
+        *_, second, third, last = accumulate(medians, max)
         if last - third > max(noise, LEVELLING * (third - second)):
             yield f"{resource.title} keeps growing: " + ", ".join(f"{m:.1f}" for m in medians)
