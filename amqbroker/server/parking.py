@@ -48,6 +48,7 @@ EVENTS_PER_POLL: Final = 2048
 
 # The flags of epoll(7), which the select module defines only on Linux.
 EPOLLIN: Final = 0x1
+EPOLLOUT: Final = 0x4
 EPOLLRDHUP: Final = 0x2000
 EPOLLET: Final = 1 << 31
 
@@ -163,6 +164,9 @@ class Parking:
         if socket.is_reading():
             socket.pause_reading()
             self.resume(parked)
+            is_idle = not socket.is_reading() and socket.get_write_buffer_size() == 0
+            if is_idle and self._epoll is not None:
+                self._epoll.evict_from_loop(connection.descriptor)
 
     def _unpark(self, connection: Connection) -> None:
         self.remove(connection)
@@ -179,7 +183,10 @@ class Parking:
 
     def _poll(self) -> None:
         self._collect_events(EVENTS_PER_POLL)
-        if not self._is_round_scheduled:
+        if len(self._hung_up) > CALLS_PER_ROUND:
+            # Otherwise the event loop's next poll would find the sockets of two rounds.
+            self._schedule_round()
+        elif not self._is_round_scheduled:
             self._run_round()
 
     def _collect_events(self, count_max: int) -> None:
@@ -299,7 +306,11 @@ class Epoll:
     def __init__(self, loop: asyncio.AbstractEventLoop, on_ready: Callable[[], None]) -> None:
         self._loop = loop
         # The type stubs define epoll only on Linux.
-        self._epoll = getattr(select, "epoll")()  # noqa: B009
+        epoll = getattr(select, "epoll")  # noqa: B009
+        self._epoll = epoll()
+        # The event loop's own epoll set, if the loop is uvloop.
+        backend = getattr(loop, "_get_backend_id", None)
+        self._loop_epoll = None if backend is None else epoll.fromfd(os.dup(backend()))
         loop.add_reader(self._epoll.fileno(), on_ready)
 
     def register(self, descriptor: int) -> None:
@@ -310,6 +321,17 @@ class Epoll:
         with suppress(OSError):
             self._epoll.unregister(descriptor)
 
+    def evict_from_loop(self, descriptor: int) -> None:
+        """Make uvloop remove a paused socket that has no pending output from its own epoll set.
+
+        It does so only at the socket's next event. The first input on thousands of parked sockets
+        would therefore delay all active ones. An idle socket is writable, which causes that event.
+        """
+        if self._loop_epoll is not None:
+            # The loop may not have registered the socket yet.
+            with suppress(OSError):
+                self._loop_epoll.modify(descriptor, EPOLLOUT)
+
     def poll(self, count_max: int) -> list[tuple[int, int]]:
         """Return the descriptors that have new events, each with its flags."""
         events: list[tuple[int, int]] = self._epoll.poll(0, max(1, count_max))
@@ -318,3 +340,5 @@ class Epoll:
     def close(self) -> None:
         self._loop.remove_reader(self._epoll.fileno())
         self._epoll.close()
+        if self._loop_epoll is not None:
+            self._loop_epoll.close()

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import re
 import select
 import socket
 import ssl
@@ -10,6 +11,7 @@ import weakref
 from contextlib import asynccontextmanager
 from functools import cache
 from itertools import product
+from pathlib import Path
 
 import pytest
 import trustme
@@ -230,6 +232,26 @@ def test_an_iteration_reads_one_round_of_parked_sockets_and_every_active_one(run
                 far.send(message(b"m"))
             largest = await until(lambda: queue.ready_count() == COUNT + 1, queue.ready_count)
             assert largest == CALLS_PER_ROUND + 1
+
+    run(test())
+
+
+@pytest.mark.parametrize("run", ["uvloop", "uvloop-tls"], indirect=True)
+def test_a_parked_socket_leaves_the_epoll_set_of_uvloop_before_it_has_input(run):
+    node, channels, queue = node_with_queue(1)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            fdinfo = Path(f"/proc/self/fdinfo/{sockets.runner.loop._get_backend_id()}")
+
+            def is_watched(connection):
+                return re.search(rf"tfd: +{connection.descriptor} ", fdinfo.read_text()) is not None
+
+            await until(lambda: list(map(is_watched, sockets.connections)) == [False, True])
+            for count in range(1, READS_UNTIL_ACTIVE + 3):
+                sockets.ends[0].send(message(b"m"))
+                await until(lambda count=count: queue.ready_count() == count)
+            await until(lambda: list(map(is_watched, sockets.connections)) == [True, False])
 
     run(test())
 
