@@ -27,8 +27,11 @@ OLDEST: Final = 2
 SURVIVORS_MAX: Final = 10_000
 # A few objects can be expensive too, such as a list of a million entries. A collection therefore
 # runs after this much busy time, and its survivors are frozen if it took this much CPU time.
-BUSY_S_PER_COLLECTION: Final = 0.2
+BUSY_S_PER_COLLECTION: Final = 0.04
 SLOW_COLLECTION_S: Final = 0.002
+# Survivors that are not frozen are examined again, so the next collection waits for at least this
+# multiple of the last one's duration.
+COST_RATIO: Final = 100
 # The time that the event loop must have been busy before the young objects are counted again.
 BUSY_S_PER_COUNT: Final = 0.02
 # The interval between the counts while the event loop stays busy.
@@ -55,6 +58,7 @@ class Collector:
     def __init__(self) -> None:
         self._counted_at_busy_s = 0.0
         self._collected_at_busy_s = 0.0
+        self._collection_interval_s = BUSY_S_PER_COLLECTION
         # The lowest unexplained memory since the last full collection, which is not garbage.
         self._settled_bytes = 0
         self._grown_count = 0
@@ -78,14 +82,22 @@ class Collector:
         if not gc.isenabled() or abs(busy_s - self._counted_at_busy_s) < BUSY_S_PER_COUNT:
             return False
         self._counted_at_busy_s = busy_s
-        is_due = abs(busy_s - self._collected_at_busy_s) > BUSY_S_PER_COLLECTION
+        is_due = abs(busy_s - self._collected_at_busy_s) > self._collection_interval_s
         if is_due or count_objects(0) > YOUNG_OBJECTS_MAX:
             self._collected_at_busy_s = busy_s
-            started_at = time.thread_time()
-            gc.collect(OLDEST)
-            if time.thread_time() - started_at > SLOW_COLLECTION_S:
-                gc.freeze()
+            self._collect()
         return True
+
+    def _collect(self) -> None:
+        """Collect all objects that are not frozen, and decide when to do so again."""
+        started_at = time.thread_time()
+        gc.collect(OLDEST)
+        took_s = time.thread_time() - started_at
+        if took_s > SLOW_COLLECTION_S:
+            gc.freeze()
+            self._collection_interval_s = BUSY_S_PER_COLLECTION
+        else:
+            self._collection_interval_s = max(BUSY_S_PER_COLLECTION, took_s * COST_RATIO)
 
     def needs_full_collection(self, alarms: Alarms, resident: int, accounted: int) -> bool:
         """Return whether garbage may explain a measurement that the alarms have not seen yet."""

@@ -1,6 +1,7 @@
 """The garbage collection policy: small generations, and a full collection as the last resort."""
 
 import gc
+import itertools
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -57,6 +58,20 @@ def test_few_survivors_are_frozen_after_a_slow_collection(examined, monkeypatch,
     entries = [None]
     Collector().limit_young_objects(2 * garbage.BUSY_S_PER_COLLECTION)
     assert all(each is not entries for each in gc.get_objects()) is is_frozen
+
+
+@pytest.mark.parametrize(("took_s", "count"), [(0.0001, 6), (0.0014, 2), (0.1, 6)])
+def test_collections_are_frequent_unless_they_reexamine_many_survivors(
+    examined, monkeypatch, took_s, count
+):
+    """The broker is busy for 0.3 s."""
+    monkeypatch.setattr(garbage.time, "thread_time", itertools.count(0, took_s).__next__)
+    collector = Collector()
+    gc.collect()
+    examined.clear()
+    for step in range(1, 7):
+        collector.limit_young_objects(step * 0.05)
+    assert len(examined) == count
 
 
 def alarms_with(watermark):
