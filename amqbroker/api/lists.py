@@ -162,6 +162,12 @@ async def sort_and_paginate(
     return page_document(page, items, found_count, total_count) if is_paged(request) else items
 
 
+async def free_items(pace: Pacer, document: object) -> None:
+    """Empty a long list of encoded items in time slices, once its response has been built."""
+    if isinstance(document, list) and len(document) > PAGE_SIZE_MAX and type(document[0]) is Raw:
+        await pace.collect(None for _ in _drain(document))
+
+
 def _drain(items: list[T]) -> Iterator[T]:
     """Remove and yield the items in order, so that a long list is not freed all at once."""
     items.reverse()

@@ -26,6 +26,7 @@ from amqbroker.api.authorization import run_authorized
 from amqbroker.api.bodies import read_body
 from amqbroker.api.forms import authorization_from_form
 from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
+from amqbroker.api.lists import free_items
 from amqbroker.api.metrics import Metrics
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Handler
@@ -268,6 +269,7 @@ class HttpServer:
             chunks = []
         else:
             chunks = await encode_in_slices(self._api.pacer, response.document)
+            await free_items(self._api.pacer, response.document)
         return await self._send_chunks(
             request, response.status, headers, chunks, response.content_type
         )

@@ -6,8 +6,16 @@ import json
 import pytest
 
 from amqbroker.api import pacing
-from amqbroker.api.http import ApiError, Request, encode_json
-from amqbroker.api.lists import NO_RANK, SORT_CHUNK_SIZE, Entry, render_list, sort_and_paginate
+from amqbroker.api.http import ApiError, Raw, Request, encode_json
+from amqbroker.api.lists import (
+    NO_RANK,
+    PAGE_SIZE_MAX,
+    SORT_CHUNK_SIZE,
+    Entry,
+    free_items,
+    render_list,
+    sort_and_paginate,
+)
 from amqbroker.api.pacing import Pacer
 from amqbroker.auth.users import User
 
@@ -149,3 +157,21 @@ def test_the_entries_of_a_list_are_freed_in_time_slices(monkeypatch, query):
     asyncio.run(run())
     assert sum(freed) == 100
     assert max(freed) <= 2
+
+
+def test_a_long_list_of_encoded_items_is_freed_in_slices(monkeypatch):
+    monkeypatch.setattr(pacing, "SLICE_S", 0)
+    count = PAGE_SIZE_MAX + 1
+    encoded, shared = [Raw(b"1") for _ in range(count)], [{}] * count
+
+    async def lengths():
+        await free_items(Pacer(), shared)
+        freeing = asyncio.create_task(free_items(Pacer(), encoded))
+        seen = set()
+        while not freeing.done():
+            seen.add(len(encoded))
+            await asyncio.sleep(0)
+        return seen
+
+    assert asyncio.run(lengths()) == set(range(count + 1))
+    assert len(shared) == count
