@@ -42,7 +42,12 @@ def ranges_of(entries: list[Entry]) -> RangesByQueue:
     """Return the entries' indexes as merged ranges, by queue id."""
     found: RangesByQueue = {}
     for entry in entries:
-        found.setdefault(entry.queue_id, []).append((entry.index, entry.index))
+        ranges = found.setdefault(entry.queue_id, [])
+        # Most entries follow their predecessor, so the list to sort stays short.
+        if ranges and ranges[-1][1] + 1 == entry.index:
+            ranges[-1] = (ranges[-1][0], entry.index)
+        else:
+            ranges.append((entry.index, entry.index))
     return {queue_id: merged(ranges) for queue_id, ranges in found.items()}
 
 

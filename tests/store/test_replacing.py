@@ -42,6 +42,11 @@ def test_ranges_of_groups_entry_indexes_by_queue() -> None:
     assert in_segments(entries) == [entries[1]]
 
 
+def test_ranges_of_joins_runs_and_keeps_gaps():
+    entries = [Entry(make_message(), 1, index) for index in (5, 6, 7, 1, 2, 9, 4)]
+    assert ranges_of(entries) == {1: [(1, 2), (4, 7), (9, 9)]}
+
+
 def test_a_superseded_entry_is_settled_in_the_batch_of_its_replacement() -> None:
     disk = FakeDisk()
     store = Store(disk)
