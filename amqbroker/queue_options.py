@@ -123,6 +123,7 @@ class Option:
         list_since: int = 0,
     ) -> None:
         self.name = name
+        self.argument = f"x-{name}"
         self.label = label
         self.section = section
         self.help_text = help_text
@@ -892,7 +893,7 @@ _TABLE: Final = [
 ]
 
 OPTIONS: Final = {option.name: option for option in _TABLE}
-ARGUMENTS: Final = {f"x-{option.name}": option for option in _TABLE if option.argument_types}
+ARGUMENTS: Final = {option.argument: option for option in _TABLE if option.argument_types}
 POLICY_KEYS: Final = {option.name: option for option in _TABLE if option.policy_noun}
 OPERATOR_POLICY_KEYS: Final = {
     option.name: option for option in _TABLE if option.operator_merge_rule

@@ -19,7 +19,7 @@ def _format_option(option: Option) -> Item:
     policy_types = list(option.policy_types) if option.policy_noun and for_queues else []
     return {
         "name": option.name,
-        "argument": f"x-{option.name}" if option.argument_types else None,
+        "argument": option.argument if option.argument_types else None,
         "policy_key": option.name if option.policy_noun else None,
         "label": option.label,
         "help": option.help_text.replace("`", ""),

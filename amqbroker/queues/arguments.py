@@ -67,7 +67,7 @@ def check_queue_arguments(resource: str, arguments: Table) -> None:
     _check_value(resource, "x-queue-type", arguments)
     kind = type_of(arguments)
     for key in ARGUMENTS:
-        if key in kind.arguments:
+        if key in arguments and key in kind.arguments:
             _check_value(resource, key, arguments)
     for key in arguments:
         if key in ARGUMENTS and key not in kind.arguments:

@@ -173,9 +173,11 @@ def effective_value(
     `name` has no `x-` prefix.
     """
     option = OPTIONS[name]
-    declared = arguments.get(f"x-{name}")
+    declared = arguments.get(option.argument)
     # An imported policy can contain keys that are valid only as queue arguments. Ignore such keys.
     from_policy = definition.get(name) if option.policy_noun else None
+    if declared is None and from_policy is None:
+        return None
     if queue_type.retains_messages and name == "max-length-bytes":
         return declared if from_policy is None else from_policy
     if option.merge_rule == SMALLER:
