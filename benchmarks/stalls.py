@@ -288,7 +288,8 @@ def partitions(run: Run, count: int) -> None:
     arguments = {"x-partitions": 1000}
     partitioned = Exchange.Declare(0, "p", "x-consistent-hash", durable=True, arguments=arguments)
     run.measure("declare 1,000 partitions", lambda: client.call(partitioned))
-    send(client, (message(str(i), "p") for i in range(count)))
+    keyed = [message(str(i), "p") for i in range(count)]
+    run.measure("publish with distinct keys", lambda: send(client, keyed))
     run.measure("delete the partitions", lambda: client.call(Exchange.Delete(0, "p")))
     send(client, [Exchange.Declare(0, "x", durable=True, nowait=True)])
     send(client, (Exchange.Bind(0, "x", "amq.direct", f"k{i}", True) for i in range(count)))

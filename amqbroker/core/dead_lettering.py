@@ -155,6 +155,7 @@ class DeadLettering(TimerTarget):
             turn.discarded_count -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
             budget -= self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
+            budget -= vhost_of(discard.queue).take_routing_work()
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]

@@ -133,7 +133,9 @@ class Events:
         message = Message(
             0, encode_short_string(EVENT_EXCHANGE) + encode_short_string(name), 0, header, b"", True
         )
-        for queue in vhost.find_queues(exchange, [name], headers, header).queues:
+        queues = vhost.find_queues(exchange, [name], headers, header).queues
+        self._broker.turn.add_work(len(queues))
+        for queue in queues:
             queue.enqueue(message)
 
     def has_listeners(self) -> bool:

@@ -163,6 +163,7 @@ class VirtualHost(QueueHost):
         # Incremented whenever a route may have changed. A channel discards its cached route when
         # this number changes.
         self.routing_version: i64 = 0
+        self._routing_work: i64 = 0
         self._has_policy_alternates = False
         # For each destination, the number of bindings from each source exchange.
         self._binding_counts: dict[Destination, dict[str, int]] = {}
@@ -645,6 +646,7 @@ class VirtualHost(QueueHost):
             if current.needs_property and header is not None:
                 text = property_as_text(header, current.needs_property)
             destinations = current.route_all(routing_keys, headers, text)
+            self._routing_work += current.take_routing_work()
             result.depends_on_headers = result.depends_on_headers or current.needs_headers
             if not destinations:
                 alternate = current.alternate
@@ -662,6 +664,12 @@ class VirtualHost(QueueHost):
         if result.is_indirect or len(routing_keys) > 1:
             result.remove_duplicates()
         return result
+
+    def take_routing_work(self) -> i64:
+        """Return the sum of `Exchange.take_routing_work`, which the caller's budget must cover."""
+        work = self._routing_work
+        self._routing_work = 0
+        return work
 
 
 def _should_auto_delete(source: Exchange) -> bool:

@@ -289,6 +289,10 @@ class Exchange:
             found.extend(self.route(routing_key, headers))
         return found
 
+    def take_routing_work(self) -> i64:
+        """Return the units of `Turn.work` that expensive routes have used since the last call."""
+        return 0
+
     def key_class(self, address: bytes, start: i64) -> object:
         """Return a hashable value such that keys with equal values have the same destinations.
 

@@ -52,6 +52,8 @@ PARTITIONS_MAX: Final = 1000
 SLOTS: Final = 65_536
 # The divisor that scales a 32-bit hash to the interval [0, 1).
 HASH_RANGE: Final = 4_294_967_296.0
+# The number of destinations that can be scored in one unit of `Turn.work`.
+SCORES_PER_WORK: Final = 32
 
 
 @final
@@ -118,6 +120,7 @@ class ConsistentHashExchange(Exchange):
         self.partition_arguments = _partition_arguments(arguments)
         self._members: dict[Destination, _Member] = {}
         self._slot_owners: dict[int, Destination] = {}  # cached destination of each hash slot
+        self._routing_work: i64 = 0
 
     def route(self, routing_key: str, headers: Table | None) -> list[Destination]:
         return self.route_all([routing_key], headers, None)
@@ -137,7 +140,13 @@ class ConsistentHashExchange(Exchange):
         if owner is None:
             owner = self._find_owner(slot)
             self._slot_owners[slot] = owner
+            self._routing_work += len(self._members) // SCORES_PER_WORK
         return [owner]
+
+    def take_routing_work(self) -> i64:
+        work = self._routing_work
+        self._routing_work = 0
+        return work
 
     def _find_owner(self, slot: i64) -> Destination:
         """Return the destination that owns a slot. The exchange must have at least one binding."""

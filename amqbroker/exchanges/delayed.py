@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from typing import Final, final
 
+from mypy_extensions import i64
+
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Binding, Destination, Exchange, Table
 
@@ -50,6 +52,9 @@ class DelayedExchange(Exchange):
         self, routing_keys: list[str], headers: Table | None, property_text: str | None
     ) -> list[Destination]:
         return self._inner_exchange.route_all(routing_keys, headers, property_text)
+
+    def take_routing_work(self) -> i64:
+        return self._inner_exchange.take_routing_work()
 
     def _validate(self, key: str, arguments: Table) -> None:
         self._inner_exchange.check_binding(key, arguments)

@@ -172,6 +172,7 @@ def _find_route(channel: Channel, address: bytes) -> Route:
         name = decode_name(address[1 : 1 + address[0]])
         access.check(channel.client, access.WRITE, access.EXCHANGE, name)
     route = channel.vhost.route(address, exchange)
+    channel.client.broker.turn.add_work(channel.vhost.take_routing_work())
     if not route.queues and channel.vhost.is_deleting(route.exchange):
         raise not_found(f"no {exchange_resource(route.exchange.name, channel.vhost.name)}")
     if route.exchange.internal:
@@ -286,6 +287,7 @@ def _route_by_headers(
         access.check_topic(channel.client, access.WRITE, route.exchange, key)
     header = without_bcc(message.header)
     result = channel.vhost.find_queues(route.exchange, keys, headers, header)
+    channel.client.broker.turn.add_work(channel.vhost.take_routing_work())
     queues = channel.client.broker.target_queues(channel.vhost, result)
     if "BCC" in headers:
         if not queues:

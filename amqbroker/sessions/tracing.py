@@ -94,7 +94,9 @@ def _publish_copy(
     # Truncate the routing key to the maximum length of a short string.
     address = encode_short_string(TRACE_EXCHANGE) + encode_short_string(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
-    for queue in vhost.find_queues(trace, [key], headers, header).queues:
+    queues = vhost.find_queues(trace, [key], headers, header).queues
+    broker.turn.add_work(len(queues))
+    for queue in queues:
         queue.enqueue(copy)
 
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.config.model import DeadLetters
+from amqbroker.exchanges.consistent_hash import SCORES_PER_WORK
 from amqbroker.message import SETTLED, WRITTEN
 from amqbroker.queues.discard import (
     DEAD_LETTERS_PER_TURN,
@@ -94,6 +95,25 @@ def test_each_target_queue_counts_towards_the_per_turn_dead_letter_limit(
     node.paused = False
     node.run()
     assert node.queue("q3").ready_count() == DEAD_LETTERS_PER_TURN
+
+
+def test_hashing_over_many_queues_counts_towards_the_per_turn_dead_letter_limit(node, ch):
+    arguments = {"x-partitions": 3 * SCORES_PER_WORK}
+    ch.declare_exchange("dlx", "x-consistent-hash", arguments=arguments)
+    ch.declare_exchange("x", "fanout")
+    ch.declare_queue("q", arguments=to(None, "dlx"))
+    ch.bind("q", "x")
+    for number in range(DEAD_LETTERS_PER_TURN // 2):
+        ch.publish(b"m", exchange="x", key=str(number))
+        tag = ch.must_get("q").tag
+    node.paused = True
+    ch.nack(tag, multiple=True, requeue=False)
+    node.hand_over()
+    node.node.end_turn(node.now)
+    routed = sum(node.queue(f"dlx-{n}").ready_count() for n in range(3 * SCORES_PER_WORK))
+    assert routed == pytest.approx(DEAD_LETTERS_PER_TURN / 4, abs=5)
+    node.paused = False
+    node.run()
 
 
 @pytest.mark.parametrize("limit", ["letters", "bytes"])

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from pamqp import frame
 from pamqp.commands import Connection, Queue
 
+from amqbroker.core.broker import QUEUE_CREATION_COST
+from amqbroker.exchanges.consistent_hash import SCORES_PER_WORK
 from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR, METHOD_WORK, WORK_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
@@ -168,3 +171,37 @@ def test_a_connection_whose_close_is_pending_gets_no_requeued_messages(node, ch)
     node.paused = False
     node.run()
     assert (node.queue("q").ready_count(), node.queue("q").traffic.delivered) == (1, 1)
+
+
+@pytest.mark.parametrize("header", ["", "key"])
+def test_hashing_new_keys_over_many_queues_counts_as_work(node, ch, header):
+    arguments = {"x-partitions": 4 * SCORES_PER_WORK} | ({"hash-header": header} if header else {})
+    ch.declare_exchange("x", "x-consistent-hash", arguments=arguments)
+
+    def work_of_publishing():
+        node.paused = True
+        for number in range(10):
+            ch.publish(b"m", exchange="x", key=str(number), headers={"key": str(number)})
+        before = node.broker.turn.work
+        node.hand_over()
+        work = node.broker.turn.work - before
+        node.paused = False
+        node.run()
+        return work
+
+    assert work_of_publishing() - work_of_publishing() >= 10 * 4
+
+
+@pytest.mark.parametrize("source", ["amq.rabbitmq.trace", "amq.rabbitmq.event"])
+def test_copies_of_traces_and_events_count_as_work(node, ch, source):
+    for number in range(QUEUES):
+        ch.declare_queue(f"q{number}")
+        ch.bind(f"q{number}", source, "#")
+    node.vhost().trace(True)
+    node.paused = True
+    ch.publish(b"m", key="nowhere")
+    ch.send(Queue.Declare(queue="new"))
+    before, copies = node.broker.turn.work, node.queue("q0").ready_count()
+    node.hand_over()
+    assert node.queue("q0").ready_count() == copies + 1
+    assert node.broker.turn.work - before > QUEUES + QUEUE_CREATION_COST
