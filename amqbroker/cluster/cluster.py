@@ -439,7 +439,7 @@ class Cluster:
         member = Member(connection.id, name, address, 0, version)
         neighbour = self.election.neighbour(member, now)
         neighbour.member = member
-        has_restarted = neighbour.incarnation not in (0, incarnation)
+        has_restarted = neighbour.is_other_incarnation(incarnation)
         is_new_connection = not connection.handshake_done
         neighbour.is_connected = True
         neighbour.incarnation = incarnation

@@ -5,7 +5,8 @@ import pytest
 from tests.sim import mixed
 
 
-# Seed 28 once made a node serve clients before it had applied the last change.
-@pytest.mark.parametrize("seed", [0, 1, 28])
+# With seed 28, a node has not applied the last change yet. With 2113, a removed node hears from its
+# restarted controller while ZooKeeper is down.
+@pytest.mark.parametrize("seed", [0, 1, 28, 2113])
 def test_acknowledged_queue_settings_apply_on_all_nodes_despite_failures(seed):
     mixed.play("changed-queues", seed)

@@ -81,6 +81,10 @@ class Neighbour:
             return True
         return self.is_silent(now)
 
+    def is_other_incarnation(self, incarnation: int) -> bool:
+        """Return whether the peer last reported an incarnation other than this one."""
+        return self.incarnation not in (0, incarnation)
+
     def is_silent(self, now: float) -> bool:
         """Return whether the peer has timed out or its disk hangs."""
         return self.disk_hangs or now - self.last_received_at > FAILURE_TIMEOUT_S
@@ -211,7 +215,12 @@ class Election:
             return self._controller_verified_at
         if self.in_sync is None:
             neighbour = self.neighbours.get(register.controller)
-            return self._controller_verified_at if neighbour is None else neighbour.last_received_at
+            if neighbour is None:
+                return self._controller_verified_at
+            if neighbour.is_other_incarnation(register.incarnation):
+                # It is no longer the controller, and may have removed this node before it stopped.
+                return self._last_contact_at
+            return neighbour.last_received_at
         if all(not self._is_silent(member, now) for member in self.in_sync.all_nodes()):
             return now
         return self._controller_verified_at
@@ -553,7 +562,7 @@ class Election:
             register.controller == self.own_member.id
             or controller is None
             or controller.has_failed(now)
-            or controller.incarnation not in (0, register.incarnation)
+            or controller.is_other_incarnation(register.incarnation)
             or self.controller_is_stuck
         )
         if not is_vacant:

@@ -378,3 +378,13 @@ def test_a_missing_register_is_polled_periodically():
     node.on_register_missing(100.0)
     assert not node.is_register_read_due(100.01)
     assert node.is_register_read_due(100.0 + POLL_INTERVAL_S)
+
+
+@pytest.mark.parametrize(("incarnation", "is_cut_off"), [(1, False), (2, True)])
+def test_packets_of_a_restarted_controller_are_not_controller_contact(incarnation, is_cut_off):
+    node = election(B, register(A, B, C))
+    node.neighbours["a"].incarnation = incarnation
+    later = 100.0 + CONTACT_TIMEOUT_S + 0.1
+    node.record_contact("a", later)
+    assert not node.is_cut_off(100.0 + CONTACT_TIMEOUT_S)
+    assert node.is_cut_off(later) is is_cut_off
