@@ -733,11 +733,11 @@ class Queue:
         """
         return self.needs_message_checks and limits.refuses(self, message, 0, 0)
 
-    def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
+    def requeue(self, entries: list[QueueEntry], failed: bool, is_attempt: bool = True) -> None:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.
 
         `failed` is true if the client failed to process them or disconnected, and false if it
-        returned them deliberately.
+        returned them deliberately. `is_attempt` is false if they did not reach the client.
         """
         if self.stream is not None:
             self.stream.requeue(entries)
@@ -746,7 +746,7 @@ class Queue:
             for entry in entries:
                 entry.line.settle(entry, reasons.QUEUE_DELETED)
             return
-        self.make_ready(count_attempts(self, entries, failed))
+        self.make_ready(count_attempts(self, entries, failed, is_attempt))
 
     def make_ready(self, entries: list[QueueEntry]) -> None:
         """Return entries to their original positions, apply the length limits and wake the

@@ -45,17 +45,19 @@ MICROSECONDS_PER_SECOND: Final = 1_000_000
 COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
 
 
-def count_attempts(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
+def count_attempts(
+    queue: Queue, entries: list[QueueEntry], failed: bool, is_attempt: bool
+) -> list[QueueEntry]:
     """Mark requeued entries as redelivered, and return those that become ready at once.
 
-    A delivery to a link is not an attempt, because a link does not process its messages.
+    A delivery to a link is never an attempt, because a link does not process its messages.
     """
     attempted: list[QueueEntry] = []
-    from_links: list[QueueEntry] = []
+    unattempted: list[QueueEntry] = []
     for entry in entries:
         entry.redelivered = True
-        if entry.consumer is not None and entry.consumer.link_name:
-            from_links.append(entry)
+        if not is_attempt or (entry.consumer is not None and entry.consumer.link_name):
+            unattempted.append(entry)
         else:
             entry.deliveries += 1
             attempted.append(entry)
@@ -64,7 +66,7 @@ def count_attempts(queue: Queue, entries: list[QueueEntry], failed: bool) -> lis
             entry.line.traced.requeued(entry, failed)
     if queue.rules.counts_deliveries and attempted:
         attempted = record_requeues(queue, attempted, failed)
-    return from_links + attempted if from_links else attempted
+    return unattempted + attempted if unattempted else attempted
 
 
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:

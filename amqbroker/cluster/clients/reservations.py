@@ -186,10 +186,15 @@ class Reservations:
         """Release reservations that have expired or whose nodes have left the cluster."""
         for node, reservation in list(self._reservations_by_node.items()):
             if now >= reservation.expires_at or not self._nodes.is_member(node):
-                self.release(node)
+                self.release(node, has_claimed=False)
 
-    def release(self, node: str) -> None:
-        """Cancel the consumers and requeue the messages that are still reserved for `node`."""
+    def release(self, node: str, *, has_claimed: bool) -> None:
+        """Cancel the consumers and requeue the messages that are still reserved for `node`.
+
+        `has_claimed` means that the node has sent all its claims and settlements. A remaining
+        delivery was then lost in transit, and is not an attempt, unless a consumer of its channel
+        has ended meanwhile.
+        """
         reservation = self._reservations_by_node.pop(node, None)
         if reservation is None:
             return
@@ -201,12 +206,14 @@ class Reservations:
                 assert queue.vhost is not None, queue.name
                 queue.consumers.remove(placeholder)
                 broker.on_consumer_removed(broker.vhosts[queue.vhost.name], queue)
-        by_queue: dict[int, list[QueueEntry]] = {}
-        for entry in reservation.entries.values():
+        ended = {(key[0], key[1]) for key in reservation.placeholders}
+        batches: dict[tuple[int, bool], list[QueueEntry]] = {}
+        for key, entry in reservation.entries.items():
             entry.line.queue.remove_unacked(entry)
-            by_queue.setdefault(int(entry.line.queue.id), []).append(entry)
-        for entries in by_queue.values():
-            entries[0].line.queue.requeue(entries, True)
+            is_attempt = not has_claimed or (key[0], key[1]) in ended
+            batches.setdefault((int(entry.line.queue.id), is_attempt), []).append(entry)
+        for (_, is_attempt), entries in batches.items():
+            entries[0].line.queue.requeue(entries, failed=is_attempt, is_attempt=is_attempt)
 
 
 def _transfer_active_role(old: Consumer, new: Consumer) -> None:

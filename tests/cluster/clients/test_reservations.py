@@ -227,3 +227,30 @@ def test_consumers_are_resumed_or_cancelled_after_an_aborted_takeover(is_deleted
         channel(cluster, "a").publish(b"m", key="q")
     for ch in consumers:
         assert ch.expect(Basic.Cancel) if is_deleted else ch.expect_delivery(b"m")
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [{"x-delivery-limit": 0}, {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}],
+)
+def test_a_delivery_that_is_lost_in_a_reset_is_not_an_attempt(arguments):
+    cluster, first, second, tag = workers(QUORUM | GROUPS | arguments)
+    second.peer.drop()
+    cluster.late = {("b", "c")}
+    first.ack(tag)
+    cluster.advance(0.1)
+    assert (queue(cluster, "b").ready_count(), first.peer.waiting()) == (0, [])
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(0.1)
+    cluster.late = set()
+    reset_connection(cluster)
+    assert first.expect_delivery(b"2").headers.get("x-delivery-count", 0) == 0
+
+
+def test_a_worker_that_disconnects_during_a_reset_uses_an_attempt():
+    cluster, first, second, _ = workers(QUORUM | GROUPS)
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(0.5)
+    first.peer.drop()
+    reset_connection(cluster)
+    assert second.expect_delivery(b"1").headers["x-delivery-count"] == 1
