@@ -12,8 +12,9 @@ from tests.sim.slow_disks.workload import SlowDisks
 from tests.support.cluster.slow_disk import restore_speed, slow_down
 from tests.support.peer import Peer
 
-# The time in which a slow write is noticed, plus the delays of the simulated network.
-DELAY_MAX_S = 1.0
+# The time in which a slow write starts and is noticed, plus the ticks and the network delays of the
+# nodes that report it. It is less than the shortest slow write.
+DELAY_MAX_S = 1.2
 # The time in which two slow writes are seen, and two changes are committed on the slow disk.
 LEAVE_S = 16.0
 
