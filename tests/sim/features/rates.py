@@ -5,6 +5,7 @@ from typing import NamedTuple
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.sessions.remote_sessions import term_of
 from tests.sim.features.operator import Operator
 from tests.support.peer import Peer
 
@@ -40,8 +41,8 @@ class RateOperator(Operator):
             policy[f"{limit.prefix}delivery-burst"] = limit.burst
         self._set_policy(policy)
         self.actions += [self.change_rate] * 3
-        # The processes that have led the queue. Each of them began with full buckets.
-        self.leaders = []
+        # The (process, term) of each leader. After a failover, a leader may have full buckets.
+        self.leaders = set()
         # For each delivery: its group, and a time before which the leader cannot have sent it.
         self.deliveries = []
         run.ledger.delivery_checks.append(self.delivered)
@@ -66,8 +67,8 @@ class RateOperator(Operator):
     def _watch_leaders(self):
         for node in self.cluster.up():
             queue = node.node.broker.vhosts["/"].queues[self.queue.name]
-            if queue.role != REMOTE_LEADER and node.node not in self.leaders:
-                self.leaders.append(node.node)
+            if queue.role != REMOTE_LEADER:
+                self.leaders.add((node.node, term_of(queue)))
 
     def delivered(self, queue, record):
         if queue is self.queue and self.limits:
