@@ -76,14 +76,29 @@ class ExternalHolder(Holder):
 
 
 @final
+class _MessageIndex:
+    """The tags of a channel's deliveries up to `last_tag`, by line id and index.
+
+    It is built on demand, and also has deliveries that have been settled since.
+    """
+
+    __slots__ = ("last_tag", "tags")
+
+    def __init__(self) -> None:
+        self.last_tag: i64 = 0
+        self.tags: dict[tuple[int, int], int] = {}
+
+
+@final
 class UnackedDeliveries:
     """The unacknowledged deliveries of one channel."""
 
-    __slots__ = ("_entries", "_head", "_paging_index", "count")
+    __slots__ = ("_entries", "_head", "_message_index", "_paging_index", "count")
 
     def __init__(self) -> None:
         self._entries: list[QueueEntry] = []
         self._head: i64 = 0
+        self._message_index: _MessageIndex | None = None
         self._paging_index: PagingIndex | None = None
         self.count: i64 = 0
 
@@ -171,11 +186,16 @@ class UnackedDeliveries:
 
     def has_message(self, line_id: i64, index: i64) -> bool:
         """Return whether the message with this line id and index is outstanding."""
-        for position in range(self._head, len(self._entries)):
-            entry = self._entries[position]
-            if entry.index == index and entry.queue_id == line_id and entry.outstanding:
-                return True
-        return False
+        if self.count == 0:
+            return False
+        known = self._message_index
+        if known is None or len(known.tags) > 2 * self.count + COMPACT_MIN:
+            known = self._message_index = _MessageIndex()
+        for entry in self.from_tag(known.last_tag + 1, self.count):
+            known.tags[int(entry.queue_id), int(entry.index)] = int(entry.delivery_tag)
+        known.last_tag = self._entries[-1].delivery_tag
+        tag = known.tags.get((int(line_id), int(index)))
+        return tag is not None and self._find_position(tag) >= 0
 
     def from_tag(self, delivery_tag: i64, count_max: i64) -> list[QueueEntry]:
         """Return up to `count_max` outstanding entries with at least this tag, oldest first."""
@@ -219,6 +239,7 @@ class UnackedDeliveries:
             if entry.outstanding:
                 self._entries[position] = entries.get(entry.delivery_tag, entry)
             position += 1
+        self._message_index = None
         self._paging_index = None
 
     def restore(self, entries: list[QueueEntry]) -> None:
@@ -237,6 +258,7 @@ class UnackedDeliveries:
             entries.sort(key=delivery_tag_of)
         self._entries = entries
         self._head = 0
+        self._message_index = None
         self._paging_index = None
         self.count = len(entries)
 
@@ -280,6 +302,7 @@ class UnackedDeliveries:
             if size > 0:
                 self._entries = []
                 self._head = 0
+                self._message_index = None
                 self._paging_index = None
             return
         while not self._entries[self._head].outstanding:

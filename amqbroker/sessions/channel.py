@@ -424,6 +424,7 @@ class Channel(Holder):
             return
         self.unacked.replace(entries)
         if self.transaction is not None:
+            self.transaction.settlements_changed()
             for settlement in self.transaction.settlements:
                 settlement.entries = [
                     entries.get(int(entry.delivery_tag), entry) for entry in settlement.entries

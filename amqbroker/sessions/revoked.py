@@ -48,6 +48,7 @@ def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
     transaction = channel.transaction
     if transaction is not None:
         tags = {int(entry.delivery_tag) for entry in entries}
+        transaction.settlements_changed()
         for settlement in transaction.settlements:
             removed = [entry for entry in settlement.entries if entry.delivery_tag in tags]
             settlement.entries = [

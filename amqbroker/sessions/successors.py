@@ -11,7 +11,7 @@ on one connection, and their jobs would otherwise not be deduplicated once they 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from mypy_extensions import i64
 
@@ -22,9 +22,6 @@ if TYPE_CHECKING:
     from amqbroker.queues.deduplication import DeduplicationCache
     from amqbroker.sessions.channel import Channel
 
-# The number of deliveries that can be examined in one unit of `Turn.work`.
-DELIVERIES_PER_WORK: Final = 64
-
 
 def successor_flag(channel: Channel | None, cache: DeduplicationCache, message: Message) -> i64:
     """Return SUCCESSOR if the channel holds the original of this message, and otherwise 0."""
@@ -32,10 +29,8 @@ def successor_flag(channel: Channel | None, cache: DeduplicationCache, message: 
     if channel is None or original is None:
         return 0
     line_id, index = original
-    channel.client.broker.turn.add_work(channel.unacked.count // DELIVERIES_PER_WORK)
     if channel.unacked.has_message(line_id, index):
         return SUCCESSOR
-    for settlement in [] if channel.transaction is None else channel.transaction.settlements:
-        if any(each.index == index and each.queue_id == line_id for each in settlement.entries):
-            return SUCCESSOR
-    return 0
+    transaction = channel.transaction
+    is_settled = transaction is not None and transaction.settles_message(line_id, index)
+    return SUCCESSOR if is_settled else 0

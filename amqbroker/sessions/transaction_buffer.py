@@ -99,6 +99,7 @@ class Transaction:
 
     __slots__ = (
         "_has_named_deliveries",
+        "_settled_messages",
         "advances_name",
         "body_bytes",
         "capacity_checked",
@@ -118,6 +119,8 @@ class Transaction:
         # above then hold only the unapplied operations, with the publishes in reverse order.
         self.commit_started = False
         self._has_named_deliveries = False
+        # The line id and index of each settled delivery, once `settles_message` has needed them.
+        self._settled_messages: set[tuple[int, int]] | None = None
         # The total size of the published bodies.
         self.body_bytes: i64 = 0
         # Whether the journal writes the whole commit as one batch.
@@ -142,6 +145,7 @@ class Transaction:
         """Buffer a settlement, merging it with the previous settlement if the outcomes match."""
         if not self._has_named_deliveries:
             self._has_named_deliveries = any(_is_for_a_name(entry) for entry in entries)
+        self.settlements_changed()
         last = self.settlements[-1] if self.settlements else None
         if last is None or last.outcome != outcome:
             self.settlements.append(BufferedSettlement(entries, outcome))
@@ -162,8 +166,21 @@ class Transaction:
             for entry in settlement.entries
         )
 
+    def settles_message(self, line_id: int, index: int) -> bool:
+        """Return whether the commit will settle the message with this line id and index."""
+        if self._settled_messages is None:
+            self._settled_messages = {
+                (int(entry.queue_id), int(entry.index)) for entry in self.settled_entries()
+            }
+        return (line_id, index) in self._settled_messages
+
+    def settlements_changed(self) -> None:
+        """Note that deliveries were added to the settlements, removed or replaced."""
+        self._settled_messages = None
+
     def take_settlement(self, count_max: int) -> BufferedSettlement:
         """Remove and return up to `count_max` deliveries of the first settlement."""
+        self.settlements_changed()
         first = self.settlements[0]
         if len(first.entries) <= count_max:
             return self.settlements.popleft()
@@ -185,6 +202,7 @@ class Transaction:
 
     def take_settled_entries(self) -> list[QueueEntry]:
         """Remove all settlements and return their deliveries, without copying the first list."""
+        self.settlements_changed()
         entries = self.settlements.popleft().entries if self.settlements else []
         while self.settlements:
             entries.extend(self.settlements.popleft().entries)

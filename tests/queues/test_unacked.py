@@ -84,7 +84,7 @@ class UnackedModel:
             self._settle(found)
         elif action == "replace":
             # After a leader change, the tag refers to a different entry.
-            entry = make_entry(self.queue, tag, tag=tag)
+            entry = make_entry(self.queue, 10**6 + tag, tag=tag)
             entry.outstanding = True
             self.unacked.replace({tag: entry})
             if tag in self.model:
@@ -126,6 +126,8 @@ class UnackedModel:
         assert self.unacked.count == len(self.model)
         assert all(entry.outstanding for entry in self.model.values())
         assert not any(entry.outstanding for entry in self.taken)
+        assert all(self.unacked.has_message(each.queue_id, each.index) for each in entries)
+        assert not any(self.unacked.has_message(each.queue_id, each.index) for each in self.taken)
 
     def _settle(self, entries: list[QueueEntry]) -> None:
         """Remove settled entries from the model, and assert that the list is compacted."""

@@ -1,5 +1,7 @@
 """In the mode `until-finished`, a message holds its id for as long as it is in the queue."""
 
+import sys
+
 import pytest
 from pamqp import commands
 
@@ -16,6 +18,7 @@ ON = {"x-message-deduplication": True}
 UNIQUE = {**ON, MODE: "until-finished"}
 RETRIES = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 10**7}
 LINK_ID = {"x-link-id": bytearray(b"\x01" + b"a" * 16)}
+SEARCHING_FILES = ("successors.py", "transaction_buffer.py", "unacked.py")
 
 
 def declare(node, arguments=UNIQUE, **more):
@@ -211,6 +214,39 @@ def test_a_worker_can_republish_its_job_once_before_acknowledging_it(node, is_tr
         ch.call(commands.Tx.Commit(), commands.Tx.CommitOk)
     assert accepts(node, "a") == []
     assert node.channel().get_bodies("q") == [b"next"]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_republishing_many_held_jobs_takes_linear_work(is_transactional):
+    def lines_run(count):
+        node = MemoryNode()
+        ch = declare(node)
+        fill(ch, *range(count))
+        tags = [ch.must_get("q").tag for _ in range(count)]
+        if is_transactional:
+            ch.call(commands.Tx.Select(), commands.Tx.SelectOk)
+        lines = 0
+
+        def trace(frame, event, _):
+            nonlocal lines
+            lines += 1
+            return trace if frame.f_code.co_filename.endswith(SEARCHING_FILES) else None
+
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            for number in range(count):
+                publish(ch, number, b"next")
+            ch.ack(tags[-1], multiple=True)
+            if is_transactional:
+                ch.call(commands.Tx.Commit(), commands.Tx.CommitOk)
+        finally:
+            sys.settrace(previous)
+        assert node.queue("q").ready_count() == count
+        return lines
+
+    assert lines_run(400) < 4.4 * lines_run(100)
 
 
 def test_the_other_channels_of_a_workers_connection_are_ordinary_publishers(node):
