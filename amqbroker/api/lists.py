@@ -163,7 +163,7 @@ async def sort_and_paginate(
 
 
 async def free_items(pace: Pacer, document: object) -> None:
-    """Empty a long list of encoded items in time slices, once its response has been built."""
+    """Free a long list of encoded items in time slices. This empties the list."""
     if isinstance(document, list) and len(document) > PAGE_SIZE_MAX and type(document[0]) is Raw:
         await pace.collect(None for _ in _drain(document))
 

@@ -29,8 +29,8 @@ SURVIVORS_MAX: Final = 10_000
 # runs after this much busy time, and its survivors are frozen if it took this much CPU time.
 BUSY_S_PER_COLLECTION: Final = 0.04
 SLOW_COLLECTION_S: Final = 0.002
-# Survivors that are not frozen are examined again, so the next collection waits for at least this
-# multiple of the last one's duration.
+# The minimum interval after a collection that froze nothing, as a multiple of its duration. This
+# limits the cost of examining the same survivors repeatedly.
 COST_RATIO: Final = 100
 # The time that the event loop must have been busy before the young objects are counted again.
 BUSY_S_PER_COUNT: Final = 0.02
@@ -89,7 +89,7 @@ class Collector:
         return True
 
     def _collect(self) -> None:
-        """Collect all objects that are not frozen, and decide when to do so again."""
+        """Collect all objects that are not frozen, and set the interval until the next run."""
         started_at = time.thread_time()
         gc.collect(OLDEST)
         took_s = time.thread_time() - started_at

@@ -184,7 +184,7 @@ class Parking:
     def _poll(self) -> None:
         self._collect_events(EVENTS_PER_POLL)
         if len(self._hung_up) > CALLS_PER_ROUND:
-            # Otherwise the event loop's next poll would find the sockets of two rounds.
+            # Running a round now would return two rounds of sockets before the next poll.
             self._schedule_round()
         elif not self._is_round_scheduled:
             self._run_round()
@@ -305,8 +305,7 @@ class Epoll:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, on_ready: Callable[[], None]) -> None:
         self._loop = loop
-        # The type stubs define epoll only on Linux.
-        epoll = getattr(select, "epoll")  # noqa: B009
+        epoll = getattr(select, "epoll")  # noqa: B009 - the type stubs define it only on Linux
         self._epoll = epoll()
         # The event loop's own epoll set, if the loop is uvloop.
         backend = getattr(loop, "_get_backend_id", None)
@@ -324,8 +323,9 @@ class Epoll:
     def evict_from_loop(self, descriptor: int) -> None:
         """Make uvloop remove a paused socket that has no pending output from its own epoll set.
 
-        It does so only at the socket's next event. The first input on thousands of parked sockets
-        would therefore delay all active ones. An idle socket is writable, which causes that event.
+        uvloop unregisters a paused socket lazily, at its next event. If thousands of parked sockets
+        got input at once, their events would delay the active sockets. Registering an idle socket
+        for EPOLLOUT triggers that event immediately.
         """
         if self._loop_epoll is not None:
             # The loop may not have registered the socket yet.

@@ -175,7 +175,7 @@ class Transaction:
         return (line_id, index) in self._settled_messages
 
     def settlements_changed(self) -> None:
-        """Note that deliveries were added to the settlements, removed or replaced."""
+        """Invalidate the cache of `settles_message`. Call this whenever the settlements change."""
         self._settled_messages = None
 
     def take_settlement(self, count_max: int) -> BufferedSettlement:
