@@ -79,6 +79,7 @@ from amqbroker.server.oauth.service import enable_tokens
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.server.runner import Runner
 from amqbroker.server.service_manager import notify_ready
+from amqbroker.server.shutdown import CLOSE_TIMEOUT_S, stop_serving
 from amqbroker.server.stalled import StallDetector
 from amqbroker.server.tasks import start
 from amqbroker.server.traces.service import export_tasks
@@ -87,9 +88,6 @@ from amqbroker.store.files import DataDirectory, open_data_directory
 
 __all__ = ["StartConfigError", "StartError", "run", "serve"]
 
-# The time that clients have to reply to connection.close at shutdown.
-CLOSE_TIMEOUT_S: Final = 3.0
-DRAIN_TIMEOUT_S: Final = 10.0
 # The file descriptors that a broker needs without any connections, plus a margin.
 FILES_MIN: Final = 32
 # OPEN_MAX on macOS. It is the fallback soft limit, because macOS may reject the hard limit's value.
@@ -433,24 +431,6 @@ async def close_admin_interfaces(http: HttpListeners, control: ControlServer) ->
     """Close the HTTP API and the control socket."""
     await http.close()
     await control.close()
-
-
-async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: float) -> None:
-    """Close the listeners, close all connections with code 320, and flush the journal."""
-    listeners.close()
-    # Links wait for their outstanding confirms, so that a restart duplicates no message.
-    runner.administer(lambda _: runner.node.relay.shut_down())
-    with anyio.move_on_after(close_timeout_s):
-        while runner.node.relay.has_links():
-            await runner.wait_turn()
-    runner.node.shut_down("shutdown", runner.now)
-    runner.end_turn()
-    with anyio.move_on_after(close_timeout_s):
-        await runner.wait_all_closed()
-    for connection in list(runner.connections.values()):
-        connection.abort()
-    with anyio.move_on_after(DRAIN_TIMEOUT_S):
-        await runner.stop()
 
 
 def report_ready(listeners: Listeners, seconds: float, data_dir: str) -> None:

@@ -34,7 +34,7 @@ def seconds_since_activity(transport: asyncio.Transport) -> float:
     if not info:
         return 0.0
     received_ms, acknowledged_ms = struct.unpack_from("=II", info, LAST_RECEIVED_OFFSET)
-    if _unread_bytes(transport) >= UNREAD_BYTES_THRESHOLD:
+    if _buffered_bytes(transport, termios.FIONREAD) >= UNREAD_BYTES_THRESHOLD:
         received_ms = min(received_ms, acknowledged_ms)
     return float(received_ms) / 1000
 
@@ -58,6 +58,15 @@ def has_unsent_output(transport: asyncio.Transport) -> bool:
     return not poll.poll(0)
 
 
+def is_quiet(transport: asyncio.Transport, seconds: float) -> bool:
+    """Return whether the peer has acknowledged all output, and has sent nothing for this long."""
+    return (
+        seconds_since_activity(transport) >= seconds
+        and not has_unsent_output(transport)
+        and _buffered_bytes(transport, termios.TIOCOUTQ) == 0
+    )
+
+
 def _tcp_info(transport: asyncio.Transport) -> bytes:
     info = b""
     if sys.platform == "linux":
@@ -67,6 +76,7 @@ def _tcp_info(transport: asyncio.Transport) -> bytes:
     return info if len(info) == INFO_SIZE else b""
 
 
-def _unread_bytes(transport: asyncio.Transport) -> int:
-    count = fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.FIONREAD, bytes(4))
+def _buffered_bytes(transport: asyncio.Transport, request: int) -> int:
+    """Return the size of the unread input (FIONREAD) or the unacknowledged output (TIOCOUTQ)."""
+    count = fcntl.ioctl(transport.get_extra_info("socket").fileno(), request, bytes(4))
     return int.from_bytes(count, sys.byteorder)

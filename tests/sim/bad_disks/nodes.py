@@ -138,7 +138,7 @@ class DiskNode(ClusterNode):
         )
 
     def shut_down(self):
-        """Stop the process in an orderly way, as `stop_serving` in server/startup.py does."""
+        """Stop the process in an orderly way, as `stop_serving` in server/shutdown.py does."""
         if self.is_up:
             self.is_serving, self._is_stopping = False, True
             self.node.shut_down("shutdown", self.now)

@@ -1,0 +1,68 @@
+"""The last steps of a clean shutdown: closes links and connections, and flushes the journal."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import anyio
+import anyio.lowlevel
+
+from amqbroker.server.connection import Connection
+from amqbroker.server.listeners import Listeners
+from amqbroker.server.runner import Runner
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND
+from amqbroker.server.tcp_info import is_quiet
+from amqbroker.sessions.client import RUNNING
+
+# The time that clients have to reply to connection.close.
+CLOSE_TIMEOUT_S: Final = 3.0
+# A client that has received all its output and has been silent for this long is not waited for.
+# Blocking client libraries read an idle connection only when the application next uses it.
+IDLE_S: Final = 0.5
+FLUSH_TIMEOUT_S: Final = 10.0
+
+
+async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: float) -> None:
+    """Close the listeners, close all connections with code 320, and flush the journal."""
+    listeners.close()
+    # Links wait for their outstanding confirms, so that a restart duplicates no message.
+    runner.administer(lambda _: runner.node.relay.shut_down())
+    with anyio.move_on_after(close_timeout_s):
+        while runner.node.relay.has_links():
+            await runner.wait_turn()
+    runner.node.shut_down("shutdown", runner.now)
+    runner.end_turn()
+    with anyio.move_on_after(close_timeout_s):
+        await _wait_for_active_clients(runner)
+    for connection in list(runner.connections.values()):
+        connection.abort()
+    with anyio.move_on_after(FLUSH_TIMEOUT_S):
+        await runner.stop()
+
+
+async def _wait_for_active_clients(runner: Runner) -> None:
+    """Wait until every client has disconnected or is idle."""
+    while True:
+        with anyio.move_on_after(IDLE_S):
+            await runner.wait_all_closed()
+        if await _are_all_idle(runner):
+            return
+
+
+async def _are_all_idle(runner: Runner) -> bool:
+    for index, connection in enumerate(list(runner.connections.values()), 1):
+        if index % CALLS_PER_ROUND == 0:
+            await anyio.lowlevel.checkpoint()
+        if not _is_idle(runner, connection):
+            return False
+    return True
+
+
+def _is_idle(runner: Runner, connection: Connection) -> bool:
+    """Return whether the client can still read why it was closed if its socket is closed now."""
+    client = runner.node.broker.clients.get(connection.id)
+    transport = connection.transport()
+    if client is None or transport is None:
+        # The socket is closing, and may still have output.
+        return connection.id not in runner.connections
+    return client.state != RUNNING and is_quiet(transport, IDLE_S)
