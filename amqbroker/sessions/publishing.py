@@ -62,6 +62,8 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 NO_ROUTE_TEXT: Final = b"NO_ROUTE"
+# The work of finding, checking and storing a message's deduplication id. A publish counts as 1.
+DEDUPLICATION_WORK: Final = 12
 
 
 def publish(channel: Channel, message: Message) -> None:
@@ -129,12 +131,15 @@ def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64)
     for queue in queues:
         if queue.deleted:
             continue
+        cache = queue.deduplication
+        if cache is not None:
+            client.broker.turn.add_work(DEDUPLICATION_WORK)
         if queue.role != SOLE_REPLICA:
             queue_position = remote_sessions.publish(channel, queue, message, flags)
-        elif queue.deduplication is None:
+        elif cache is None:
             queue_position = queue.publish(message, client.id, flags)
         else:
-            successor = successor_flag(channel, queue.deduplication, message)
+            successor = successor_flag(channel, cache, message)
             queue_position = queue.publish(message, client.id, flags | successor)
         if queue_position > position:
             position = queue_position

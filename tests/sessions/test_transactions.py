@@ -266,3 +266,20 @@ def test_a_settlement_of_many_deliveries_is_buffered_over_several_turns(node, ch
     assert (channel.transaction.settled_count(), channel.unacked.count) == (count, 1)
     ch.send(end())
     assert node.queue("q").unacked_count == (1 if end is Tx.Commit else count + 1)
+
+
+def test_deduplication_counts_against_the_turn_budget_of_a_commit(node, ch):
+    count = 100
+    ch.declare_queue("q", arguments={"x-message-deduplication": True})
+    _select(ch)
+    for number in range(count):
+        ch.publish(key="q", headers={"x-deduplication-header": number})
+    node.broker.turn.work_max = 8 * count
+    node.paused = True
+    ch.send(Tx.Commit())
+    node.hand_over()
+    assert 0 < node.queue("q").ready_count() < count
+    node.paused = False
+    node.run()
+    ch.expect(Tx.CommitOk)
+    assert node.queue("q").ready_count() == count
