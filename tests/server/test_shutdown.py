@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import sys
 
 import pytest
@@ -36,16 +37,17 @@ def test_an_idle_client_is_not_waited_for_and_can_still_read_the_reason():
 
 
 def test_a_client_is_waited_for_until_it_has_received_its_output(monkeypatch):
-    # More bytes than the socket buffers of both sides can hold.
-    bodies = [bytes(1_000_000)] * 20
     checks = []
     is_quiet = shutdown.is_quiet
     monkeypatch.setattr(shutdown, "is_quiet", lambda *given: checks.append(0) or is_quiet(*given))
     with broker() as running:
         slow = connect(running).open_channel()
         slow.declare_queue("q")
-        slow.fill("q", *bodies)
-        slow.call(Basic.Consume(queue="q"), Basic.ConsumeOk)
+        slow.fill("q", bytes(1_000_000))
+        sock = slow.peer.transport._socket
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+        slow.send(Basic.Get(queue="q"))
+        assert sock.recv(1, socket.MSG_PEEK)
         running._require_thread().begin_stop()
         wait_until(lambda: len(checks) > 10, "the silent client has been checked repeatedly")
         assert slow.peer.expect(Connection.Close).reply_code == 320
