@@ -11,6 +11,7 @@ import asyncio
 import logging
 import socket
 import ssl
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, final
@@ -121,6 +122,9 @@ class Session:
             logger=logger,
         )
         self.client.add_listener(notify)
+        # The client has reference cycles, which only a full collection would free in an old session
+        # (server/garbage.py).
+        weakref.finalize(self, vars(self.client).clear).atexit = False
 
     async def connect(self, login: str) -> None:
         """Connect, and authenticate if `login` (`user:password`) is set. On failure, raise the
@@ -167,6 +171,8 @@ class Session:
         with suppress(Exception):
             self.client.stop()
             self.client.close()
+        # Its traceback refers to this session and to the client's connection.
+        self._errors.last_error = ConnectionError("the session has ended")
 
 
 def _threadsafe_resolver(

@@ -1,7 +1,9 @@
 """Sessions with ZooKeeper servers that respond with garbage, late or not at all."""
 
 import asyncio
+import gc
 import struct
+import weakref
 from contextlib import asynccontextmanager
 
 import pytest
@@ -110,6 +112,27 @@ def test_the_client_reconnects_at_once_after_the_server_disconnects():
             assert await coordinator.read() == FOUND
 
     asyncio.run(test())
+
+
+def test_a_lost_session_is_freed_without_a_garbage_collection():
+    async def test():
+        async with serving(GOOD, GOOD) as (address, writers), opened(address) as coordinator:
+            assert await coordinator.read() == FOUND
+            client = coordinator._session.client
+            parts = [weakref.ref(each) for each in (client, client._connection, client.handler)]
+            writers[0].transport.abort()
+            while client.connected:  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+            del client
+            assert await coordinator.read() == FOUND
+            while any(part() for part in parts):  # noqa: ASYNC110
+                await asyncio.sleep(0.005)
+
+    gc.disable()
+    try:
+        asyncio.run(test())
+    finally:
+        gc.enable()
 
 
 def test_a_cancelled_read_does_not_affect_the_next_read():
