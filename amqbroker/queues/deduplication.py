@@ -33,12 +33,12 @@ from amqbroker.queues.id_records import (
     DIGEST_OFFSET,
     GUARDED,
     INDEX_OFFSET,
-    PRIORITY_OFFSET,
     RECORD_BYTES,
     SHARD_COUNT,
     UNTIL_FINISHED,
     memory_of,
     new_shards,
+    record_offsets,
     shrink,
     split_records,
     with_deadline,
@@ -57,8 +57,7 @@ from amqbroker.queues.message_ids import (
     read_id,
 )
 from amqbroker.queues.unfinished import UnfinishedIds, reserve_indexes
-from amqbroker.store.line_ids import slot_of
-from amqbroker.store.ranges import Ranges, difference
+from amqbroker.store.ranges import Ranges, difference, ranges_of
 from amqbroker.timers import Timer, TimerTarget
 
 if TYPE_CHECKING:
@@ -118,6 +117,7 @@ class DeduplicationCache(TimerTarget):
         "_header_names",
         "_is_link_id",
         "_is_write_scheduled",
+        "_leader_entries",
         "_log",
         "_next_duplicate_log_at",
         "_next_index",
@@ -153,6 +153,8 @@ class DeduplicationCache(TimerTarget):
         self._old_deadlines: list[dict[bytes, int]] = []
         self._old_entries: deque[Entry] = deque()
         self._old_record_offset: i64 = 0
+        # The indexes of the log entries that have arrived from that leader so far.
+        self._leader_entries: set[int] = set()
         self._next_index: i64 = 0
         # The number of entries appended since the last merge.
         self._unmerged_count: i64 = 0
@@ -587,8 +589,8 @@ class DeduplicationCache(TimerTarget):
 
     def _evict_batch(self) -> None:
         """Evict a batch of the oldest ids that have expired or exceed the size limit."""
-        if self.unfinished is not None and self._old_deadlines:
-            # The mirror has two sets of records, and is about to discard one.
+        if self._leader_entries or (self.unfinished is not None and self._old_deadlines):
+            # The mirror is about to reorder its records, or to discard one of two sets.
             self._set_timer(UNFINISHED_EVICTION_INTERVAL_S)
             return
         wall_ms = self._queue.turn.wall_ms()
@@ -667,10 +669,10 @@ class DeduplicationCache(TimerTarget):
         priority are considered.
         """
         self.write()
-        wanted = _ranges_of(ranges)
+        wanted = ranges_of(ranges)
         cached = Ranges()
         for entry in self._entries:
-            for offset in _record_offsets(entry.message.body, priority, wanted):
+            for offset in record_offsets(entry.message.body, priority, wanted):
                 index = read_i64_be(entry.message.body, offset + INDEX_OFFSET)
                 cached.add(index, index)
         return difference(wanted.items(), cached.items())
@@ -687,7 +689,7 @@ class DeduplicationCache(TimerTarget):
         on a full disk does not include it.
         """
         self.write()
-        wanted = _ranges_of(ranges)
+        wanted = ranges_of(ranges)
         indexes: list[int] = []
         digests: dict[bytes, bool] = {}
         # The affected entries, each with its surviving records.
@@ -696,7 +698,7 @@ class DeduplicationCache(TimerTarget):
         start = self._oldest_record_offset
         for entry in self._entries:
             body = entry.message.body
-            offsets = dict.fromkeys(_record_offsets(body, priority, wanted), True)
+            offsets = dict.fromkeys(record_offsets(body, priority, wanted), True)
             if offsets:
                 for offset in offsets:
                     indexes.append(read_i64_be(body, offset + INDEX_OFFSET))
@@ -793,12 +795,46 @@ class DeduplicationCache(TimerTarget):
             self._settle(entry)
         self._old_entries = deque()
         self._old_deadlines = []
+        if self._leader_entries:
+            self._move_own_entries_last()
+            self._leader_entries = set()
+            self._schedule_write()
+
+    def _move_own_entries_last(self) -> None:
+        """Restore the order of eviction. A catch-up sends the missing messages first, so their ids
+        precede the leader's in the log, although they are the newest.
+        """
+        self._write_pending()
+        entries, start = self._entries, self._oldest_record_offset
+        self._entries = deque([entry for entry in entries if entry.index in self._leader_entries])
+        self._oldest_record_offset = 0
+        for entry in entries:
+            if entry.index not in self._leader_entries:
+                self._replace([entry], self._without_superseded(entry.message.body[start:]))
+            start = 0
+        self._unmerged_count = 0
+
+    def _without_superseded(self, records: bytes) -> bytes:
+        """Return the records that may move to the end of the log, where recovery gives them
+        precedence over the other records of their ids.
+        """
+        unfinished = self.unfinished
+        if unfinished is None:
+            return records
+        current: list[bytes] = []
+        for record in split_records(records):
+            if self._is_current(record):
+                current.append(record)
+            elif not unfinished.is_in_queue(record):
+                unfinished.forget(record)
+        return b"".join(current)
 
     def abort_sync(self) -> None:
         """Restore the ids that `begin_sync` set aside, because the leader failed before sending its
         complete cache. The ids received so far are kept too.
         """
         if self._old_deadlines:
+            self._leader_entries = set()
             self._old_entries.extend(self._entries)
             self._entries = self._old_entries
             self._oldest_record_offset = self._old_record_offset
@@ -812,6 +848,7 @@ class DeduplicationCache(TimerTarget):
 
     def add_records(self, records: bytes) -> None:
         """Add records received from the leader."""
+        self._write_pending()
         wall_ms = self._queue.turn.wall_ms()
         for record in split_records(records):
             deadline = read_i64_be(record, 0)
@@ -835,27 +872,10 @@ class DeduplicationCache(TimerTarget):
                 self._load_digest(record[DIGEST_OFFSET:], deadline)
                 self._pending_persistent.write(record)
                 self._schedule_write()
+        has_deadlines = self.unfinished is None or self._queue.rules.has_link_ids
+        if self._old_deadlines and has_deadlines and len(self._pending_persistent) > 0:
+            # They get an entry of their own, which is not merged with the mirror's records.
+            self._leader_entries.add(self._next_index)
+            self._write_pending()
+            self._unmerged_count = 0
         self._trust_loaded_deadlines(is_from_peer=True)
-
-
-def _ranges_of(ranges: list[tuple[int, int]]) -> Ranges:
-    result = Ranges()
-    for first, last in ranges:
-        result.add(first, last)
-    return result
-
-
-def _record_offsets(records: bytes, priority: i64, indexes: Ranges) -> list[int]:
-    """Return the offsets of the records with this priority and these indexes."""
-    offsets: list[int] = []
-    if indexes.total == 0:
-        return offsets
-    lowest = indexes.first()
-    offset: i64 = 0
-    while offset < len(records):
-        index = read_i64_be(records, offset + INDEX_OFFSET)
-        is_wanted = index >= lowest and i64(records[offset + PRIORITY_OFFSET]) == slot_of(priority)
-        if is_wanted and indexes.contains(index):
-            offsets.append(offset)
-        offset += RECORD_BYTES
-    return offsets

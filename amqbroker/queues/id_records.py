@@ -16,6 +16,7 @@ from librt.strings import BytesWriter, read_i64_be, write_i64_be
 from mypy_extensions import i64
 
 from amqbroker.store.line_ids import slot_of
+from amqbroker.store.ranges import Ranges
 
 INDEX_OFFSET: Final = 8
 PRIORITY_OFFSET: Final = 16
@@ -48,6 +49,22 @@ def write_record(out: BytesWriter, deadline: i64, index: i64, priority: i64, dig
 def split_records(records: bytes) -> list[bytes]:
     """Return the individual records."""
     return [records[at : at + RECORD_BYTES] for at in range(0, len(records), RECORD_BYTES)]
+
+
+def record_offsets(records: bytes, priority: i64, indexes: Ranges) -> list[int]:
+    """Return the offsets of the records with this priority and these indexes."""
+    offsets: list[int] = []
+    if indexes.total == 0:
+        return offsets
+    lowest = indexes.first()
+    offset: i64 = 0
+    while offset < len(records):
+        index = read_i64_be(records, offset + INDEX_OFFSET)
+        is_wanted = index >= lowest and i64(records[offset + PRIORITY_OFFSET]) == slot_of(priority)
+        if is_wanted and indexes.contains(index):
+            offsets.append(offset)
+        offset += RECORD_BYTES
+    return offsets
 
 
 def with_deadline(record: bytes, deadline: i64) -> bytes:

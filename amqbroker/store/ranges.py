@@ -211,3 +211,11 @@ def difference(
         if start <= last:
             found.append((start, last))
     return found
+
+
+def ranges_of(pairs: list[tuple[int, int]]) -> Ranges:
+    """Return the set of the numbers in these (first, last) pairs."""
+    result = Ranges()
+    for first, last in pairs:
+        result.add(first, last)
+    return result

@@ -10,6 +10,7 @@ from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.succession import Succession
 from amqbroker.cluster.transport import protocol
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.id_records import message_key_of, split_records
 from amqbroker.queues.replica import attach
 from amqbroker.store.journal import RELIEF_POSITION
 from tests.support.admin.memory_command import Command
@@ -324,3 +325,48 @@ def test_a_mirror_forgets_the_deduplication_ids_of_the_messages_that_it_discards
     assert (indexes(cluster, "c"), mirror.deduplication.count()) == ([(0, 0)], 1)
     cluster.advance(1.0)
     assert not _is_settling(mirror)
+
+
+def return_mirror_that_missed_a_message(cluster, **arguments):
+    """Publish 1 to 3, and 10 s later 4 while a mirror is down. Restart and return that mirror."""
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE | arguments)
+    cluster.advance(1.0)
+    leader = queue(cluster, "a").leader
+    away = next(name for name in "cba" if name != leader)
+    confirmed(cluster, leader, 1, 2, 3)
+    cluster.nodes[away].stop()
+    cluster.advance(10.0)
+    confirmed(cluster, leader, 4)
+    cluster.nodes[away].start()
+    cluster.advance(8.0)
+    return away
+
+
+def test_the_ids_that_a_mirror_gets_from_its_leader_expire_on_time(cluster):
+    return_mirror_that_missed_a_message(cluster, **{"x-cache-ttl": 30_000})
+    assert id_counts(cluster) == [4, 4, 4]
+    cluster.advance(14.0)
+    assert id_counts(cluster) == [1, 1, 1]
+
+
+def digests(cluster, node):
+    return {each for shard in queue(cluster, node).deduplication._deadlines for each in shard}
+
+
+@pytest.mark.parametrize("has_link_ids", [False, True])
+def test_a_mirror_stores_the_ids_of_a_catch_up_in_the_order_of_their_messages(
+    cluster, has_link_ids
+):
+    mode = {"x-link-ids": True, "x-deduplication-mode": "until-finished"} if has_link_ids else {}
+    mirror = return_mirror_that_missed_a_message(cluster, **mode)
+    log = sorted(queue(cluster, mirror).deduplication.entries(), key=lambda entry: entry.index)
+    keys = [message_key_of(each) for entry in log for each in split_records(entry.message.body)]
+    assert len(set(keys)) == 4
+    assert keys == sorted(keys)
+
+
+def test_a_mirror_with_a_full_cache_evicts_the_oldest_id_after_a_catch_up(cluster):
+    mirror = return_mirror_that_missed_a_message(cluster, **{"x-cache-size": 4})
+    leader = queue(cluster, mirror).leader
+    confirmed(cluster, leader, 5)
+    assert digests(cluster, mirror) == digests(cluster, leader)

@@ -7,7 +7,9 @@ from collections import Counter
 
 from pamqp.commands import Basic, Confirm
 
+from amqbroker.queues.id_records import message_key_of, split_records
 from tests.sim.transactions import Caller, Part
+from tests.support.cluster.access import queue
 from tests.support.peer import Peer
 
 ONCE = {"x-message-deduplication": True}
@@ -76,24 +78,33 @@ class Republishing(Part):
     def clients(self):
         return self.publishers
 
+    def _check_eviction_order(self):
+        """Every replica must evict the ids in the order of their messages."""
+        for node in self.cluster.up():
+            cache = queue(self.cluster, node.name, "once").deduplication
+            records = [each for chunk in cache.records() for each in split_records(chunk)]
+            keys = [message_key_of(each) for each in records if cache._is_current(each)]
+            assert keys == sorted(keys), f"node {node.name} would evict newer ids first"
+
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
             # Unreplicated queues are lost with their node.
             return
+        self._check_eviction_order()
         channel.confirm()
         left = [
             (publisher.queue, body)
             for publisher in self.publishers
             for body in [*publisher.waiting.values(), *publisher.left]
         ]
-        for queue, body in left:
+        for name, body in left:
             headers = {"x-deduplication-header": body.decode()}
             properties = Basic.Properties(delivery_mode=2, headers=headers)
-            channel.publish(body, key=queue, properties=properties)
+            channel.publish(body, key=name, properties=properties)
         if left:
             channel.expect_confirms(len(left))
         for name in self.queues:
-            wanted = {*self.confirmed[name], *(body for queue, body in left if queue == name)}
+            wanted = {*self.confirmed[name], *(body for target, body in left if target == name)}
             found = Counter(channel.get_bodies(name))
             twice = sorted(body for body, count in found.items() if count > 1)
             assert not twice, f"twice in '{name}': {twice}"
