@@ -514,6 +514,7 @@ class DeduplicationCache(TimerTarget):
 
     def clear(self) -> None:
         """Remove all ids."""
+        self._leader_entries = set()
         self.abort_sync()
         self._cancel_timer()
         for entry in self._entries:
@@ -795,24 +796,26 @@ class DeduplicationCache(TimerTarget):
             self._settle(entry)
         self._old_entries = deque()
         self._old_deadlines = []
-        if self._leader_entries:
-            self._move_own_entries_last()
-            self._leader_entries = set()
-            self._schedule_write()
+        self._move_own_entries_last()
 
     def _move_own_entries_last(self) -> None:
         """Restore the order of eviction. A catch-up sends the missing messages first, so their ids
         precede the leader's in the log, although they are the newest.
         """
+        received = self._leader_entries
+        if not received:
+            return
+        self._leader_entries = set()
         self._write_pending()
         entries, start = self._entries, self._oldest_record_offset
-        self._entries = deque([entry for entry in entries if entry.index in self._leader_entries])
+        self._entries = deque([entry for entry in entries if entry.index in received])
         self._oldest_record_offset = 0
         for entry in entries:
-            if entry.index not in self._leader_entries:
+            if entry.index not in received:
                 self._replace([entry], self._without_superseded(entry.message.body[start:]))
             start = 0
         self._unmerged_count = 0
+        self._schedule_write()
 
     def _without_superseded(self, records: bytes) -> bytes:
         """Return the records that may move to the end of the log, where recovery gives them
@@ -834,7 +837,7 @@ class DeduplicationCache(TimerTarget):
         complete cache. The ids received so far are kept too.
         """
         if self._old_deadlines:
-            self._leader_entries = set()
+            self._move_own_entries_last()
             self._old_entries.extend(self._entries)
             self._entries = self._old_entries
             self._oldest_record_offset = self._old_record_offset
@@ -849,6 +852,7 @@ class DeduplicationCache(TimerTarget):
     def add_records(self, records: bytes) -> None:
         """Add records received from the leader."""
         self._write_pending()
+        are_older = bool(self._leader_entries) or self._lacks_only_older_ids()
         wall_ms = self._queue.turn.wall_ms()
         for record in split_records(records):
             deadline = read_i64_be(record, 0)
@@ -872,10 +876,15 @@ class DeduplicationCache(TimerTarget):
                 self._load_digest(record[DIGEST_OFFSET:], deadline)
                 self._pending_persistent.write(record)
                 self._schedule_write()
-        has_deadlines = self.unfinished is None or self._queue.rules.has_link_ids
-        if self._old_deadlines and has_deadlines and len(self._pending_persistent) > 0:
+        if are_older and len(self._pending_persistent) > 0:
             # They get an entry of their own, which is not merged with the mirror's records.
             self._leader_entries.add(self._next_index)
             self._write_pending()
             self._unmerged_count = 0
         self._trust_loaded_deadlines(is_from_peer=True)
+
+    def _lacks_only_older_ids(self) -> bool:
+        """Return whether this is a catch-up in which no id with a deadline has been evicted yet."""
+        rules = self._queue.rules
+        has_deadlines = self.unfinished is None or rules.has_link_ids
+        return bool(self._old_deadlines) and has_deadlines and self.count() < rules.cache_size

@@ -370,3 +370,8 @@ def test_a_mirror_with_a_full_cache_evicts_the_oldest_id_after_a_catch_up(cluste
     leader = queue(cluster, mirror).leader
     confirmed(cluster, leader, 5)
     assert digests(cluster, mirror) == digests(cluster, leader)
+
+
+def test_a_mirror_that_catches_up_on_more_messages_than_its_cache_holds_keeps_the_newest(cluster):
+    mirror = return_mirror_that_missed_a_message(cluster, **{"x-cache-size": 1})
+    assert digests(cluster, mirror) == digests(cluster, queue(cluster, mirror).leader)

@@ -4,15 +4,19 @@ The queues deduplicate, so exactly one copy of each message must remain.
 """
 
 from collections import Counter
+from itertools import accumulate
 
+from librt.strings import read_i64_be
 from pamqp.commands import Basic, Confirm
 
-from amqbroker.queues.id_records import message_key_of, split_records
+from amqbroker.queues.id_records import split_records
 from tests.sim.transactions import Caller, Part
 from tests.support.cluster.access import queue
 from tests.support.peer import Peer
 
 ONCE = {"x-message-deduplication": True}
+# Each replica stamps an id when it receives the message, so two replicas can differ slightly.
+SKEW_MS = 2000
 
 
 class Publisher(Caller):
@@ -79,12 +83,13 @@ class Republishing(Part):
         return self.publishers
 
     def _check_eviction_order(self):
-        """Every replica must evict the ids in the order of their messages."""
+        """Every replica must evict the oldest ids first."""
         for node in self.cluster.up():
             cache = queue(self.cluster, node.name, "once").deduplication
             records = [each for chunk in cache.records() for each in split_records(chunk)]
-            keys = [message_key_of(each) for each in records if cache._is_current(each)]
-            assert keys == sorted(keys), f"node {node.name} would evict newer ids first"
+            deadlines = [read_i64_be(each, 0) for each in records if cache._is_current(each)]
+            for latest, deadline in zip(accumulate(deadlines, max), deadlines, strict=True):
+                assert latest - deadline <= SKEW_MS, f"{node.name} would evict newer ids first"
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
