@@ -335,6 +335,11 @@ def _keep_ids(patch):
     patch(deduplication.DeduplicationCache, "ranges_without_ids", lambda self, priority, ranges: [])
 
 
+def _evict_newest_ids(patch):
+    """A mirror leaves the ids of a catch-up in the order in which it received them."""
+    patch(deduplication.DeduplicationCache, "_lacks_only_older_ids", lambda self: False)
+
+
 def _lead_without_ids(patch):
     """A mirror stores messages without recording their deduplication ids."""
     note = deduplication.DeduplicationCache.record
@@ -494,6 +499,7 @@ BREAKS = {
     "expire-anywhere": _expire_anywhere,
     "hand-over-early": _hand_over_early,
     "keep-ids": _keep_ids,
+    "evict-newest-ids": _evict_newest_ids,
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
     "rate-refills": _refill_on_change,
@@ -525,6 +531,7 @@ PARTS = {
     "forget-settings": "changed-queues",
     "expire-anywhere": "changed-queues",
     "keep-ids": "republishing",
+    "evict-newest-ids": "republishing",
     "lead-without-ids": "republishing",
     "two-of-a-key": "groups",
     "drop-unroutable": "dead-letters",

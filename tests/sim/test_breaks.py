@@ -39,6 +39,7 @@ SEEDS = {
     "expire-anywhere": 306,
     "hand-over-early": 59,
     "keep-ids": 227,
+    "evict-newest-ids": 1,
     "lead-without-ids": 301,
     "two-of-a-key": 330,
     "rate-refills": 6,
