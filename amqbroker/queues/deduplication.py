@@ -786,6 +786,17 @@ class DeduplicationCache(TimerTarget):
         if self.unfinished is not None:
             self.unfinished.begin_sync()
 
+    def expect_complete_copy(self) -> None:
+        """Set the ids of the catch-up's messages aside too, because the leader's cache follows.
+
+        Only the leader knows when those messages were accepted, and whether it still has their ids.
+        """
+        if self._has_deadlines():
+            self.begin_sync()
+
+    def _has_deadlines(self) -> bool:
+        return self.unfinished is None or self._queue.rules.has_link_ids
+
     def finish_sync(self) -> None:
         """Discard the ids that `begin_sync` set aside, because the leader's complete cache has
         arrived.
@@ -799,8 +810,8 @@ class DeduplicationCache(TimerTarget):
         self._move_own_entries_last()
 
     def _move_own_entries_last(self) -> None:
-        """Restore the order of eviction. A catch-up sends the missing messages first, so their ids
-        precede the leader's in the log, although they are the newest.
+        """Restore the order of eviction. The ids of messages that arrived before or among the
+        leader's ids precede those in the log, although they are newer.
         """
         received = self._leader_entries
         if not received:
@@ -885,6 +896,5 @@ class DeduplicationCache(TimerTarget):
 
     def _lacks_only_older_ids(self) -> bool:
         """Return whether this is a catch-up in which no id with a deadline has been evicted yet."""
-        rules = self._queue.rules
-        has_deadlines = self.unfinished is None or rules.has_link_ids
-        return bool(self._old_deadlines) and has_deadlines and self.count() < rules.cache_size
+        is_syncing = bool(self._old_deadlines) and self._has_deadlines()
+        return is_syncing and self.count() < self._queue.rules.cache_size

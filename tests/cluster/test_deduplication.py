@@ -375,3 +375,30 @@ def test_a_mirror_with_a_full_cache_evicts_the_oldest_id_after_a_catch_up(cluste
 def test_a_mirror_that_catches_up_on_more_messages_than_its_cache_holds_keeps_the_newest(cluster):
     mirror = return_mirror_that_missed_a_message(cluster, **{"x-cache-size": 1})
     assert digests(cluster, mirror) == digests(cluster, queue(cluster, mirror).leader)
+
+
+def test_a_catch_up_keeps_the_order_of_ids_whose_messages_were_consumed_out_of_order(cluster):
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True, arguments=ONCE | {"x-cache-size": 3})
+    cluster.advance(1.0)
+    cluster.nodes["c"].stop()
+    cluster.advance(8.0)
+    ch = confirmed(cluster, "b", 1, 2, 3)
+    ch.ack([ch.must_get("q") for _ in range(3)][-1].tag)
+    cluster.nodes["c"].start()
+    cluster.advance(8.0)
+    confirmed(cluster, "b", 4)
+    assert digests(cluster, "c") == digests(cluster, "b")
+
+
+def test_a_catch_up_does_not_revive_the_expired_id_of_a_queued_message(cluster):
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE | {"x-cache-ttl": 20_000})
+    cluster.advance(1.0)
+    cluster.nodes["c"].stop()
+    cluster.advance(8.0)
+    confirmed(cluster, "b", 1)
+    cluster.advance(22.0)
+    cluster.nodes["c"].start()
+    cluster.advance(8.0)
+    assert queue(cluster, "c").line.log.stored_count() == 1
+    assert id_counts(cluster) == [0, 0, 0]

@@ -109,6 +109,12 @@ def pack_id_records(queue_id: i64, records: bytes) -> bytes:
     return packer.take()
 
 
+def announce_id_records(mirror: CatchUpTarget) -> None:
+    """Tell a mirror that a copy of all deduplication ids follows, as they are at this moment."""
+    body = pack_id_records(mirror.queue_id, b"") + pack_integers(1)
+    mirror.connection.send(protocol.DEDUPLICATION_IDS, body)
+
+
 class Transfer(ReadHandler):
     """An incremental transfer of missing data to one mirror."""
 

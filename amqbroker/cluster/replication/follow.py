@@ -2,8 +2,12 @@
 
 FOLLOW is repeated until it is answered, so several replies can be in flight. If the leader starts
 the mirror with the first one and then has to start again, the others are out of date: they lack the
-changes that the mirror has received meanwhile. A request therefore carries a *round*, the number of
-times that the leader has removed this mirror, and the reply repeats it.
+changes that the mirror has received meanwhile. A request therefore carries a *round*, which
+increases whenever the leader removes this mirror, and the reply repeats it.
+
+The leader uses only the first reply of a round. A mirror whose replica has changed since then, or
+that has stopped following, therefore refuses the rest of that round. Otherwise it would take the
+end of the leader's outdated catch-up as proof that it has all messages.
 """
 
 from __future__ import annotations
@@ -32,6 +36,21 @@ class FollowRequest:
         self.term = unpacker.number()
         self.round = unpacker.number() if unpacker.has_more() else NO_ROUND
         self.received_at = now
+
+    def repeats(self, earlier: FollowRequest | None) -> bool:
+        """Return whether this request belongs to the same round as an earlier one."""
+        return (
+            earlier is not None
+            and self.round != NO_ROUND
+            and (self.term, self.round) == (earlier.term, earlier.round)
+        )
+
+    def refusal(self) -> Packer:
+        """Return the body of a NOT_FOLLOWING that ends this round."""
+        packer = Packer()
+        packer.number(self.queue_id)
+        packer.number(self.round)
+        return packer
 
     def reply(self, queue: Queue) -> Packer:
         """Return the body of MIRROR_RANGES."""

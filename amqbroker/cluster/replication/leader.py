@@ -30,6 +30,7 @@ from amqbroker.cluster.replication.catch_up import (
     CatchUps,
     CatchUpTarget,
     MissingMessages,
+    announce_id_records,
     pack_id_records,
     send_withdrawn,
 )
@@ -679,6 +680,8 @@ class QueueLeader(Replicator):
             mirror.has_deduplication_ids = True
             cache = self.queue.deduplication
             records = [] if cache is None else cache.records()
+            if cache is not None:
+                announce_id_records(mirror)
             if records:
                 self._led_queues.catch_ups.send_deduplication_ids(mirror, self.queue, records)
                 self.refresh()
@@ -880,7 +883,10 @@ class QueueLeaders:
             led.add_mirror(node, connection, reply.ranges)
 
     def on_not_following(self, node: str, unpacker: Unpacker) -> None:
-        """Remove a mirror that has stopped following."""
+        """Remove a mirror that has stopped following, and end the round that it has refused."""
         led = self.queues.get(unpacker.number())
         if led is not None:
             led.remove_mirror(node)
+            current_round = led.follow_rounds.get(node, 0)
+            if unpacker.has_more() and unpacker.number() == current_round:
+                led.follow_rounds[node] = current_round + 1

@@ -16,7 +16,7 @@ from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.follow import FollowRequest
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
-from amqbroker.cluster.replication.repair import Repairs
+from amqbroker.cluster.replication.repair import Repairs, has_damaged_segment
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.changes import read_run
 from amqbroker.cluster.transport.packing import Packer, Unpacker
@@ -54,6 +54,8 @@ class MirroredQueues:
         self._queue_leaders = led
         # The leader that this node follows, by queue id.
         self._followed_leaders: dict[int, str] = {}
+        # The last FOLLOW request that this node has answered, by queue id.
+        self._answered_follows: dict[int, FollowRequest] = {}
         # The newest leader term found in uncommitted definition changes, by queue id.
         self._pending_terms: dict[int, int] = {}
         # FOLLOW requests that cannot be answered yet, by queue id.
@@ -140,15 +142,25 @@ class MirroredQueues:
             return
         if not self._may_follow(node, queue_id, term, placement):
             return
+        if has_damaged_segment(queue):
+            # The leader may be using an earlier reply, which lists the segment's messages.
+            self._stop_following(queue_id)
+        is_repeated = request.repeats(self._answered_follows.get(queue_id))
+        if is_repeated and queue_id not in self._followed_leaders:
+            self._nodes.send(node, protocol.NOT_FOLLOWING, request.refusal())
+            return
         is_prepared = self._repairs.prepare_catch_up(queue)
         if not is_prepared or self._must_scan_segments(queue) or _is_settling(queue):
             # Defer the reply until the segments are scanned and pending removals are written, so
             # that a resent message is written after the removal of its old copy.
             self._deferred_follows[queue_id] = request
+            if is_repeated:
+                self._stop_following(queue_id)
             return
         # This FOLLOW request supersedes a deferred one: the leader processes one reply per queue.
         self._deferred_follows.pop(queue_id, None)
         self._followed_leaders[queue_id] = node
+        self._answered_follows[queue_id] = request
         self._repairs.catch_up_began(queue)
         self._publish_numbers.begin_catch_up(queue_id)
         if queue.deduplication is not None:
@@ -184,6 +196,7 @@ class MirroredQueues:
         for queue_id, leader in list(self._followed_leaders.items()):
             if leader == node:
                 del self._followed_leaders[queue_id]
+                self._answered_follows.pop(queue_id, None)
                 self._repairs.doubt_if_eligible(self._broker.queues_by_id[queue_id])
         for queue_id, request in list(self._deferred_follows.items()):
             if request.leader == node:
@@ -194,6 +207,7 @@ class MirroredQueues:
         self._publish_numbers.forget(queue_id)
         self._pending_terms.pop(queue_id, None)
         self._followed_leaders.pop(queue_id, None)
+        self._answered_follows.pop(queue_id, None)
         self._deferred_follows.pop(queue_id, None)
         self._repairs.forget(queue_id)
         self._readers.pop(queue_id, None)
@@ -259,7 +273,10 @@ class MirroredQueues:
         """Store deduplication ids from the leader."""
         cache = self._deduplication_cache(node, unpacker.number())
         if cache is not None:
-            cache.add_records(unpacker.blob())
+            records = unpacker.blob()
+            if unpacker.has_more():
+                cache.expect_complete_copy()
+            cache.add_records(records)
 
     def _deduplication_cache(self, node: str, queue_id: i64) -> DeduplicationCache | None:
         """Return a queue's deduplication cache, or None if the queue has no cache or this node is

@@ -116,7 +116,7 @@ class Repairs:
             if queue.placement is None or not has_replica(self._nodes, queue.placement):
                 unassigned.append(queue)
             elif repair.state.condition != TRUSTED:
-                if _has_damaged_segment(queue) and has_other_source(queue):
+                if has_damaged_segment(queue) and has_other_source(queue):
                     self._doubt(queue, DAMAGED)
                 states[int(queue.id)] = repair.state
         self._states.report_all(states)
@@ -209,7 +209,7 @@ class Repairs:
         if not self.may_discard(queue):
             return False
         journal = self._broker.journal
-        if _has_damaged_segment(queue):
+        if has_damaged_segment(queue):
             repair = self._doubt(queue, DAMAGED)
             # A message that arrives before this position would be recovered as part of the segment.
             repair.resume_position = self._save(repair)
@@ -234,7 +234,7 @@ class Repairs:
 
     def caught_up(self, queue: Queue) -> None:
         """Trust a mirror that has everything, unless it has found more damage meanwhile."""
-        if _has_damaged_segment(queue):
+        if has_damaged_segment(queue):
             self._damage.new_reports.append(queue)
             return
         # A sound disk can lack a replica too, if its node crashed during the declaration.
@@ -282,7 +282,7 @@ class Repairs:
                 return []
             self._report_all()
         reports, self._damage.new_reports = self._damage.new_reports, []
-        damaged = [queue for queue in reports if not queue.deleted and _has_damaged_segment(queue)]
+        damaged = [queue for queue in reports if not queue.deleted and has_damaged_segment(queue)]
         for queue in damaged:
             self._doubt(queue, DAMAGED)
         for queue in list(self._damage.damaged_replicas.values()):
@@ -361,7 +361,8 @@ def _record_name(queue_id: i64) -> str:
     return f"{RECORD_PREFIX}{queue_id}"
 
 
-def _has_damaged_segment(queue: Queue) -> bool:
+def has_damaged_segment(queue: Queue) -> bool:
+    """Return whether the local replica has a segment that is known to be damaged."""
     return any(line.log is not None and line.log.backlog.has_damage() for line in queue.lines())
 
 

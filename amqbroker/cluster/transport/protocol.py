@@ -148,7 +148,8 @@ FOLLOW: Final = 41
 # Answers FOLLOW. Fields: queue id, term, (-1, round) if the request had a round, and repeated
 # (priority, range count, index ranges).
 MIRROR_RANGES: Final = 42
-# Notifies a leader that the sender is not mirroring its queue. Field: queue id.
+# Notifies a leader that the sender is not mirroring its queue. Fields: queue id and, in reply to
+# FOLLOW, the round that the sender refuses (replication/follow.py).
 NOT_FOLLOWING: Final = 43
 # Sends a mirror the last publish number from each publishing node. Fields: queue id, whether the
 # mirror has caught up, repeated (source id, publish number).
@@ -161,7 +162,8 @@ APPEND_RUN: Final = 62
 SETTLED: Final = 46
 # Updates a message's delivery count on a mirror. Fields: queue id, priority, index, delivery count.
 DELIVERY_COUNT: Final = 47
-# Sends deduplication ids to a mirror (queues/deduplication.py). Fields: queue id, encoded records.
+# Sends deduplication ids to a mirror (queues/deduplication.py). Fields: queue id, encoded records,
+# and a 1 if the leader is about to send all its ids. Release 0.4 ignores that field.
 DEDUPLICATION_IDS: Final = 53
 # Makes a mirror drop messages that the leader has no record of, along with their deduplication ids.
 # Fields: queue id, priority, repeated index ranges. Older nodes ignore this message and rely on the

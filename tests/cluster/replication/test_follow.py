@@ -34,3 +34,14 @@ def test_a_request_without_a_round_gets_a_reply_without_one():
     body = reply_of(mirror, 0)
     assert body == pack_integers(mirror.id, 0, 0, 1, 0, 1)
     assert FollowReply(Unpacker(body)).answers(0, 7)
+
+
+def test_a_refused_round_ends_even_if_the_leader_has_no_mirror():
+    cluster = MemoryCluster()
+    declared(cluster, "b")
+    leaders = broker(cluster, "b").cluster.queue_leaders
+    led = leaders.queues[queue(cluster, "b").id]
+    led.remove_mirror("c")
+    for refused, expected in ((0, 1), (1, 2)):
+        leaders.on_not_following("c", Unpacker(pack_integers(led.queue.id, refused)))
+        assert led.follow_rounds["c"] == expected

@@ -157,3 +157,26 @@ def test_a_crash_during_a_declaration_is_not_reported_as_a_repair():
     cluster.nodes["b"].stop()
     start_in_turn(cluster, "b")
     assert (in_sync(cluster), broker(cluster, "b").turn.damage.repair_count) == ("abc", 0)
+
+
+def test_a_mirror_refuses_a_round_that_it_has_stopped_following(cluster):
+    """The end of that round's catch-up would otherwise make the damaged replica trusted."""
+    mirror = queue(cluster, "a")
+    led = broker(cluster, "b").cluster.queue_leaders.queues[mirror.id]
+    led.remove_mirror("a")
+    cluster.late = {("a", "b")}
+    cluster.advance(0.3)
+    find_damage(cluster, "a")
+    # The leader repeats FOLLOW meanwhile.
+    cluster.advance(1.2)
+    cluster.late = set()
+    damage, end = broker(cluster, "a").turn.damage, cluster.now + 3.0
+    while cluster.now < end:
+        while cluster.turn():
+            assert damage.damaged_replicas or mirror.line.log.stored_count() == 6
+        cluster.now += 0.05
+        for node in cluster.up():
+            node.now = cluster.now
+            node.pass_deadline()
+    assert (in_sync(cluster), damage.repair_count) == ("abc", 1)
+    at_rest.check_copies(cluster)

@@ -3,7 +3,7 @@
 from amqbroker.cluster.clients import forwarding, outgoing
 from amqbroker.cluster.definitions import disk_versions, log
 from amqbroker.cluster.membership import election, register, witnesses
-from amqbroker.cluster.replication import catch_up, placement, repair, succession
+from amqbroker.cluster.replication import catch_up, follow, mirror, placement, repair, succession
 from amqbroker.cluster.replication.replica_states import UNVERIFIED
 from amqbroker.queues import damage, paging
 from amqbroker.queues.streams import stream
@@ -14,6 +14,12 @@ from tests.support.cluster import memory as nodes
 
 def _replaced(owner, attribute, value):
     return lambda patch: patch(owner, attribute, value)
+
+
+def _discard_while_following(patch):
+    """A mirror drops a damaged segment for a repeated FOLLOW, and does not tell its leader."""
+    patch(mirror, "has_damaged_segment", lambda queue: False)
+    patch(follow.FollowRequest, "repeats", lambda *_: False)
 
 
 def _empty_disk_witness(patch):
@@ -176,6 +182,10 @@ RULES = {
     "forget-gap": (
         _replaced(repair.Repairs, "gap_changed", lambda *_: None),
         scripted.order_survives_a_restart_during_a_catch_up,
+    ),
+    "discard-while-following": (
+        _discard_while_following,
+        scripted.damage_between_two_follow_requests_is_repaired,
     ),
     "dead-letter-on-one-disk": (
         _dead_letter_on_one_disk,

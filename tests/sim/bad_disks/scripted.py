@@ -4,7 +4,9 @@ from pamqp.commands import Basic
 
 from amqbroker.cluster.replication.catch_up import IN_FLIGHT_BYTES_MAX
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.damage import report_damaged_segment
 from amqbroker.queues.replica import attach
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import (
@@ -313,3 +315,21 @@ def definitions_that_the_cluster_lacks_are_set_aside(_seed=0):
     start_in_turn(cluster, "b")
     assert not channel(cluster, "b").queue_exists("q")
     assert len(cluster.nodes["b"].set_aside_reasons) == 1, "discarded without a copy"
+
+
+def damage_between_two_follow_requests_is_repaired(_seed=0):
+    """The leader uses the first reply, which still lists the messages of the damaged segment."""
+    cluster = with_messages()
+    page_out(cluster, "a")
+    led = broker(cluster, "b").cluster.queue_leaders.queues[queue(cluster, "b").id]
+    led.remove_mirror("a")
+    cluster.late = {("a", "b")}
+    cluster.advance(0.3)
+    report_damaged_segment(queue(cluster, "a"), damage_segment(cluster, "a"), 0, "damaged")
+    repeated = pack_integers(led.queue.id, led.placement.term, led.follow_rounds["a"])
+    broker(cluster, "a").cluster.mirrored_queues.on_follow("b", Unpacker(repeated))
+    cluster.advance(0.3)
+    cluster.late = set()
+    cluster.advance(HEAL_S)
+    lead(cluster, "a")
+    assert contents(cluster, "a") == [0, 1, 2], LOST
