@@ -337,7 +337,13 @@ def _keep_ids(patch):
 
 def _evict_newest_ids(patch):
     """A mirror leaves the ids of a catch-up in the order in which it received them."""
+    _restart_id_ttls(patch)
     patch(deduplication.DeduplicationCache, "_lacks_only_older_ids", lambda self: False)
+
+
+def _restart_id_ttls(patch):
+    """A mirror keeps the deadlines that it gave to the ids of a catch-up's messages."""
+    patch(deduplication.DeduplicationCache, "expect_complete_copy", lambda self: None)
 
 
 def _lead_without_ids(patch):
@@ -500,6 +506,7 @@ BREAKS = {
     "hand-over-early": _hand_over_early,
     "keep-ids": _keep_ids,
     "evict-newest-ids": _evict_newest_ids,
+    "restart-id-ttls": _restart_id_ttls,
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
     "rate-refills": _refill_on_change,
@@ -532,6 +539,7 @@ PARTS = {
     "expire-anywhere": "changed-queues",
     "keep-ids": "republishing",
     "evict-newest-ids": "republishing",
+    "restart-id-ttls": "republishing",
     "lead-without-ids": "republishing",
     "two-of-a-key": "groups",
     "drop-unroutable": "dead-letters",

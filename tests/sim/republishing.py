@@ -9,14 +9,14 @@ from itertools import accumulate
 from librt.strings import read_i64_be
 from pamqp.commands import Basic, Confirm
 
-from amqbroker.queues.id_records import split_records
+from amqbroker.queues.id_records import DIGEST_OFFSET, split_records
 from tests.sim.transactions import Caller, Part
 from tests.support.cluster.access import queue
 from tests.support.peer import Peer
 
 ONCE = {"x-message-deduplication": True}
-# Each replica stamps an id when it receives the message, so two replicas can differ slightly.
-SKEW_MS = 2000
+# Each replica stamps an id when it receives the message, which a stall can delay.
+SKEW_MS = 4000
 
 
 class Publisher(Caller):
@@ -82,20 +82,25 @@ class Republishing(Part):
     def clients(self):
         return self.publishers
 
-    def _check_eviction_order(self):
-        """Every replica must evict the oldest ids first."""
+    def _check_deadlines(self):
+        """All replicas must forget each id at about the same time, and evict the oldest first."""
+        tables = []
         for node in self.cluster.up():
             cache = queue(self.cluster, node.name, "once").deduplication
             records = [each for chunk in cache.records() for each in split_records(chunk)]
-            deadlines = [read_i64_be(each, 0) for each in records if cache._is_current(each)]
-            for latest, deadline in zip(accumulate(deadlines, max), deadlines, strict=True):
-                assert latest - deadline <= SKEW_MS, f"{node.name} would evict newer ids first"
+            table = {r[DIGEST_OFFSET:]: read_i64_be(r, 0) for r in records if cache._is_current(r)}
+            for latest, own in zip(accumulate(table.values(), max), table.values(), strict=True):
+                assert latest - own <= SKEW_MS, f"{node.name} would evict newer ids first"
+            tables.append(table)
+        for digest in {digest for table in tables for digest in table}:
+            deadlines = [table[digest] for table in tables if digest in table]
+            assert max(deadlines) - min(deadlines) <= SKEW_MS, "a replica has extended a TTL"
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
             # Unreplicated queues are lost with their node.
             return
-        self._check_eviction_order()
+        self._check_deadlines()
         channel.confirm()
         left = [
             (publisher.queue, body)

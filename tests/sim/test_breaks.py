@@ -40,6 +40,7 @@ SEEDS = {
     "hand-over-early": 59,
     "keep-ids": 227,
     "evict-newest-ids": 1,
+    "restart-id-ttls": 1,
     "lead-without-ids": 301,
     "two-of-a-key": 330,
     "rate-refills": 6,
