@@ -810,8 +810,8 @@ class DeduplicationCache(TimerTarget):
         self._move_own_entries_last()
 
     def _move_own_entries_last(self) -> None:
-        """Restore the order of eviction. The ids of messages that arrived before or among the
-        leader's ids precede those in the log, although they are newer.
+        """Move the ids that the mirror recorded during the transfer to the end of the log. They are
+        newer than the leader's ids, and must be evicted after them.
         """
         received = self._leader_entries
         if not received:
@@ -829,8 +829,8 @@ class DeduplicationCache(TimerTarget):
         self._schedule_write()
 
     def _without_superseded(self, records: bytes) -> bytes:
-        """Return the records that may move to the end of the log, where recovery gives them
-        precedence over the other records of their ids.
+        """Filter out the superseded records of an `until-finished` queue. Recovery uses the last
+        record of each id, so moving one of them to the end of the log would revive it.
         """
         unfinished = self.unfinished
         if unfinished is None:
@@ -888,13 +888,13 @@ class DeduplicationCache(TimerTarget):
                 self._pending_persistent.write(record)
                 self._schedule_write()
         if are_older and len(self._pending_persistent) > 0:
-            # They get an entry of their own, which is not merged with the mirror's records.
+            # Store the leader's records in a separate entry, and exclude it from merging.
             self._leader_entries.add(self._next_index)
             self._write_pending()
             self._unmerged_count = 0
         self._trust_loaded_deadlines(is_from_peer=True)
 
     def _lacks_only_older_ids(self) -> bool:
-        """Return whether this is a catch-up in which no id with a deadline has been evicted yet."""
+        """Return whether a catch-up is in progress, ids can expire, and the cache is not full."""
         is_syncing = bool(self._old_deadlines) and self._has_deadlines()
         return is_syncing and self.count() < self._queue.rules.cache_size

@@ -1,4 +1,4 @@
-"""The last steps of a clean shutdown: closes links and connections, and flushes the journal."""
+"""Closes links and connections, and flushes the journal, at the end of a clean shutdown."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ def has_unsent_output(transport: asyncio.Transport) -> bool:
 
 
 def is_quiet(transport: asyncio.Transport, seconds: float) -> bool:
-    """Return whether the peer has acknowledged all output, and has sent nothing for this long."""
+    """Return whether the peer has acknowledged all output and has been idle for `seconds`."""
     return (
         seconds_since_activity(transport) >= seconds
         and not has_unsent_output(transport)

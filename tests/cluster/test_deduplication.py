@@ -372,7 +372,7 @@ def test_a_mirror_with_a_full_cache_evicts_the_oldest_id_after_a_catch_up(cluste
     assert digests(cluster, mirror) == digests(cluster, leader)
 
 
-def test_a_mirror_that_catches_up_on_more_messages_than_its_cache_holds_keeps_the_newest(cluster):
+def test_a_mirror_whose_cache_fills_during_a_catch_up_keeps_the_newest_id(cluster):
     mirror = return_mirror_that_missed_a_message(cluster, **{"x-cache-size": 1})
     assert digests(cluster, mirror) == digests(cluster, queue(cluster, mirror).leader)
 

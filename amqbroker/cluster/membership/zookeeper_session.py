@@ -122,8 +122,8 @@ class Session:
             logger=logger,
         )
         self.client.add_listener(notify)
-        # The client has reference cycles, which only a full collection would free in an old session
-        # (server/garbage.py).
+        # Break the client's reference cycles. Once frozen, they would survive until a full garbage
+        # collection (server/garbage.py).
         weakref.finalize(self, vars(self.client).clear).atexit = False
 
     async def connect(self, login: str) -> None:
@@ -171,7 +171,7 @@ class Session:
         with suppress(Exception):
             self.client.stop()
             self.client.close()
-        # Its traceback refers to this session and to the client's connection.
+        # Break the reference cycle through the traceback of the last error.
         self._errors.last_error = ConnectionError("the session has ended")
 
 

@@ -110,7 +110,7 @@ def pack_id_records(queue_id: i64, records: bytes) -> bytes:
 
 
 def announce_id_records(mirror: CatchUpTarget) -> None:
-    """Tell a mirror that a copy of all deduplication ids follows, as they are at this moment."""
+    """Tell a mirror that a snapshot of the deduplication cache follows."""
     body = pack_id_records(mirror.queue_id, b"") + pack_integers(1)
     mirror.connection.send(protocol.DEDUPLICATION_IDS, body)
 

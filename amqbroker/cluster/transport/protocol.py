@@ -148,8 +148,8 @@ FOLLOW: Final = 41
 # Answers FOLLOW. Fields: queue id, term, (-1, round) if the request had a round, and repeated
 # (priority, range count, index ranges).
 MIRROR_RANGES: Final = 42
-# Notifies a leader that the sender is not mirroring its queue. Fields: queue id and, in reply to
-# FOLLOW, the round that the sender refuses (replication/follow.py).
+# Notifies a leader that the sender is not mirroring its queue. Fields: queue id, and the round if
+# this message refuses a FOLLOW request (replication/follow.py).
 NOT_FOLLOWING: Final = 43
 # Sends a mirror the last publish number from each publishing node. Fields: queue id, whether the
 # mirror has caught up, repeated (source id, publish number).

@@ -121,11 +121,11 @@ def test_a_lost_session_is_freed_without_a_garbage_collection():
             client = coordinator._session.client
             parts = [weakref.ref(each) for each in (client, client._connection, client.handler)]
             writers[0].transport.abort()
-            while client.connected:  # noqa: ASYNC110
+            while client.connected:  # noqa: ASYNC110 - kazoo's thread sets this flag
                 await asyncio.sleep(0.005)
             del client
             assert await coordinator.read() == FOUND
-            while any(part() for part in parts):  # noqa: ASYNC110
+            while any(part() for part in parts):  # noqa: ASYNC110 - another thread frees them
                 await asyncio.sleep(0.005)
 
     gc.disable()
