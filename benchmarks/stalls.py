@@ -36,6 +36,7 @@ from many import cpu_seconds
 from pamqp import base
 from pamqp.commands import Basic, Channel, Exchange, Queue, Tx
 
+from amqbroker.exchanges.registry import EVENT_EXCHANGE
 from tests.support.auth.certificates import Authority
 from tests.support.client import CHANNEL, Client, ack_frame, method, nack_frame, publish
 from tests.support.process import BrokerProcess
@@ -296,6 +297,16 @@ def partitions(run: Run, count: int) -> None:
     run.measure("delete a bound exchange", lambda: client.call(Exchange.Delete(0, "x")))
 
 
+def events(run: Run, count: int) -> None:
+    """Emit thousands of events with one command, each for many queues."""
+    names = [f"q{i}" for i in range(count)]
+    send(run.client, map(declare, names))
+    binds = (Queue.Bind(0, name, EVENT_EXCHANGE, "binding.deleted", True) for name in names)
+    send(run.client, [*binds, Exchange.Declare(0, "x", nowait=True)])
+    send(run.client, (Queue.Bind(0, "q0", "x", f"k{i}", True) for i in range(1000)))
+    run.measure("1,000 events to all", lambda: run.client.call(Exchange.Delete(0, "x")))
+
+
 def consumers(run: Run, count: int) -> None:
     """Close a channel that has many consumers."""
     send(run.client, (declare(f"q{i}") for i in range(count)))
@@ -344,6 +355,7 @@ SCENARIOS = {
     "blocked": (blocked, 1_000_000),
     "bindings": (bindings, 200_000),
     "partitions": (partitions, 200_000),
+    "events": (events, 2_000),
     "consumers": (consumers, 30_000),
     "transactions": (transactions, 1_000_000),
     "shovels": (shovels, 2_000),

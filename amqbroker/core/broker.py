@@ -27,6 +27,7 @@ from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.deletion_jobs import pace_queue_deletion
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import SpellingWarnings
+from amqbroker.core.notifications import Notifications
 from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
@@ -99,8 +100,7 @@ class Broker:
         self.clients: dict[int, Client] = {}
         # Exclusive queues by connection id, then by queue id.
         self.exclusive_queues: dict[int, dict[int, Queue]] = {}
-        # A pool of large output buffers, shared by all connections.
-        self.buffer_pool: list[BytesWriter] = []
+        self.buffer_pool: list[BytesWriter] = []  # Large output buffers for all connections.
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
         # Leases and message moves, which hold unacknowledged messages but have no channel.
@@ -139,6 +139,7 @@ class Broker:
         self.alarm_reason = ""
         self.alarms = Alarms()
         self.events = Events(self)
+        self.notifications = Notifications(self)
         self.churn = Churn()
         self.spelling_warnings = SpellingWarnings()
         self.history = History()  # Samples of the node's total traffic and message counts.

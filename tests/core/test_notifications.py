@@ -1,0 +1,146 @@
+"""Events and traces that exceed a turn's budget are enqueued in later turns."""
+
+import pytest
+from pamqp.commands import Basic, Exchange
+
+from amqbroker.core.notifications import BACKLOG_BYTES_MAX
+from amqbroker.exchanges.base import QUEUE, Binding, Destination
+from amqbroker.exchanges.registry import EVENT_EXCHANGE, TRACE_EXCHANGE
+from amqbroker.queues.turn import OVERRUN_FACTOR
+from tests.support.cluster.access import broker, channel
+from tests.support.cluster.memory import MemoryCluster
+
+WORK_MAX = 64
+LISTENERS = 20
+COUNT = 50
+# Input, background jobs and deliveries each have a budget, and may overrun it by one step.
+COPIES_PER_TURN_MAX = 3 * (OVERRUN_FACTOR * WORK_MAX + LISTENERS)
+
+
+def add_listeners(node, source, key):
+    vhost = node.vhost()
+    for number in range(LISTENERS):
+        node.broker.create_queue(vhost, f"l{number}", True, False, 0, {})
+    for number in range(LISTENERS):
+        vhost.bind(vhost.exchange(source), Binding(Destination(QUEUE, f"l{number}"), key, {}))
+    node.run()
+
+
+def pause_with_small_budget(node):
+    node.broker.turn.work_max = WORK_MAX
+    node.paused = True
+
+
+def declare_partitions(node, ch):
+    """Start a single command that emits COUNT `queue.created` events."""
+    add_listeners(node, EVENT_EXCHANGE, "queue.created")
+    pause_with_small_budget(node)
+    arguments = {"x-partitions": COUNT}
+    ch.send(Exchange.Declare(0, "p", "x-consistent-hash", nowait=True, arguments=arguments))
+
+
+def copy_count(node):
+    queues = node.vhost().queues
+    return sum(queue.ready_count() for name, queue in queues.items() if name.startswith("l"))
+
+
+def copies_in_each_turn(node):
+    counts, before = [], copy_count(node)
+    node.hand_over()
+    while node.node.has_work():
+        node.node.end_turn(node.now)
+        counts.append(copy_count(node) - before - sum(counts))
+    node.paused = False
+    node.run()
+    return counts
+
+
+def event_names(ch, listener):
+    names = []
+    while (event := ch.get(listener, no_ack=True)) is not None:
+        names.append(event.headers["name"])
+    return names
+
+
+@pytest.mark.parametrize("fan_out_max", [3, LISTENERS])
+def test_events_of_one_command_are_spread_over_turns_in_order(node, ch, fan_out_max):
+    node.broker.turn.fan_out_max = fan_out_max
+    declare_partitions(node, ch)
+    counts = copies_in_each_turn(node)
+    assert sum(counts) == COUNT * LISTENERS
+    assert max(counts) <= COPIES_PER_TURN_MAX
+    expected = [f"p-{number}" for number in range(COUNT)]
+    assert event_names(ch, "l0") == event_names(ch, f"l{LISTENERS - 1}") == expected
+
+
+def test_traces_of_one_delivery_pass_are_spread_over_turns_in_order(node, ch):
+    add_listeners(node, TRACE_EXCHANGE, "deliver.q")
+    ch.declare_queue("q")
+    bodies = [b"%d" % number for number in range(COUNT)]
+    for body in bodies:
+        ch.publish(body, key="q")
+    node.vhost().trace(True)
+    consumer = node.channel()
+    pause_with_small_budget(node)
+    consumer.send(Basic.Consume(queue="q", no_ack=True, nowait=True))
+    counts = copies_in_each_turn(node)
+    assert sum(counts) == COUNT * LISTENERS
+    assert max(counts) <= COPIES_PER_TURN_MAX
+    assert ch.get_bodies("l0") == bodies
+
+
+def test_new_event_does_not_overtake_the_backlog(node, ch):
+    declare_partitions(node, ch)
+    node.hand_over()
+    node.node.end_turn(node.now)
+    node.broker.create_queue(node.vhost(), "new", False, False, 0, {})
+    copies_in_each_turn(node)
+    assert event_names(ch, "l0")[-2:] == [f"p-{COUNT - 1}", "new"]
+
+
+def test_listener_that_is_deleted_during_a_fan_out_is_skipped(node):
+    node.broker.turn.fan_out_max = 1
+    add_listeners(node, EVENT_EXCHANGE, "queue.created")
+    node.broker.create_queue(node.vhost(), "new", False, False, 0, {})
+    assert copy_count(node) == 1
+    waiting = next(queue for queue in map(node.queue, ("l0", "l1")) if queue.ready_count() == 0)
+    discarded, _ = node.broker.delete_queue(node.vhost(), waiting)
+    node.run()
+    assert (copy_count(node), discarded) == (LISTENERS - 1, 0)
+
+
+def test_clean_shutdown_stores_the_backlog(node, ch):
+    declare_partitions(node, ch)
+    node.hand_over()
+    assert copy_count(node) < COUNT * LISTENERS
+    node.node.stop(node.now)
+    node.paused = False
+    node.run()
+    node.restart(clean=False)
+    assert copy_count(node) == COUNT * LISTENERS
+
+
+def test_backlog_above_its_size_limit_is_enqueued_at_once(node):
+    add_listeners(node, EVENT_EXCHANGE, "large")
+    turn = node.broker.turn
+    turn.add_work(OVERRUN_FACTOR * turn.work_max)
+    waiting = []
+    for number in range(1, 6):
+        node.broker.events.emit("large", {"text": "x" * (BACKLOG_BYTES_MAX * 2 // 7)})
+        waiting.append(number - copy_count(node) // LISTENERS)
+    assert waiting == [1, 2, 3, 3, 3]
+
+
+def test_backlog_reaches_a_replicated_listener_on_another_node_in_order():
+    cluster = MemoryCluster()
+    listener = channel(cluster, "b")
+    listener.declare_queue("l", durable=True, arguments={"x-queue-type": "quorum"})
+    listener.bind("l", EVENT_EXCHANGE, "test")
+    source = broker(cluster, "c")
+    source.turn.add_work(OVERRUN_FACTOR * source.turn.work_max)
+    names = [str(number) for number in range(COUNT)]
+    for name in names:
+        source.events.emit("test", {"name": name})
+    assert source.notifications in source.deferred_jobs
+    cluster.advance(1.0)
+    assert event_names(listener, "l") == names
