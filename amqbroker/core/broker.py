@@ -115,7 +115,7 @@ class Broker:
         self.channels_to_confirm: list[Channel] = []
         # Unfinished jobs, which are resumed in order as the turn's work budget allows.
         self.deferred_jobs: list[Work] = []
-        # The pending commands of publishers that are paused by backpressure.
+        # The jobs that backpressure has paused, such as the pending commands of publishers.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}

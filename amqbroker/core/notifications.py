@@ -92,10 +92,19 @@ class Notifications(Work):
             self._enqueue_oldest()
         self._schedule_backlog()
 
+    def flush(self) -> None:
+        """Enqueue the whole backlog now, because the node is stopping."""
+        while self._backlog:
+            self._enqueue_oldest()
+
     def _schedule_backlog(self) -> None:
-        if self._backlog and not self._is_scheduled:
-            self._is_scheduled = True
-            self._broker.deferred_jobs.append(self)
+        """Schedule the job. Like a publisher, it waits while the disk is behind."""
+        if not self._backlog or self._is_scheduled:
+            return
+        self._is_scheduled = True
+        broker = self._broker
+        jobs = broker.deferred_publishers if broker.must_publishers_wait() else broker.deferred_jobs
+        jobs.append(self)
 
     def _enqueue_oldest(self) -> None:
         """Enqueue the oldest notification in its next queues."""

@@ -3,10 +3,11 @@
 import pytest
 from pamqp.commands import Basic, Exchange
 
+from amqbroker.core.broker import PENDING_COUNT_MAX
 from amqbroker.core.notifications import BACKLOG_BYTES_MAX
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import EVENT_EXCHANGE, TRACE_EXCHANGE
-from amqbroker.queues.turn import OVERRUN_FACTOR
+from amqbroker.queues.turn import OVERRUN_FACTOR, WORK_PER_TURN
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 
@@ -109,15 +110,24 @@ def test_listener_that_is_deleted_during_a_fan_out_is_skipped(node):
     assert (copy_count(node), discarded) == (LISTENERS - 1, 0)
 
 
-def test_clean_shutdown_stores_the_backlog(node, ch):
-    declare_partitions(node, ch)
-    node.hand_over()
-    assert copy_count(node) < COUNT * LISTENERS
-    node.node.stop(node.now)
-    node.paused = False
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_backlog_waits_for_a_slow_disk_and_survives_a_clean_shutdown(node, is_stopping):
+    add_listeners(node, EVENT_EXCHANGE, "test")
+    count = 2 * PENDING_COUNT_MAX // LISTENERS
+    node.disk_is_slow = True
+    node.broker.events.emit("test", {})
+    node.run()
+    for _ in range(count - 1):
+        node.broker.events.emit("test", {})
+    node.run()
+    assert copy_count(node) <= PENDING_COUNT_MAX + WORK_PER_TURN
+    if is_stopping:
+        node.node.stop(node.now)
+        assert copy_count(node) == count * LISTENERS
+    node.disk_is_slow = False
     node.run()
     node.restart(clean=False)
-    assert copy_count(node) == COUNT * LISTENERS
+    assert copy_count(node) == count * LISTENERS
 
 
 def test_backlog_above_its_size_limit_is_enqueued_at_once(node):
