@@ -58,10 +58,19 @@ class Mover:
     async def work(self, node: str) -> None:
         """One connection, until it is lost."""
         connection = await aio_pika.connect(self.machines.url(node), timeout=CONNECT_S)
+        # A basic.get that aio-pika starts while the connection closes fails only at its timeout.
+        closed = self.loop.create_future()
+        connection.close_callbacks.add(lambda *_: closed.cancel())
+        using = self.loop.create_task(self.use(connection))
         try:
-            await self.use(connection)
+            await asyncio.wait([using, closed], return_when=asyncio.FIRST_COMPLETED)
+            if not using.done():
+                raise ConnectionError(f"the connection to {node} was closed")
+            using.result()
         finally:
-            await asyncio.wait([self.loop.create_task(close(connection))], timeout=1)
+            using.cancel()
+            closing = asyncio.gather(using, close(connection), return_exceptions=True)
+            await asyncio.wait([closing], timeout=1)
 
     async def use(self, connection: Any) -> None:
         """Do the same again and again. Raises one of ERRORS when the connection is lost."""
