@@ -442,7 +442,12 @@ class Election:
 
     def _fill_vacancy(self, register: Register, now: float) -> None:
         """Propose this node as the controller if there is none, and its definitions qualify."""
-        if not self._must_become_controller(register, now):
+        # A controller that has not restarted has lost no writes, although its reported version may
+        # be out of date. A former member must not replace it.
+        is_running = register.controller in self.witnesses.peer_versions and not (
+            self.neighbours[register.controller].is_other_incarnation(register.incarnation)
+        )
+        if not self._must_become_controller(register, now) or (is_running and not self.is_member()):
             self.witnesses.awaited_nodes = None
             return
         verdict = self.witnesses.verdict(
