@@ -622,7 +622,6 @@ class Node:
             self.cluster.flush_changes()
         while self._broker.deferred_jobs:
             self._run_deferred()
-        self._broker.notifications.flush()
         self._broker.dead_letters.finish_fan_out()
         self._broker.dead_letters.save_checkpoints()
         redelivered: list[Entry] = []

@@ -27,7 +27,6 @@ from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.deletion_jobs import pace_queue_deletion
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import SpellingWarnings
-from amqbroker.core.notifications import Notifications
 from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
@@ -100,7 +99,8 @@ class Broker:
         self.clients: dict[int, Client] = {}
         # Exclusive queues by connection id, then by queue id.
         self.exclusive_queues: dict[int, dict[int, Queue]] = {}
-        self.buffer_pool: list[BytesWriter] = []  # Large output buffers for all connections.
+        # A pool of large output buffers, shared by all connections.
+        self.buffer_pool: list[BytesWriter] = []
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
         # Leases and message moves, which hold unacknowledged messages but have no channel.
@@ -115,7 +115,7 @@ class Broker:
         self.channels_to_confirm: list[Channel] = []
         # Unfinished jobs, which are resumed in order as the turn's work budget allows.
         self.deferred_jobs: list[Work] = []
-        # The jobs that backpressure has paused, such as the pending commands of publishers.
+        # The pending commands of publishers that are paused by backpressure.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
@@ -139,7 +139,6 @@ class Broker:
         self.alarm_reason = ""
         self.alarms = Alarms()
         self.events = Events(self)
-        self.notifications = Notifications(self)
         self.churn = Churn()
         self.spelling_warnings = SpellingWarnings()
         self.history = History()  # Samples of the node's total traffic and message counts.

@@ -23,7 +23,6 @@ from amqbroker.core.audit import (
     queue_event,
 )
 from amqbroker.core.definitions import encode_short_string
-from amqbroker.core.notifications import Notification
 from amqbroker.core.vhost import EVENT_VHOST
 from amqbroker.exchanges.base import QUEUE, Binding, Exchange, Table
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
@@ -134,7 +133,10 @@ class Events:
         message = Message(
             0, encode_short_string(EVENT_EXCHANGE) + encode_short_string(name), 0, header, b"", True
         )
-        self._broker.notifications.publish(Notification(vhost, exchange, name, headers, message))
+        queues = vhost.find_queues(exchange, [name], headers, header).queues
+        self._broker.turn.add_work(len(queues))
+        for queue in queues:
+            queue.enqueue(message)
 
     def has_listeners(self) -> bool:
         """Return whether events are enabled and the event exchange has a binding."""

@@ -12,7 +12,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.definitions import encode_short_string
-from amqbroker.core.notifications import Notification
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import TRACE_EXCHANGE
@@ -95,7 +94,10 @@ def _publish_copy(
     # Truncate the routing key to the maximum length of a short string.
     address = encode_short_string(TRACE_EXCHANGE) + encode_short_string(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
-    broker.notifications.publish(Notification(vhost, trace, key, headers, copy))
+    queues = vhost.find_queues(trace, [key], headers, header).queues
+    broker.turn.add_work(len(queues))
+    for queue in queues:
+        queue.enqueue(copy)
 
 
 def _is_nested_too_deep(header: bytes) -> bool:
