@@ -77,6 +77,18 @@ def test_a_node_restored_from_backup_marks_all_other_members_as_lost():
     ]
 
 
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_a_former_member_with_newer_definitions_replaces_only_a_restarted_controller(has_restarted):
+    a, b, c = (Member(each.id, each.name, each.address, 1, "0.5.0") for each in (A, B, C))
+    alone = register(a, b, away=[c]).next({"a": a})
+    node = election(b, alone)
+    node.neighbours["a"].incarnation = alone.incarnation + has_restarted
+    node.witnesses.own_version, node.witnesses.peer_versions = (3, 8), {"a": (3, 7)}
+    for seconds in range(10):
+        node.tick(100.0 + FAILURE_TIMEOUT_S + seconds, {})
+    assert (node.proposal is not None) == has_restarted
+
+
 def test_a_forced_takeover_marks_the_other_members_as_absent_not_lost():
     node = election(B, register(A, B))
     node.take_over(100.0)
