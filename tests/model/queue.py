@@ -131,7 +131,7 @@ class Queue:
     had_consumer: bool = False
     buckets: Buckets = field(default_factory=Buckets)
     group_buckets: Buckets = field(default_factory=Buckets)
-    # For each group with a deliverable message: how often each other group was served instead.
+    # For each group's first deliverable message: how often each other group was served instead.
     passed_over: dict = field(default_factory=dict)
     had_priorities: bool = False
     has_shorter_delays: bool = False  # the rules changed in this step and shortened the delays
@@ -211,13 +211,16 @@ class Queue:
     def _check_turn(self, served):
         """Check that no group waits for more than the rest of one round and the next round.
 
-        All messages without a group count as one group.
+        All messages without a group count as one group. If a group's first message leaves without
+        a delivery, the next one may be too new for the current round, so its wait starts afresh.
         """
-        waiting = [m.content for m in self.having(WAITING) if not self.is_overdue(m)]
-        groups = set(map(group_name, compress(waiting, self.unblocked(waiting))))
-        groups = groups - {served} if self.rules.takes_turns else ()
-        self.passed_over = {group: self.passed_over.get(group, Counter()) for group in groups}
-        for group, counts in self.passed_over.items():
+        waiting = [m for m in self.having(WAITING) if not self.is_overdue(m)]
+        first = {}
+        for message in compress(waiting, self.unblocked(each.content for each in waiting)):
+            if self.rules.takes_turns and group_name(message.content) != served:
+                first.setdefault(group_name(message.content), message.content.identity())
+        self.passed_over = {each: self.passed_over.get(each, Counter()) for each in first.items()}
+        for (group, _), counts in self.passed_over.items():
             counts[served] += 1
             assert counts[served] <= 2, f"group {group!r} starves behind group {served!r}"
 

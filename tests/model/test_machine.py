@@ -46,7 +46,10 @@ UNSAVED_ATTEMPT = 2619
 OVERFLOW_WAITS_FOR_DISK = 3520
 # After a crash, two queues send eight waiting dead letters again, in alternating order.
 LETTERS_RESENT = 3530
+# An operator removes a group's first message twice, each time before the group's turn.
+REMOVED_BEFORE_TURN = 12330
 RARE_CASES = [
+    REMOVED_BEFORE_TURN,
     LETTERS_RESENT,
     OVERFLOW_WAITS_FOR_DISK,
     UNSAVED_ATTEMPT,
