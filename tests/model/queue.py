@@ -189,11 +189,12 @@ class Queue:
         """Return whether the result of several publishes depends on whether they share a turn.
 
         Between turns, consumers free capacity. A deduplicating queue also commits its messages
-        between turns, and only then applies its rules to them.
+        between turns, and only then applies its rules to them. The model learns only between turns
+        which messages are blocked, and so which ones can expire behind them.
         """
         if self.rules.deduplicates:
             return self.rules.refuses or self.rules.has_priorities()
-        return self.rules.refuses and self.takers()
+        return self.rules.refuses and (self.consumers if self.rules.has_groups else self.takers())
 
     # Rate limits.
 

@@ -48,7 +48,10 @@ OVERFLOW_WAITS_FOR_DISK = 3520
 LETTERS_RESENT = 3530
 # An operator removes a group's first message twice, each time before the group's turn.
 REMOVED_BEFORE_TURN = 12330
+# A message expires behind two that were blocked in the same turn, which makes room in a full queue.
+EXPIRES_BEHIND_NEWLY_BLOCKED = 12722
 RARE_CASES = [
+    EXPIRES_BEHIND_NEWLY_BLOCKED,
     REMOVED_BEFORE_TURN,
     LETTERS_RESENT,
     OVERFLOW_WAITS_FOR_DISK,
