@@ -236,6 +236,19 @@ def test_the_only_in_sync_replica_refuses_a_new_name_but_serves_a_used_one(clust
     ch.call(consume, Basic.ConsumeOk)
 
 
+def test_a_consumer_on_the_only_in_sync_replica_starts_before_unreplicated_messages(cluster):
+    publisher = channel(cluster, "b")
+    publish(publisher, [0])
+    kill(cluster, "a")
+    cluster.late = {("b", "c")}
+    publish(publisher, [1])
+    kill(cluster, "c")
+    reader = Reader(channel(cluster, "b"), "next")
+    cluster.nodes["c"].start()
+    cluster.advance(FAILOVER_S)
+    assert reader.numbers() == [1]
+
+
 def test_a_connection_reset_skips_no_messages_and_keeps_the_active_consumer(cluster):
     publisher = channel(cluster, "b")
     plain, active = Reader(channel(cluster, "c")), Reader(channel(cluster, "c"), 0, BILLING)

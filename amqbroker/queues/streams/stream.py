@@ -335,6 +335,9 @@ class Stream(TimerTarget):
         if bookmark is not None:
             return bookmark.progress.snapshot()
         start, end = subscription.start, self.end_offset()
+        if self._is_only_in_sync():
+            # If this disk fails, the next leader gives the later offsets to other messages.
+            end = min(end, self.checkpoint.committed_offset)
         since_ms = subscription.start_time_ms(self._queue.turn.wall_ms())
         # NO_OFFSET selects the next message, as for `next` or a time in the future.
         offset: i64 = NO_OFFSET
