@@ -442,8 +442,8 @@ class Election:
 
     def _fill_vacancy(self, register: Register, now: float) -> None:
         """Propose this node as the controller if there is none, and its definitions qualify."""
-        # A controller that has not restarted has lost no writes, although its reported version may
-        # be out of date. A former member must not replace it.
+        # A running controller's reported version can be stale, so it does not indicate lost writes.
+        # A former member may replace the controller only after that controller has restarted.
         is_running = register.controller in self.witnesses.peer_versions and not (
             self.neighbours[register.controller].is_other_incarnation(register.incarnation)
         )

@@ -336,7 +336,7 @@ class Stream(TimerTarget):
             return bookmark.progress.snapshot()
         start, end = subscription.start, self.end_offset()
         if self._is_only_in_sync():
-            # If this disk fails, the next leader gives the later offsets to other messages.
+            # Later offsets are not replicated, so a failover could reuse them.
             end = min(end, self.checkpoint.committed_offset)
         since_ms = subscription.start_time_ms(self._queue.turn.wall_ms())
         # NO_OFFSET selects the next message, as for `next` or a time in the future.
