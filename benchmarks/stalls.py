@@ -44,6 +44,7 @@ from tests.support.process import BrokerProcess
 TIMEOUT_S = 900
 PROBE_INTERVAL_S = 0.01
 CONNECTING_THREADS = 32
+SPREAD_CHANNELS = 500
 # The broker has finished once it uses less than QUIET_CPU_S in QUIET_S.
 QUIET_S, QUIET_CPU_S, SETTLE_ROUNDS_MAX = 0.5, 0.04, 40
 # Each body starts with this mark, so that a consumer can count messages without parsing.
@@ -76,6 +77,14 @@ def send(client: Client, items: Iterable[base.Frame | bytes]) -> None:
     """Send methods that need no reply and encoded frames, and wait until they have run."""
     client.send(b"".join(i if isinstance(i, bytes) else method(CHANNEL, i) for i in items))
     client.call(Basic.Qos(), Basic.QosOk)
+
+
+def receive(client: Client, count: int) -> None:
+    """Read and discard this many deliveries."""
+    tail = b""
+    while count > 0:
+        tail = tail[1 - len(MARK) :] + client.read_some()
+        count -= tail.count(MARK)
 
 
 def declare(name: str, arguments: dict | None = None, *, exclusive: bool = False) -> base.Frame:
@@ -148,11 +157,9 @@ class Run:
 
     def hold(self, queue: str, count: int) -> Client:
         """Return a consumer that has received `count` messages and acknowledged none."""
-        client, tail = self.connect(), b""
+        client = self.connect()
         client.send(method(CHANNEL, Basic.Consume(queue=queue, nowait=True)))
-        while count > 0:
-            tail = tail[1 - len(MARK) :] + client.read_some()
-            count -= tail.count(MARK)
+        receive(client, count)
         return client
 
 
@@ -254,6 +261,25 @@ def held(run: Run, count: int) -> None:
     run.measure("purge delayed", lambda: client.call(Queue.Purge(queue="retry")))
 
 
+def spread(run: Run, count: int, *, queue_count: int) -> None:
+    """Page out unacknowledged messages that are spread over the channels of one connection."""
+    names = [f"q{i}" for i in range(queue_count)]
+    send(run.client, map(declare, names))
+    worker = run.connect()
+    for number in range(CHANNEL + 1, CHANNEL + 1 + SPREAD_CHANNELS):
+        consume = Basic.Consume(queue=names[number % queue_count], nowait=True)
+        worker.send(method(number, Channel.Open()) + method(number, consume))
+    messages = b"".join(map(message, names)) * (count // queue_count)
+
+    def deliver() -> None:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(send, run.client, [messages])
+            receive(worker, count // queue_count * queue_count)
+
+    run.measure("deliver all", deliver)
+    run.measure("disconnect", worker.drop)
+
+
 def blocked(run: Run, count: int) -> None:
     """Purge blocked messages, and change the header that groups them."""
 
@@ -352,6 +378,8 @@ SCENARIOS = {
     "connections": (connections, 19_000),
     "tls": (partial(connections, tls=True), 19_000),
     "held": (held, 1_000_000),
+    "many-channels": (partial(spread, queue_count=1), 1_000_000),
+    "many-queues": (partial(spread, queue_count=50), 1_000_000),
     "blocked": (blocked, 1_000_000),
     "bindings": (bindings, 200_000),
     "partitions": (partitions, 200_000),
