@@ -203,6 +203,11 @@ def main() -> None:
 )
 @click.option("--data-dir", metavar="DIR", help="Directory for messages and definitions.")
 @click.option(
+    "--pause-links",
+    is_flag=True,
+    help="Pause all shovels and federation upstreams until `ctl resume_link`, to try a backup.",
+)
+@click.option(
     "--log-format",
     type=click.Choice(["text", "json"], case_sensitive=False),
     help="Log each event as a line of text or as a JSON object.",
@@ -219,6 +224,7 @@ def serve(
     bind: tuple[str, ...],
     bind_tls: tuple[str, ...],
     data_dir: str | None,
+    pause_links: bool,
     log_format: str | None,
     log_level: str | None,
 ) -> None:
@@ -228,6 +234,7 @@ def serve(
         "listeners": list(bind) or None,
         "tls_listeners": list(bind_tls) or None,
         "data_dir": data_dir,
+        "links": {"pause_at_start": True} if pause_links else None,
         "log": {key: value for key, value in log.items() if value} or None,
     }
     overrides = {key: value for key, value in options.items() if value}

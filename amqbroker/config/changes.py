@@ -30,6 +30,7 @@ SETTINGS_NEEDING_RESTART: Final = (
     "data_dir",
     "definitions.file",
     "history.chart_bytes_max",
+    "links.pause_at_start",
     "listeners",
     "store.journal_file_size_bytes",
     "store.settle_delay_ms",

@@ -405,6 +405,9 @@ class _Checker:
                     f"links.allowed[{i}]",
                     f"expected a network and an optional port, such as 10.0.0.0/24:5672: {error}",
                 )
+        if config.links.pause_at_start and config.cluster.name:
+            text = "only a single broker can pause its links at startup; use `ctl pause_link`"
+            self._report(_locate(tree, "links", "pause_at_start"), "links.pause_at_start", text)
         for key, text in cluster_problems(config):
             self._report(_locate(tree, "cluster", *key.split(".")), f"cluster.{key}", text)
         for i, user in enumerate(config.users):

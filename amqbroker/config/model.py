@@ -445,10 +445,11 @@ class Links(Struct, frozen=True, forbid_unknown_fields=True):
     """Shovels and federation.
 
     `allowed` lists the networks, each with an optional port, to which the links of users other than
-    administrators may connect.
+    administrators may connect. With `pause_at_start`, a single broker pauses all of them.
     """
 
     allowed: tuple[str, ...] = ()
+    pause_at_start: bool = False
 
 
 class Tracing(Struct, frozen=True, forbid_unknown_fields=True):

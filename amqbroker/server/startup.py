@@ -62,7 +62,8 @@ from amqbroker.node import Node
 from amqbroker.server import logs
 from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
-from amqbroker.server.cluster.set_aside import SetAside, pause_links_of_a_copy
+from amqbroker.server.cluster.set_aside import SetAside
+from amqbroker.server.copied_data import pause_links_of_a_copy
 from amqbroker.server.definitions_file import DefinitionsError, import_file
 from amqbroker.server.garbage import Collector
 from amqbroker.server.guest import warn_about_guest
@@ -414,7 +415,7 @@ def make_node(
     set_limits(node, config)
     if identity is None:
         import_definitions(node, config)
-        pause_links_of_a_copy(node.broker, Path(config.data_dir))
+        pause_links_of_a_copy(node.broker, config)
     return node
 
 

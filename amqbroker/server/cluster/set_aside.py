@@ -17,12 +17,10 @@ import anyio
 from anyio import to_thread
 
 from amqbroker.core.audit import node_event
-from amqbroker.core.broker import Broker
 from amqbroker.errors import DiskError
-from amqbroker.management.parameters import set_paused
 from amqbroker.server.runner import Runner
 from amqbroker.store.backup import PARTIAL_SUFFIX, Backup, GrowingFiles
-from amqbroker.store.directory import REASON_NAME, SET_ASIDE_PREFIX
+from amqbroker.store.directory import SET_ASIDE_PREFIX
 from amqbroker.store.files import DataDirectory
 
 POLL_S: Final = 0.1
@@ -105,19 +103,3 @@ class SetAside:
     def _remove_partial_copies(self) -> None:
         for path in self._find(f"{SET_ASIDE_PREFIX}*{PARTIAL_SUFFIX}"):
             shutil.rmtree(path, ignore_errors=True)
-
-
-def pause_links_of_a_copy(broker: Broker, data_dir: Path) -> None:
-    """Pause all links if a single broker starts on data that was set aside.
-
-    The links belong to the cluster. Here they would take messages from their remote sources.
-    """
-    if not (data_dir / REASON_NAME).is_file():
-        return
-    for vhost in broker.vhosts.values():
-        for component, name in list(vhost.parameters):
-            set_paused(broker, vhost.name, component, name, True)
-    logger.warning(
-        "a cluster node set this data aside (see %s), so all shovels and upstreams are paused",
-        data_dir / REASON_NAME,
-    )
