@@ -2,7 +2,8 @@
 
 Ready messages are paged out first (queues/memory.py). If that is not enough, unacknowledged
 messages follow. A message that is still in a segment is evicted immediately. Others are first
-written to dedicated segments, a few with each journal batch.
+written to dedicated segments, a few with each journal batch. The lines that have many of them take
+turns, so that a batch need not examine the messages of all queues.
 
 The entry stays in memory and on its channel, which is all that settling it requires. A requeued
 message stays on disk until a consumer needs it. A rejected message that must be dead-lettered is
@@ -11,7 +12,7 @@ paged in first (queues/page_in.py).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -84,30 +85,93 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
     """
     memory = broker.memory
     before = memory.bytes
-    unwritten_bytes: i64 = 0
     # Limit the number of entries evicted now. `page_out_unacked` evicts the remaining ones.
-    count_max: i64 = memory.unacked_scan_max if can_write else UNLIMITED
-    for oldest in _oldest_by_line(broker, count_max, excess):
-        if memory.excess_bytes() <= 0:
+    attempts_left: i64 = memory.unacked_scan_max if can_write else UNLIMITED
+    remaining = RemainingEntries()
+    for entries in _all_slices(_evictable_holders(broker)):
+        loaded = [e for e in entries if not (e.message.is_evicted() or e.line.queue.deleted)]
+        if attempts_left > 0:
+            attempts_left -= len(loaded)
+            loaded = [e for e in loaded if memory.excess_bytes() > 0 and not e.line.unload(e)]
+        remaining.add(loaded)
+        if memory.excess_bytes() <= 0 or (can_write and remaining.bytes >= excess):
             break
-        for entry in oldest.entries:
-            if not oldest.line.unload(entry):
-                unwritten_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
-        unwritten_bytes += oldest.omitted_bytes
-    if unwritten_bytes > 0 and can_write:
+    if remaining.bytes > 0 and can_write:
         memory.is_evicting_unacked = True
-        return before - memory.bytes + unwritten_bytes
+        memory.lines_to_evict = remaining.estimates(memory.segment_messages_min)
+        return before - memory.bytes + remaining.bytes
     return before - memory.bytes
+
+
+@final
+class RemainingEntries:
+    """Counts in-memory entries by line, and their total size."""
+
+    def __init__(self) -> None:
+        self.bytes: i64 = 0
+        self._counts: dict[Line, int] = {}
+
+    def add(self, entries: list[QueueEntry]) -> None:
+        start = 0
+        for end, entry in enumerate(entries, 1):
+            self.bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+            if end == len(entries) or entries[end].line is not entry.line:
+                self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
+                start = end
+
+    def estimates(self, count_min: int) -> dict[int, int]:
+        """Return the ids of the lines with at least `count_min` entries, each with the number of
+        its held entries, of which only some may have been counted.
+        """
+        return {
+            int(line.id): max(count, int(line.queue.unacked_count))
+            for line, count in self._counts.items()
+            if count >= count_min
+        }
 
 
 def page_out_unacked(broker: Broker) -> None:
     """Add unacknowledged messages to the next disk write, so that they can then be evicted."""
     memory = broker.memory
     before = memory.bytes
+    has_progressed = _page_out_next_lines(broker)
+    if not has_progressed and memory.excess_bytes() > 0:
+        _evict_stored_messages(broker, memory.excess_bytes(), True)
+        # That scan ends early, so it may have found only messages that cannot be paged out.
+        has_progressed = _page_out_next_lines(broker) or _page_out_oldest(broker, {})
+    if not (has_progressed or memory.bytes < before) or memory.excess_bytes() <= 0:
+        memory.is_evicting_unacked = False
+        memory.end_paging_round()
+
+
+def _page_out_next_lines(broker: Broker) -> bool:
+    """Page out one batch from the first `lines_to_evict`. Return False if none has any to give."""
+    memory = broker.memory
+    while memory.lines_to_evict:
+        chosen: dict[int, int] = {}
+        total = 0
+        while memory.lines_to_evict and total < memory.unacked_scan_max:
+            line_id = next(iter(memory.lines_to_evict))
+            chosen[line_id] = memory.lines_to_evict.pop(line_id)
+            total += chosen[line_id]
+        if _page_out_oldest(broker, chosen):
+            return True
+    return False
+
+
+def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
+    """Page out the oldest held messages of the `chosen` lines, or of all lines if that is empty.
+    Return whether any were written or evicted.
+    """
+    memory = broker.memory
+    if memory.excess_bytes() <= 0:
+        return False
+    before = memory.bytes
     held = LazyHeldIndexes(broker, list(broker.internal_channels))
     budget = min(BATCH_BYTES_MAX, memory.disk_budget)
     stored: i64 = 0
-    for oldest in _oldest_by_line(broker, memory.unacked_scan_max, 0):
+    unfinished: dict[int, int] = {}
+    for oldest in _oldest_by_line(broker, memory.unacked_scan_max, chosen):
         if memory.excess_bytes() <= 0:
             break
         line = oldest.line
@@ -124,36 +188,64 @@ def page_out_unacked(broker: Broker) -> None:
         if candidates and budget > stored and memory.excess_bytes() > 0:
             skipped.extend(held.of_line(line.id))
             stored += line.page_out_unacked(candidates, skipped, budget - stored)
-    if (stored == 0 and memory.bytes >= before) or memory.excess_bytes() <= 0:
-        memory.is_evicting_unacked = False
-        memory.end_paging_round()
+        if line.id in chosen and oldest.first_omitted_index < INDEX_MAX:
+            unfinished[line.id] = chosen[line.id]
+    if stored == 0 and memory.bytes >= before:
+        return False
+    memory.lines_to_evict.update(unfinished)
+    return True
 
 
-def _oldest_by_line(broker: Broker, count_max: i64, omitted_bytes_max: i64) -> list[OldestEntries]:
-    """Return each line's `count_max` oldest held entries whose messages may be evicted.
+def _evictable_holders(broker: Broker) -> list[Holder]:
+    """Return all holders but the internal channels, whose commands need the message bodies."""
+    return [holder for holder in broker.holders() if holder not in broker.internal_channels]
 
-    Internal channels are excluded, because administrative commands need the message bodies.
+
+def _oldest_by_line(broker: Broker, count_max: i64, chosen: Collection[int]) -> list[OldestEntries]:
+    """Return the `count_max` oldest held entries whose messages may be evicted, for each line with
+    an id in `chosen`, or for all lines if that is empty.
     """
     by_line: dict[int, OldestEntries] = {}
     cutoffs: dict[int, int] = {}
     oldest: OldestEntries | None = None
-    for holder in broker.holders():
-        if holder in broker.internal_channels:
-            continue
-        for entries in holder.paging_slices(cutoffs):
-            for entry in entries:
-                line = entry.line
-                if oldest is None or oldest.line is not line:
-                    if entry.message.is_evicted() or line.queue.deleted:
-                        continue
-                    oldest = by_line.get(line.id)
-                    if oldest is None:
-                        oldest = OldestEntries(line, count_max, omitted_bytes_max, cutoffs)
-                        by_line[line.id] = oldest
-                oldest.add(entry)
+    for entries in _interleaved_slices(_evictable_holders(broker), cutoffs):
+        for entry in entries:
+            line = entry.line
+            if oldest is None or oldest.line is not line:
+                if chosen and line.id not in chosen:
+                    cutoffs[line.id] = 0
+                    continue
+                if entry.message.is_evicted() or line.queue.deleted:
+                    continue
+                oldest = by_line.get(line.id)
+                if oldest is None:
+                    oldest = by_line[line.id] = OldestEntries(line, count_max, cutoffs)
+            oldest.add(entry)
     for each in by_line.values():
         each.trim()
     return list(by_line.values())
+
+
+def _all_slices(holders: list[Holder]) -> Iterator[list[QueueEntry]]:
+    for holder in holders:
+        yield from holder.paging_slices({})
+
+
+def _interleaved_slices(
+    holders: list[Holder], cutoffs: dict[int, int]
+) -> Iterator[list[QueueEntry]]:
+    """Yield the first slice of each holder, then the second of each, and so on. The oldest entries
+    thus come early, and set the cutoffs that spare visits to the others.
+    """
+    sources = [holder.paging_slices(cutoffs) for holder in holders]
+    while sources:
+        unfinished: list[Iterator[list[QueueEntry]]] = []
+        for source in sources:
+            entries = next(source, None)
+            if entries is not None:
+                unfinished.append(source)
+                yield entries
+        sources = unfinished
 
 
 @final
@@ -161,39 +253,22 @@ class OldestEntries:
     """Selects the in-memory entries with the lowest indexes from a line's entries, in any order.
 
     No omitted entry lies between the selected ones, so the messages of several consumers can share
-    a segment. The size of the omitted ones is counted only until it reaches `omitted_bytes_max`,
-    because a visit to a message costs several times as much as a visit to its entry. From then on,
-    the line's item in `cutoffs` tells the holders which entries they need not offer.
+    a segment. The line's item in `cutoffs` tells the holders which entries they need not offer.
     """
 
-    def __init__(
-        self, line: Line, count_max: i64, omitted_bytes_max: i64, cutoffs: dict[int, int]
-    ) -> None:
+    def __init__(self, line: Line, count_max: i64, cutoffs: dict[int, int]) -> None:
         self.line = line
         self._cutoffs = cutoffs
         self._count_max: i64 = count_max
-        self._omitted_bytes_max: i64 = omitted_bytes_max
         self.entries: list[QueueEntry] = []
         self.first_omitted_index: i64 = INDEX_MAX
-        self.omitted_bytes: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
         """Consider an entry."""
-        if entry.index >= self.first_omitted_index:
-            self._omit(entry)
-        elif not entry.message.is_evicted():
+        if entry.index < self.first_omitted_index and not entry.message.is_evicted():
             self.entries.append(entry)
             if len(self.entries) // 2 > self._count_max:
                 self.trim()
-
-    def _omit(self, entry: QueueEntry) -> None:
-        if self.omitted_bytes < self._omitted_bytes_max and not entry.message.is_evicted():
-            self.omitted_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
-            self._update_cutoff()
-
-    def _update_cutoff(self) -> None:
-        if self.omitted_bytes >= self._omitted_bytes_max:
-            self._cutoffs[self.line.id] = self.first_omitted_index
 
     def trim(self) -> None:
         """Sort `entries` by index, and omit all but the first `count_max`."""
@@ -201,10 +276,8 @@ class OldestEntries:
         entries.sort(key=index_of)
         if len(entries) > self._count_max:
             self.first_omitted_index = entries[self._count_max].index
-            for entry in entries[self._count_max :]:
-                self._omit(entry)
+            self._cutoffs[self.line.id] = self.first_omitted_index
             del entries[self._count_max :]
-            self._update_cutoff()
 
 
 @final
@@ -233,8 +306,7 @@ class LazyHeldIndexes(HeldIndexes):
         for queue in self._broker.all_queues():
             if queue.dead_letters is not None and queue.dead_letters.loader is not None:
                 _add_loaded_indexes(by_line, queue.dead_letters.loader.slices())
-        for holder in self._holders:
-            _add_loaded_indexes(by_line, holder.paging_slices({}))
+        _add_loaded_indexes(by_line, _all_slices(self._holders))
         return by_line
 
 

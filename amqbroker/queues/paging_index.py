@@ -11,6 +11,10 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.store.backlog import INDEX_MAX
 
 SLICE_SIZE: Final = 500
+# Ordered entries begin with a slice of this size, which doubles. If hundreds of channels consume
+# one queue, each has only a few of its oldest messages.
+FIRST_SLICE_SIZE: Final = 8
+NO_TAG: Final = 1 << 62
 
 
 @final
@@ -36,17 +40,31 @@ class PagingIndex:
         self._first_loaded_position = max(self._first_loaded_position - count, 0)
         self._lowest_by_slice = {}
 
-    def slices(self, start: i64, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
-        """Yield the held entries from position `start` on, as `Holder.paging_slices` describes."""
+    def slices(
+        self, start: i64, cutoffs: dict[int, int], ordered_from_tag: i64 = NO_TAG
+    ) -> Iterator[list[QueueEntry]]:
+        """Yield the held entries from position `start` on, as `Holder.paging_slices` describes.
+
+        From `ordered_from_tag` on, the entries must belong to one line and be in index order.
+        """
         entries = self.entries
         position = max(self._first_loaded_position, start)
         size: i64 = len(entries)
         while position < size and not self._is_loaded(entries[position]):
             position += 1
         self._first_loaded_position = position
+        short_size: i64 = FIRST_SLICE_SIZE
         while position < size:
+            first = entries[position]
+            is_ordered = first.delivery_tag >= ordered_from_tag
+            if is_ordered and first.index >= cutoffs.get(first.queue_id, INDEX_MAX):
+                return
             end: i64 = (position // SLICE_SIZE + 1) * SLICE_SIZE
-            if end > size or self._is_slice_needed(position, end, cutoffs):
+            is_short = is_ordered and short_size < SLICE_SIZE
+            if is_short:
+                end = position + short_size
+                short_size *= 2
+            if is_short or end > size or self._is_slice_needed(end, cutoffs):
                 yield [each for each in entries[position:end] if self._holds(each)]
             position = end
 
@@ -56,11 +74,12 @@ class PagingIndex:
     def _is_loaded(self, entry: QueueEntry) -> bool:
         return self._holds(entry) and not entry.message.is_evicted()
 
-    def _is_slice_needed(self, start: i64, end: i64, cutoffs: dict[int, int]) -> bool:
-        """Return whether a full slice has an in-memory entry below its line's cutoff."""
+    def _is_slice_needed(self, end: i64, cutoffs: dict[int, int]) -> bool:
+        """Return whether the full slice before `end` has an in-memory entry below its cutoff."""
         lowest = self._lowest_by_slice.get(end)
         if lowest is not None and not _is_any_below(lowest, cutoffs):
             return False
+        start = max(end - SLICE_SIZE, self._first_loaded_position)
         lowest = self._lowest_by_slice[end] = self._lowest_loaded_indexes(self.entries[start:end])
         return _is_any_below(lowest, cutoffs)
 

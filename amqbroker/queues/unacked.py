@@ -93,17 +93,30 @@ class _MessageIndex:
 class UnackedDeliveries:
     """The unacknowledged deliveries of one channel."""
 
-    __slots__ = ("_entries", "_head", "_message_index", "_paging_index", "count")
+    __slots__ = (
+        "_entries",
+        "_head",
+        "_message_index",
+        "_ordered_from_tag",
+        "_paging_index",
+        "count",
+    )
 
     def __init__(self) -> None:
         self._entries: list[QueueEntry] = []
         self._head: i64 = 0
         self._message_index: _MessageIndex | None = None
         self._paging_index: PagingIndex | None = None
+        # From this tag on, the entries belong to one line, and their indexes ascend.
+        self._ordered_from_tag: i64 = 0
         self.count: i64 = 0
 
     def add(self, entry: QueueEntry) -> None:
         """Add a delivery, whose tag must be larger than all earlier ones."""
+        if self.count > 0:
+            previous = self._entries[-1]
+            if entry.queue_id != previous.queue_id or entry.index < previous.index:
+                self._ordered_from_tag = entry.delivery_tag
         entry.outstanding = True
         self._entries.append(entry)
         self.count += 1
@@ -226,9 +239,11 @@ class UnackedDeliveries:
 
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         """Return the outstanding entries as `Holder.paging_slices` describes."""
+        if self.count == 0:
+            return iter(())
         if self._paging_index is None:
             self._paging_index = PagingIndex(self._entries, has_holes=True)
-        return self._paging_index.slices(self._head, cutoffs)
+        return self._paging_index.slices(self._head, cutoffs, self._ordered_from_tag)
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
         """Replace outstanding entries with the given ones, which are keyed by delivery tag."""
@@ -260,6 +275,7 @@ class UnackedDeliveries:
         self._head = 0
         self._message_index = None
         self._paging_index = None
+        self._ordered_from_tag = entries[-1].delivery_tag
         self.count = len(entries)
 
     def _take_range(self, end: i64) -> list[QueueEntry]:
@@ -327,6 +343,7 @@ def slices_of(entries: list[QueueEntry]) -> Iterator[list[QueueEntry]]:
 def make_hole(taken: QueueEntry) -> QueueEntry:
     """Create the placeholder for a removed delivery, which keeps the list searchable by tag."""
     hole = QueueEntry(NO_MESSAGE, taken.line, taken.index)
+    hole.queue_id = taken.queue_id
     hole.delivery_tag = taken.delivery_tag
     return hole
 

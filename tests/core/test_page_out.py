@@ -9,8 +9,14 @@ import pytest
 from pamqp import commands
 
 from amqbroker.core.cleanup import DroppedMessages
-from amqbroker.core.page_out import LazyHeldIndexes, OldestEntries, _oldest_by_line, reduce_memory
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
+from amqbroker.core.page_out import (
+    LazyHeldIndexes,
+    OldestEntries,
+    _oldest_by_line,
+    page_out_unacked,
+    reduce_memory,
+)
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message, index_of
 from amqbroker.queues import reasons
 from amqbroker.queues.sorted_entries import CHUNK_MAX, SortedEntries
 from amqbroker.sessions.transaction_buffer import ACK, Transaction
@@ -114,7 +120,7 @@ def test_evicting_a_message_that_is_already_in_a_segment_writes_nothing(
 
 
 def test_messages_in_a_refused_batch_are_evicted_only_once(node: MemoryNode, ch: Channel) -> None:
-    """The messages are evicted while the disk is full, before the refused batch is retried."""
+    """Some messages are evicted while the disk is full, before the refused batch is retried."""
     publish(ch, persistent=False)
     deliver(ch)
     memory = node.broker.memory
@@ -129,7 +135,7 @@ def test_messages_in_a_refused_batch_are_evicted_only_once(node: MemoryNode, ch:
     tag = other.expect_delivery(b"m").tag
     node.node.journal_refused("no space left on device", node.now)
     node.advance(1)
-    assert memory.evicted_unacked_count == COUNT
+    assert memory.evicted_unacked_count > 0
     node.disk_is_slow = False
     node.advance(10)
     assert memory.evicted_unacked_count == COUNT
@@ -304,16 +310,15 @@ def test_the_interleaved_messages_of_two_consumers_are_paged_out_a_few_at_a_time
 def test_the_oldest_entries_are_selected_in_any_order_with_a_short_list(seed: int) -> None:
     queue = make_queue()
     entries = [make_entry(queue, index) for index in range(200)]
-    oldest = OldestEntries(queue.line, 10, 1, {})
+    oldest = OldestEntries(queue.line, 10, {})
     for entry in random.Random(seed).sample(entries, len(entries)):
         oldest.add(entry)
         assert len(oldest.entries) <= 21
     oldest.trim()
     assert (oldest.entries, oldest.first_omitted_index) == (entries[:10], 10)
-    assert oldest.omitted_bytes - ENTRY_OVERHEAD_BYTES in {each.message.cost for each in entries}
 
 
-def test_eviction_spares_the_remaining_queues_once_enough_memory_is_free(
+def test_eviction_spares_the_remaining_messages_once_enough_memory_is_free(
     node: MemoryNode, ch: Channel
 ) -> None:
     memory = node.broker.memory
@@ -326,7 +331,7 @@ def test_eviction_spares_the_remaining_queues_once_enough_memory_is_free(
         ch.must_get(name)
     memory.bytes_max = memory.bytes - 1
     reduce_memory(node.broker)
-    assert memory.evicted_unacked_count == 30
+    assert memory.evicted_unacked_count == 25
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
@@ -408,12 +413,12 @@ def test_a_repeated_selection_visits_neither_paged_out_nor_newer_entries(holder)
         transaction.settle(unacked.take_all(), ACK)
     for entry in entries[1:10_000]:
         entry.message = evicted_message(1)
-    _oldest_by_line(broker, 10, 1000)
+    _oldest_by_line(broker, 10, ())
     with (
         patch.object(Message, "is_evicted", autospec=True, side_effect=Message.is_evicted) as test,
         patch.object(OldestEntries, "add", autospec=True, side_effect=OldestEntries.add) as add,
     ):
-        (oldest,) = _oldest_by_line(broker, 10, 1000)
+        (oldest,) = _oldest_by_line(broker, 10, ())
     assert oldest.entries == entries[:1] + entries[10_000:10_009]
     assert max(test.call_count, add.call_count) < 3 * CHUNK_MAX
 
@@ -436,8 +441,99 @@ def test_the_selection_misses_no_entry_while_the_holders_change(seed):
             for each in removed + unacked.take_first(rng.randrange(unacked.count)):
                 loaded.pop(each.index, None)
         count = rng.choice([10, 100, 1000])
-        for oldest in _oldest_by_line(broker, count, rng.choice([0, 10_000])):
+        for oldest in _oldest_by_line(broker, count, ()):
             found = [each.index for each in oldest.entries] + [oldest.first_omitted_index]
             assert found == [*sorted(loaded), INDEX_MAX][: count + 1]
             for each in oldest.entries:
                 loaded.pop(each.index).message = evicted_message(1)
+
+
+def deliver_in_turn(broker, entries, channel_count):
+    """Distribute entries among new channels, and return the channels' lists of deliveries."""
+    lists = []
+    for number in range(channel_count):
+        channel = broker.closing_channels[number] = make_channel(broker)
+        lists.append(channel.unacked)
+    for position, entry in enumerate(entries):
+        entry.delivery_tag = position + 1
+        lists[position % channel_count].add(entry)
+    return lists
+
+
+@needs_interpreted
+def test_selection_visits_few_entries_if_many_channels_consume_one_queue():
+    broker, queue = make_broker(), make_queue()
+    entries = [make_entry(queue, index) for index in range(20_000)]
+    deliver_in_turn(broker, entries, 50)
+    with patch.object(OldestEntries, "add", autospec=True, side_effect=OldestEntries.add) as add:
+        (oldest,) = _oldest_by_line(broker, 500, ())
+    assert oldest.entries == entries[:500]
+    assert add.call_count < 2000
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_selection_is_complete_if_deliveries_are_only_partly_ordered(seed):
+    rng, broker = random.Random(seed), make_broker()
+    queues = [make_queue(), make_queue()]
+    queues[1].line.id = queues[0].line.id + 1
+    runs = [
+        [make_entry(queue, index) for index in range(start, start + 300)]
+        for queue in queues
+        for start in range(0, 1500, 300)
+    ]
+    entries = [entry for run in rng.sample(runs, len(runs)) for entry in run]
+    lists = deliver_in_turn(broker, entries, rng.choice([1, 3]))
+    for unacked in lists:
+        taken = [unacked.take(each.delivery_tag) for each in rng.sample(unacked.entries(), 200)]
+        if rng.random() < 0.3:
+            unacked.restore(taken)
+    line = queues[0].line
+    loaded = sorted((e for e in entries if e.outstanding and e.line is line), key=index_of)
+    while loaded:
+        (oldest,) = _oldest_by_line(broker, 100, [line.id])
+        assert oldest.entries == loaded[:100]
+        del loaded[:100]
+        for entry in oldest.entries:
+            entry.message = evicted_message(1)
+
+
+def test_queues_take_turns_in_paging_out_unacknowledged_messages(node, ch):
+    memory = node.broker.memory
+    memory.unacked_scan_max, memory.segment_messages_min = 20, 10
+    names = [f"q{number}" for number in range(5)]
+    for name in names:
+        fill(ch, *[BODY] * 40, queue=name)
+        node.channel().consume(name)
+    memory.bytes_max = 0
+    node.disk_is_slow = True
+    node.queue("q0").wake()
+    node.run()
+    assert [len(node.queue(name).line.unacked_being_written) for name in names] == [20, 0, 0, 0, 0]
+    node.disk_is_slow = False
+    node.advance(0.1)
+    assert (memory.bytes, memory.evicted_unacked_count) == (0, 200)
+
+
+def test_paging_stays_with_one_queue_per_batch_while_more_messages_are_delivered(node, ch):
+    memory = node.broker.memory
+    memory.unacked_scan_max, memory.segment_messages_min = 20, 10
+    names = [f"q{number}" for number in range(5)]
+    for name in names:
+        fill(ch, *[BODY] * 20, queue=name)
+        node.channel().consume(name)
+    memory.bytes_max, memory.is_evicting_unacked = 0, True
+    page_out_unacked(node.broker)
+    assert [len(node.queue(name).line.unacked_being_written) for name in names] == [20, 0, 0, 0, 0]
+    node.advance(0.1)
+
+
+def test_queue_that_cannot_be_paged_out_does_not_shield_others(node, ch):
+    memory = node.broker.memory
+    memory.segment_messages_min = 10
+    for name, count in (("a", 9), ("b", 9), ("c", 9), ("q", 20)):
+        fill(ch, *[BODY] * count, queue=name)
+        node.channel().consume(name)
+    memory.bytes_max = memory.bytes - 1
+    node.queue("q").wake()
+    node.advance(0.1)
+    assert memory.evicted_unacked_count == 20
