@@ -84,6 +84,8 @@ class Cleanup(Work):
         self.has_closed_busy_channel = False
         # The connections that remain to be closed, as ids with explanations.
         self._closings: deque[tuple[int, str]] = deque()
+        # The jobs that requeue the deliveries of closed channels, which take turns.
+        self._requeue_jobs: deque[Work] = deque()
         self._waiters: list[Callable[[], None]] = []
         self._deleted_queues: list[Queue] = []
         self._queues_in_use: list[Queue] = []
@@ -136,6 +138,13 @@ class Cleanup(Work):
         if self._closings:
             self._schedule()
 
+    def continue_requeue(self, job: Work) -> None:
+        """Resume a closed channel's job later. All these jobs share one connection's budget, so
+        that a deferred command does not wait for each of them.
+        """
+        self._requeue_jobs.append(job)
+        self._schedule()
+
     def queue_deleted(self, queue: Queue) -> None:
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""
         self._deleted_queues.append(queue)
@@ -154,6 +163,7 @@ class Cleanup(Work):
     def resume(self) -> None:
         """Perform one turn's share of each kind of cleanup."""
         self._is_scheduled = False
+        self._requeue_some()
         self._close_some()
         if self.dropped:
             self._broker.turn.add_work(self.dropped[0].release_some(self.releases_per_turn))
@@ -163,7 +173,7 @@ class Cleanup(Work):
                 # The mirrors must learn of the whole purge no later than the client does.
                 self._broker.cluster.flush_changes()
         self._free_queues()
-        if self.is_busy() or self._deleted_queues:
+        if self.is_busy() or self._deleted_queues or self._requeue_jobs:
             self._schedule()
         if not self.is_busy():
             waiters, self._waiters = self._waiters, []
@@ -174,6 +184,14 @@ class Cleanup(Work):
         if not self._is_scheduled:
             self._is_scheduled = True
             self._broker.deferred_jobs.append(self)
+
+    def _requeue_some(self) -> None:
+        turn = self._broker.turn
+        work_max = turn.connection_work_limit()
+        for _ in range(len(self._requeue_jobs)):
+            if turn.work >= work_max:
+                return
+            self._requeue_jobs.popleft().resume()
 
     def _close_some(self) -> None:
         """Close one turn's share of connections. Each counts once for each of its channels."""

@@ -30,7 +30,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, PENDING, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
 
 COMPACT_MIN: Final = 512
-# Up to this many requeued entries are inserted one by one. More are merged with a sort.
+# Up to this many requeued entries are inserted one by one. More are sorted and merged.
 INSERTS_MAX: Final = 64
 
 
@@ -230,14 +230,23 @@ class ReadyList:
             for entry in unsorted:
                 self._requeued.insert(self._insertion_point(entry.index), entry)
         else:
-            # Sort only the part that overlaps, because a large requeue arrives in many batches.
             unsorted.sort(key=index_of, reverse=True)
-            start = self._insertion_point(unsorted[0].index)
-            end = self._insertion_point(unsorted[-1].index)
-            if start < end:
-                unsorted.extend(self._requeued[start:end])
-                unsorted.sort(key=index_of, reverse=True)
-            self._requeued[start:end] = unsorted
+            self._merge_requeued(unsorted)
+
+    def _merge_requeued(self, added: list[QueueEntry]) -> None:
+        """Merge sorted entries in place, visiting only the requeued entries that they overlap."""
+        requeued = self._requeued
+        target = self._insertion_point(added[0].index)
+        requeued[target:target] = added
+        source: i64 = target + len(added)
+        size: i64 = len(requeued)
+        for entry in added:
+            while source < size and requeued[source].index > entry.index:
+                requeued[target] = requeued[source]
+                source += 1
+                target += 1
+            requeued[target] = entry
+            target += 1
 
     def _insertion_point(self, index: i64) -> i64:
         """Return the insertion point for this index among the requeued entries."""

@@ -49,11 +49,15 @@ class RequeueJob(Work):
                 entries = channel.unacked.take_first(SETTLE_BATCH_SIZE)
                 local_entries = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
                 channel.requeue(local_entries, True)
-        if self._left_queues or channel.transaction is not None or channel.unacked.count > 0:
-            broker.closing_channels[id(channel)] = channel
+        if channel.transaction is not None:
+            # An atomic commit delays all journal writes, so it must not wait for other channels.
             broker.deferred_jobs.append(self)
+        elif self._left_queues or channel.unacked.count > 0:
+            broker.cleanup.continue_requeue(self)
         else:
             broker.closing_channels.pop(id(channel), None)
+            return
+        broker.closing_channels[id(channel)] = channel
 
     def _update_left_queues(self, work_max: int) -> None:
         broker = self._channel.client.broker

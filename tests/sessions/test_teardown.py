@@ -14,6 +14,7 @@ from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.vhosts import delete_vhost
 from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from tests.support.factories import make_message
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
@@ -332,3 +333,26 @@ def test_consumers_may_leave_the_rotation_in_any_order(node: MemoryNode, ch: Cha
     for _ in range(4):
         ch.publish(key="q")
     assert [message.method.consumer_tag for message in items(ch)] == ["1", "4", "6", "1"]
+
+
+def test_deferred_command_does_not_wait_for_the_requeues_of_many_channels(node, ch):
+    ch.declare_queue("q")
+    workers = node.connect()
+    for _ in range(20):
+        workers.open_channel().consume("q")
+    queue = node.queue("q")
+    for _ in range(20 * SETTLE_BATCH_SIZE):
+        queue.enqueue(make_message())
+    node.run()
+    node.broker.turn.work_max = SETTLE_BATCH_SIZE
+    node.paused = True
+    node.lose(node.core_client(workers).id)
+    ch.send(Basic.Qos(prefetch_count=7))
+    node.hand_over()
+    while node.core_channel(ch).prefetch_default != 7:
+        node.node.end_turn(node.now)
+    assert queue.unacked_count > 15 * SETTLE_BATCH_SIZE
+    node.paused = False
+    node.run()
+    assert [entry.index for entry in queue.line.ready.entries()] == list(range(queue.ready_count()))
+    assert queue.unacked_count == 0
