@@ -1,4 +1,4 @@
-"""The job that deletes a queue or an exchange with many bindings or partitions (see deletions.py).
+"""The job that deletes a queue or an exchange in several turns (see deletions.py).
 
 The conditions of a queue's deletion are checked once, before its job starts. They remain true,
 because new consumers wait for the job, and a queue that must be empty refuses messages.
@@ -25,6 +25,8 @@ UNBIND_COST: Final = 2
 # The work of deleting an empty partition, and the number of its messages that cost one more unit.
 PARTITION_COST: Final = 16
 MESSAGES_PER_UNIT: Final = 16
+# The number of consumers that are cancelled in one turn.
+CANCELS_PER_TURN: Final = 1024
 
 
 def may_delete(broker: Broker) -> bool:
@@ -70,7 +72,7 @@ class Deletion(Work):
 
 @final
 class DestinationDeletion(Deletion):
-    """A job that removes the bindings of a queue or an exchange in batches, and then deletes it."""
+    """A job that removes the bindings and consumers of a queue or exchange, and then deletes it."""
 
     def __init__(
         self, broker: Broker, vhost: VirtualHost, target: Queue | Exchange, reason: str = ""
@@ -105,7 +107,9 @@ class DestinationDeletion(Deletion):
         broker, vhost, target = self.broker, self.vhost, self.target
         self.record_intent()
         if isinstance(target, Queue):
-            if not vhost.unbind_queue_batch(target):
+            if _has_many_consumers(broker, target):
+                target.consumers.cancel_newest(CANCELS_PER_TURN)
+            elif not vhost.unbind_queue_batch(target):
                 self.message_count, _ = broker.delete_queue(vhost, target)
                 if self._reason:
                     broker.events.record_removal(
@@ -149,14 +153,16 @@ def start_deletion(
 def pace_queue_deletion(
     broker: Broker, vhost: VirtualHost, queue: Queue, *, if_empty: bool = False, reason: str = ""
 ) -> DestinationDeletion | None:
-    """Return the job that deletes a queue with many bindings, starting it if necessary.
+    """Return the job that deletes a queue with many bindings or consumers, starting it if needed.
 
     Return None if the caller must use `Broker.delete_queue` instead.
     """
     if not may_delete(broker):
         return None
     if not is_being_deleted(broker, vhost, queue):
-        if vhost.binding_count_of(queue) <= UNBINDS_PER_TURN or not may_record_intent(broker):
+        has_many_bindings = vhost.binding_count_of(queue) > UNBINDS_PER_TURN
+        is_large = has_many_bindings or _has_many_consumers(broker, queue)
+        if not is_large or not may_record_intent(broker):
             return None
         if if_empty and broker.cluster is not None:
             # A new leader would not know that the queue is closed, and would confirm messages.
@@ -180,6 +186,11 @@ def pace_exchange_deletion(
         work += vhost.binding_count_to(destination_of(exchange))
         work += sum([_partition_work(vhost, queue) for queue in partitions_of(vhost, exchange)])
     return start_deletion(broker, vhost, exchange) if work > UNBINDS_PER_TURN else None
+
+
+def _has_many_consumers(broker: Broker, queue: Queue) -> bool:
+    """Return whether to cancel consumers in batches. A cluster's controller may not have them."""
+    return broker.cluster is None and len(queue.consumers.all) > CANCELS_PER_TURN
 
 
 def _partition_work(vhost: VirtualHost, queue: Queue) -> int:

@@ -384,6 +384,12 @@ class Consumers:
             turn = ordered[0].queue.turn
             turn.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER, turn.now)
 
+    def cancel_newest(self, count: int) -> None:
+        """Cancel the newest consumers, except the active one, because the queue will be deleted."""
+        for consumer in reversed(self.all[-count:]):
+            if consumer is not self.active_consumer:
+                consumer.queue_deleted()
+
     def rules_changed(self) -> None:
         """Notify all consumers that the queue's effective options have changed."""
         # Iterate over a copy, because the new options may cancel a consumer.

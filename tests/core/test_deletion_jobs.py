@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Exchange, Queue
 
-from amqbroker.core.deletion_jobs import MESSAGES_PER_UNIT, PARTITION_COST
+from amqbroker.core.deletion_jobs import CANCELS_PER_TURN, MESSAGES_PER_UNIT, PARTITION_COST
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from tests.support.cluster.access import broker, channel
@@ -202,3 +202,25 @@ def test_a_leader_replies_when_the_controller_has_finished():
     cluster = cluster_led_by("b")
     channel(cluster, "c").delete_queue("q")
     assert {state_of(broker(cluster, name), "queue") for name in "abc"} == {"gone"}
+
+
+@pytest.mark.parametrize("is_single_active", [False, True])
+def test_consumers_of_a_deleted_queue_are_cancelled_in_batches(node, ch, is_single_active):
+    ch.declare_queue("q", arguments={"x-single-active-consumer": is_single_active})
+    worker, tags = node.channel(), [f"t{number}" for number in range(3 * CANCELS_PER_TURN)]
+    for tag in tags:
+        worker.send(Basic.Consume(queue="q", consumer_tag=tag, nowait=True))
+    consumers = node.queue("q").consumers
+    node.paused = True
+    ch.send(Queue.Delete(queue="q"))
+    worker.send(Basic.Consume(queue="q"))
+    node.hand_over()
+    counts = [len(consumers.all)]
+    while node.node.has_work():
+        node.node.end_turn(node.now)
+        counts.append(len(consumers.all))
+    assert largest_drop(counts) == CANCELS_PER_TURN
+    node.paused = False
+    ch.expect(Queue.DeleteOk)
+    assert sorted(worker.expect(Basic.Cancel).consumer_tag for _ in tags) == sorted(tags)
+    worker.expect_channel_close(404)
