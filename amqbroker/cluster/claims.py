@@ -70,14 +70,8 @@ class Claims:
     def send_claims(self, claims: list[Claim]) -> None:
         """Send claims to the current leaders of their queues."""
         nodes, own_id = self._nodes, self._nodes.own_id
-        # If a message was requeued and delivered again, its earlier settlement is obsolete.
-        claimed = {
-            (int(entry.queue_id), int(entry.index)) for each in claims for entry in each.deliveries
-        }
-        for node, settlements in self._unacked_settlements.items():
-            self._unacked_settlements[node] = deque(
-                [each for each in settlements if each.message_key() not in claimed]
-            )
+        if any(self._unacked_settlements.values()):
+            self._drop_obsolete_settlements(claims)
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
         counts: dict[str, int] = {}
         for claim in claims:
@@ -94,6 +88,16 @@ class Claims:
                 connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
             nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
+
+    def _drop_obsolete_settlements(self, claims: list[Claim]) -> None:
+        """Drop the settlements of messages that have been requeued and delivered again."""
+        claimed = {
+            (int(entry.queue_id), int(entry.index)) for each in claims for entry in each.deliveries
+        }
+        for node, settlements in self._unacked_settlements.items():
+            self._unacked_settlements[node] = deque(
+                [each for each in settlements if each.message_key() not in claimed]
+            )
 
     def announce_claims_complete(self, version: Version, *, is_awaited: bool) -> None:
         """Resend outstanding settlements, then notify all peers that this node has sent all its

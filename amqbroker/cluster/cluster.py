@@ -276,10 +276,14 @@ class Cluster:
         """Process packets that had to wait: one from each peer, and more if the budget allows.
 
         A turn whose budget is already used up processes none, unless the last turn did the same.
+        None are processed during a rest.
         A connection that has become stale or has a malformed packet is dropped. Its socket is
         closed at the next call of `received`.
         """
         if not self._has_unprocessed_packets:
+            return
+        if self.nodes.pace.is_resting():
+            self.nodes.pace.postpone()
             return
         self._has_skipped_packets = self.nodes.pace.is_used_up() and not self._has_skipped_packets
         if self._has_skipped_packets:
@@ -454,8 +458,10 @@ class Cluster:
         connection.accepts_runs = release_of(version) >= RUNS_MIN_RELEASE
         if connection.id == self.nodes.followed_controller:
             self._adopt_time(name, version, wall_s)
-            # The peer may have become the controller since our last HELLO.
-            self._send_hello(connection.id)
+            # The peer may have become the controller since our last HELLO. If it was the controller
+            # from the start of the connection, a second HELLO would only fetch a second snapshot.
+            if not is_new_connection or epoch != self.nodes.epoch:
+                self._send_hello(connection.id)
             self._request_time()
         if has_restarted and self.nodes.is_controller:
             self._host.member_left(connection.id)

@@ -571,6 +571,7 @@ class ClusterGateway(ClusterApi):
         self.deletions.resume()
         self._upkeep.resume()
         self.mirrored_queues.resume()
+        self.sessions.resume()
 
     def _process_queue_acks(self) -> None:
         """Release the confirms that do not depend on a slow disk."""
@@ -608,6 +609,7 @@ class ClusterGateway(ClusterApi):
     def connection_established(self, node: str) -> None:
         """Resend status, claims and unacknowledged publishes after a connection is established."""
         connection = self.nodes.connections[node]
+        self.sessions.connection_established(node)
         self.statuses.send_to(connection)
         self.replica_states.send_to(connection)
         self.slow_disks.send_to(connection)

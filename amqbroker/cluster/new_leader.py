@@ -444,7 +444,7 @@ class NewLeader:
         """Record that a peer has sent all its claims for a version of the definitions."""
         if self._nodes.connection_to(node) is not None:
             self._forwarding.claimed_versions[node] = read_version(unpacker)
-            self._sessions.reservations.release(node, has_claimed=True)
+            self._sessions.reservations.release_unclaimed(node)
             self.serve_ready_queues()
 
     def connection_changed(self, node: str) -> None:

@@ -3,6 +3,9 @@
 A component keeps the ids of the queues that it has yet to process in a *backlog*. It processes the
 first few at once, and continues in each later turn (`ClusterGateway.progress`). All backlogs share
 one budget per turn with the packets from other nodes. Work on a few queues is thus never delayed.
+
+Some work cannot be divided, such as a snapshot of the definitions. It is followed by a *rest*: a
+few turns in which packets wait, so that clients are served before the next such piece of work.
 """
 
 from __future__ import annotations
@@ -18,6 +21,9 @@ from mypy_extensions import i64
 STEPS_PER_TURN: Final = 128
 # Each backlog gets this fraction of the budget even if others have used it up, so none can starve.
 MINIMUM_SHARE_DIVISOR: Final = 8
+# A turn that spends this multiple of its budget is followed by a rest of this many turns.
+REST_THRESHOLD_FACTOR: Final = 8
+REST_TURNS: Final = 6
 # The controller has this many turns' worth of changes in flight (definitions/window.py).
 WINDOW_TURNS: Final = 2
 # Searching this many of a channel's deliveries counts as one step.
@@ -27,6 +33,8 @@ CLAIM_SEARCHES_PER_STEP: Final = 8
 # Receiving messages for this many different queues counts as one step. A queue's first message in
 # a turn costs many times as much as its later ones.
 QUEUES_PER_STEP: Final = 4
+# Storing this many replicated messages counts as one step.
+APPENDS_PER_STEP: Final = 64
 # The end of a client's remote session, with its channels and deliveries, counts as this many steps.
 STEPS_PER_SESSION_END: Final = 4
 # Admitting this many resent publishes counts as one step.
@@ -43,11 +51,15 @@ class Pace:
         self.is_behind = False
         self._spent = 0
         self._has_postponed = False
+        self._rest_turns = 0
         self._written_queues: dict[int, None] = {}
         self._last_written_queue: i64 = -1
 
     def is_used_up(self) -> bool:
         return self._spent >= self.steps_per_turn
+
+    def is_resting(self) -> bool:
+        return self._rest_turns > 0
 
     def allowance(self) -> int:
         """Return the number of steps that a backlog may take now."""
@@ -88,8 +100,12 @@ class Pace:
         return list(islice(backlog, count))
 
     def end_turn(self) -> None:
-        """Renew the budget."""
-        self.is_behind = self._has_postponed
+        """Renew the budget, unless the next turn is part of a rest."""
+        if self.is_resting():
+            self._rest_turns -= 1
+        elif self._spent >= REST_THRESHOLD_FACTOR * self.steps_per_turn:
+            self._rest_turns = REST_TURNS
+        self.is_behind = self._has_postponed or self.is_resting()
         self._has_postponed = False
-        self._spent = 0
+        self._spent = self.steps_per_turn if self.is_resting() else 0
         self._written_queues.clear()

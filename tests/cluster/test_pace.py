@@ -6,9 +6,17 @@ from unittest.mock import patch
 import pytest
 from pamqp.commands import Queue
 
+from amqbroker.cluster.definitions import log
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.membership.slow_disks import FAST, SLOW
-from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP, QUEUES_PER_STEP, RESENDS_PER_STEP, Pace
+from amqbroker.cluster.pace import (
+    CLAIM_SEARCHES_PER_STEP,
+    QUEUES_PER_STEP,
+    RESENDS_PER_STEP,
+    REST_THRESHOLD_FACTOR,
+    REST_TURNS,
+    Pace,
+)
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
@@ -491,3 +499,74 @@ def test_a_backlog_that_waits_for_other_nodes_requests_no_turn():
     assert pace.next_batch([2, 3], -1) == []
     pace.end_turn()
     assert not pace.is_behind
+
+
+def test_work_far_above_the_budget_is_followed_by_a_rest():
+    pace = Pace()
+    pace.spend(REST_THRESHOLD_FACTOR * pace.steps_per_turn)
+    for _ in range(REST_TURNS):
+        pace.end_turn()
+        assert (pace.is_resting(), pace.is_used_up(), pace.is_behind) == (True, True, True)
+        pace.spend(REST_THRESHOLD_FACTOR * pace.steps_per_turn)
+    pace.end_turn()
+    assert (pace.is_resting(), pace.is_used_up(), pace.is_behind) == (False, False, False)
+
+
+@needs_interpreted
+def test_returning_node_gets_one_snapshot_and_decodes_it_once():
+    cluster, _ = busy_cluster("a")
+    cluster.nodes["b"].stop()
+    cluster.advance(4.0)
+    with (
+        patch.object(log, "read_changes", side_effect=log.read_changes) as decode,
+        patch.object(log, "pack_changes", side_effect=log.pack_changes) as encode,
+    ):
+        cluster.nodes["b"].start()
+        cluster.advance(4.0)
+    (snapshot,) = [each.args[0] for each in encode.call_args_list if len(each.args[0]) > QUEUES]
+    assert [each.args[0] for each in decode.call_args_list].count(log.pack_changes(snapshot)) == 1
+    at_rest.check_placements(cluster)
+
+
+def test_reservations_of_a_failed_node_are_released_a_few_queues_per_turn():
+    cluster, _ = busy_cluster("a", "b")
+    leader = broker(cluster, "a")
+    cluster.nodes["b"].stop()
+    counts, turn = [], cluster.turn
+
+    def count_and_turn():
+        counts.append(sum(each.unacked_count for each in leader.queues_by_id.values()))
+        return turn()
+
+    cluster.turn = count_and_turn
+    cluster.advance(8.0)
+    assert (counts[0], counts[-1]) == (QUEUES, 0)
+    assert max(before - after for before, after in pairwise(counts)) <= CHANGED_MAX
+
+
+@pytest.mark.parametrize("reconnects_at_once", [False, True])
+def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn(reconnects_at_once):
+    cluster = WatchedCluster()
+    declared(cluster, "a")
+    workers = [channel(cluster, "b") for _ in range(20)]
+    publisher, leader = channel(cluster, "a"), broker(cluster, "a")
+    for worker in workers:
+        worker.consume("q")
+    for _ in workers:
+        publisher.publish(key="q", properties=PERSISTENT)
+    cluster.advance(1.0)
+    tags = [worker.expect_delivery().tag for worker in workers]
+    sessions = leader.cluster.sessions
+    leader.cluster.cluster.connection_closed("b", cluster.now)
+    assert len(sessions.lost_proxies["b"]) >= len(workers) - STEPS
+    if reconnects_at_once:
+        sessions.connection_established("b")
+        assert not sessions.lost_proxies
+    cluster.advance(2.0)
+    for worker, tag in zip(workers, tags, strict=True):
+        assert not worker.peer.waiting()
+        worker.ack(tag)
+    cluster.advance(0.5)
+    found = queue(cluster, "a")
+    assert (found.ready_count(), found.unacked_count, len(found.consumers.all)) == (0, 0, 20)
+    at_rest.check_nothing_is_under_way(cluster)

@@ -756,6 +756,7 @@ class Forwarding(ReplicaCountListener):
             queue.role == REMOTE_LEADER
             or (is_inherited and index >= line.first_uncommitted_index)
             or self._sessions.reservations.has(original)
+            or bool(self._sessions.lost_proxies)
         )
 
     def _send_integers(self, node: str, kind: int, *numbers: i64) -> None:

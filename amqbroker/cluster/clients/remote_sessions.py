@@ -10,6 +10,7 @@ session. Direct replies need no session.
 
 from __future__ import annotations
 
+from collections import deque
 from typing import final
 
 from librt.strings import read_i64_be, write_i64_be
@@ -44,6 +45,8 @@ class RemoteSessions:
         self._broker = broker
         self._nodes = nodes
         self._proxies: dict[str, dict[int, Client]] = {}
+        # The proxies of lost connections that remain to be closed, by node. They get no deliveries.
+        self.lost_proxies: dict[str, deque[Client]] = {}
         # The steps that the sessions ended in this turn will cost each peer, since the last split.
         self._ending_steps: dict[str, int] = {}
         self.reservations = Reservations(broker, nodes)
@@ -268,12 +271,15 @@ class RemoteSessions:
     def _close_local_end(self, node: str, client_id: int) -> None:
         proxy = self._proxies.get(node, {}).pop(client_id, None)
         if proxy is not None:
-            del self._broker.clients[client_id]
-            proxy.on_socket_closed()
+            self._close_proxy(proxy)
             return
         client = self._broker.clients.get(client_id)
         if client is not None:
             remote_sessions.on_session_lost(client, node)
+
+    def _close_proxy(self, proxy: Client) -> None:
+        del self._broker.clients[proxy.id]
+        proxy.on_socket_closed()
 
     def on_reply(self, _node: str, unpacker: Unpacker) -> None:
         """Deliver a direct reply."""
@@ -282,10 +288,48 @@ class RemoteSessions:
         if requester is not None:
             deliver_reply(requester, Message(0, address, 0, header, body, False))
 
+    # Peer connections.
+
     def connection_lost(self, node: str) -> None:
-        """Close all sessions with `node`, and reserve the messages and consumers of its clients."""
-        self.reservations.reserve(node, list(self._proxies.get(node, {}).values()))
-        for client_id in list(self._proxies.get(node, {})):
-            self._close_local_end(node, client_id)
+        """Close all sessions with `node`, and reserve the messages and consumers of its clients.
+
+        Many proxies are closed over several turns, as if the loss had been noticed later.
+        """
+        lost = self._proxies.pop(node, {}).values()
+        if lost:
+            for proxy in lost:
+                proxy.pending_commands.close()
+                proxy.suspend_deliveries(True)
+            self.lost_proxies.setdefault(node, deque()).extend(lost)
+            self._close_lost_proxies(node, self._nodes.pace.allowance())
         for client in list(self._broker.clients.values()):
             remote_sessions.on_session_lost(client, node)
+
+    def connection_established(self, node: str) -> None:
+        """Close the remaining proxies of the previous connection, before new sessions open."""
+        while node in self.lost_proxies:
+            self._close_lost_proxies(node, self._nodes.pace.steps_per_turn)
+
+    def resume(self) -> None:
+        """Continue closing lost proxies and releasing reservations."""
+        if self.lost_proxies:
+            for node in list(self.lost_proxies):
+                self._close_lost_proxies(node, self._nodes.pace.allowance())
+        self.reservations.resume()
+
+    def _close_lost_proxies(self, node: str, steps_max: int) -> None:
+        """Close the next proxies. Each channel counts as one step."""
+        waiting, pace = self.lost_proxies[node], self._nodes.pace
+        batch: list[Client] = []
+        steps = 0
+        while waiting and steps < steps_max:
+            batch.append(waiting.popleft())
+            steps += max(len(batch[-1].channels), 1)
+        pace.spend(steps)
+        if waiting:
+            pace.postpone()
+        else:
+            del self.lost_proxies[node]
+        self.reservations.reserve(node, batch)
+        for proxy in batch:
+            self._close_proxy(proxy)

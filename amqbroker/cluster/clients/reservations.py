@@ -57,6 +57,9 @@ class Reservation(ExternalHolder):
 
     def __init__(self) -> None:
         self.expires_at = 0.0
+        # Whether the reservation is being released, a few queues per turn.
+        self.has_ended = False
+        self.queue_ids: dict[int, None] = {}
         # Keyed by (client id, channel number, line id, index).
         self.entries: dict[tuple[int, int, int, int], QueueEntry] = {}
         # Keyed by (client id, channel number, consumer tag).
@@ -78,6 +81,7 @@ class Reservation(ExternalHolder):
                 key = (client_id, number, int(entry.queue_id), int(entry.index))
                 self.entries[key] = entry
                 self._entry_keys.setdefault(int(entry.line.queue.id), []).append(key)
+                self.queue_ids[entry.line.queue.id] = None
         for tag, consumer in channel.consumers.items():
             queue = consumer.queue
             if queue.placement is not None and (client_id, number, tag) not in self.placeholders:
@@ -97,6 +101,7 @@ class Reservation(ExternalHolder):
                 self.placeholders[(client_id, number, tag)] = placeholder
                 keys = self._placeholder_keys.setdefault(int(queue.id), [])
                 keys.append((client_id, number, tag))
+                self.queue_ids[queue.id] = None
 
     def held_entries(self) -> list[QueueEntry]:
         return list(self.entries.values())
@@ -105,17 +110,24 @@ class Reservation(ExternalHolder):
         self.entries = {}
         self.placeholders = {}
 
+    def take_queues(self, queue_ids: list[int]) -> Reservation:
+        """Move the messages and consumers of these queues to a new reservation, and return it."""
+        part = Reservation()
+        for queue_id in queue_ids:
+            self.queue_ids.pop(queue_id, None)
+            for consumer_key in self._placeholder_keys.pop(queue_id, []):
+                placeholder = self.placeholders.get(consumer_key)
+                if placeholder is not None and placeholder.queue.id == queue_id:
+                    part.placeholders[consumer_key] = self.placeholders.pop(consumer_key)
+            for key in self._entry_keys.pop(queue_id, []):
+                if key in self.entries:
+                    part.entries[key] = self.entries.pop(key)
+        return part
+
     def surrender(self, queue: Queue) -> list[QueueEntry]:
-        for consumer_key in self._placeholder_keys.pop(queue.id, []):
-            placeholder = self.placeholders.get(consumer_key)
-            if placeholder is not None and placeholder.queue is queue:
-                del self.placeholders[consumer_key]
-        entries: list[QueueEntry] = []
-        for key in self._entry_keys.pop(queue.id, []):
-            entry = self.entries.pop(key, None)
-            if entry is not None:
-                queue.remove_unacked(entry)
-                entries.append(entry)
+        entries = self.take_queues([queue.id]).held_entries()
+        for entry in entries:
+            queue.remove_unacked(entry)
         return entries
 
 
@@ -140,6 +152,7 @@ class Reservations:
             self._reservations_by_node[node] = reservation
             self._broker.external_holders.append(reservation)
         reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
+        reservation.has_ended = False
         for proxy in proxies:
             for channel in proxy.channels.values():
                 reservation.take_from_channel(channel)
@@ -184,22 +197,39 @@ class Reservations:
 
     def tick(self, now: float) -> None:
         """Release reservations that have expired or whose nodes have left the cluster."""
-        for node, reservation in list(self._reservations_by_node.items()):
-            if now >= reservation.expires_at or not self._nodes.is_member(node):
-                self.release(node, has_claimed=False)
+        for node, reservation in self._reservations_by_node.items():
+            reservation.has_ended = now >= reservation.expires_at or not self._nodes.is_member(node)
+        self.resume()
 
-    def release(self, node: str, *, has_claimed: bool) -> None:
-        """Cancel the consumers and requeue the messages that are still reserved for `node`.
-
-        `has_claimed` means that the node has sent all its claims and settlements. A remaining
-        delivery was then lost in transit, and is not an attempt, unless a consumer of its channel
-        has ended meanwhile.
-        """
-        reservation = self._reservations_by_node.pop(node, None)
-        if reservation is None:
+    def resume(self) -> None:
+        """Release as many queues of the ended reservations as the turn's budget allows."""
+        if not self._reservations_by_node:
             return
+        for node, reservation in list(self._reservations_by_node.items()):
+            if not reservation.has_ended:
+                continue
+            part = reservation.take_queues(self._nodes.pace.next_batch(reservation.queue_ids))
+            if not reservation.queue_ids:
+                self._remove(node)
+            self._release(part, has_claimed=False)
+
+    def release_unclaimed(self, node: str) -> None:
+        """Release what is still reserved for `node`, which has sent all claims and settlements."""
+        if node in self._reservations_by_node:
+            self._release(self._remove(node), has_claimed=True)
+
+    def _remove(self, node: str) -> Reservation:
+        reservation = self._reservations_by_node.pop(node)
+        self._broker.external_holders.remove(reservation)
+        return reservation
+
+    def _release(self, reservation: Reservation, *, has_claimed: bool) -> None:
+        """Cancel the reserved consumers, and requeue the reserved messages.
+
+        If the node `has_claimed`, a remaining delivery was lost in transit. It is then not an
+        attempt, unless a consumer of its channel has ended meanwhile.
+        """
         broker = self._broker
-        broker.external_holders.remove(reservation)
         for placeholder in reservation.placeholders.values():
             queue = placeholder.queue
             if not queue.deleted:

@@ -213,6 +213,8 @@ class CommitProtocol:
                 size = 0
                 _end_installment(connection, controller, progress, before)
             size += len(entry.changes)
+            if entry.is_snapshot:
+                self._nodes.pace.spend(size // CHANGE_BYTES_PER_STEP)
             packer = Packer()
             before.pack(packer)
             entry.version.pack(packer)

@@ -78,6 +78,7 @@ def read_version(unpacker: Unpacker) -> Version:
 
 
 @final
+@mypyc_attr(acyclic=True)
 class Change:
     """The creation, replacement or deletion (`value` is None) of one definition.
 
@@ -124,7 +125,7 @@ class LogEntry:
     is committed.
     """
 
-    __slots__ = ("changes", "early_changes", "is_snapshot", "version")
+    __slots__ = ("_decoded", "changes", "early_changes", "is_snapshot", "version")
 
     def __init__(self, version: Version, changes: bytes, is_snapshot: bool) -> None:
         self.version = version
@@ -132,6 +133,14 @@ class LogEntry:
         self.is_snapshot = is_snapshot
         # The changes that remain to be applied ahead of a snapshot, or None before they are chosen.
         self.early_changes: list[Change] | None = None
+        self._decoded: list[Change] | None = None
+
+    def decode(self) -> list[Change]:
+        """Return the changes, which the caller must not modify. A snapshot is decoded only once."""
+        decoded = read_changes(self.changes) if self._decoded is None else self._decoded
+        if self.is_snapshot:
+            self._decoded = decoded
+        return decoded
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -269,7 +278,7 @@ class DefinitionLog:
 
     def _add_pending(self, pending: LogEntry) -> i64:
         self.pending_entries.append(pending)
-        self._definitions.on_pending(read_changes(pending.changes), pending.is_snapshot)
+        self._definitions.on_pending(pending.decode(), pending.is_snapshot)
         return self._persist(pending)
 
     def _persist(self, pending: LogEntry) -> i64:
@@ -286,7 +295,7 @@ class DefinitionLog:
         has_applied = False
         while self.pending_entries and not version.is_before(self.pending_entries[0].version):
             pending = self.pending_entries.popleft()
-            changes = read_changes(pending.changes)
+            changes = pending.decode()
             if pending.is_snapshot:
                 self._definitions.replace(changes)
             else:
@@ -323,7 +332,7 @@ class DefinitionLog:
             return False
         early = first.early_changes
         if early is None:
-            early = self._definitions.choose_early_changes(read_changes(first.changes))
+            early = self._definitions.choose_early_changes(first.decode())
             first.early_changes = early
             return len(early) > count_max
         if not early:
@@ -368,7 +377,7 @@ class DefinitionLog:
         deleted = dict.fromkeys(deleted_keys, True)
         pending, self.pending_entries = self.pending_entries, deque()
         for each in pending:
-            planned = read_changes(each.changes)
+            planned = each.decode()
             remaining = [change for change in planned if change.key not in deleted]
             if len(remaining) < len(planned):
                 each = LogEntry(each.version, pack_changes(remaining), each.is_snapshot)
@@ -441,9 +450,7 @@ class DefinitionLog:
         if not self.pending_entries:
             return current
         newer = {
-            change.key: change
-            for pending in self.pending_entries
-            for change in read_changes(pending.changes)
+            change.key: change for pending in self.pending_entries for change in pending.decode()
         }
         return [newer.get(change.key, change) for change in current]
 

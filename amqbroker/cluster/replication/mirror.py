@@ -12,6 +12,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.pace import APPENDS_PER_STEP
 from amqbroker.cluster.replication.append import Append
 from amqbroker.cluster.replication.follow import FollowRequest
 from amqbroker.cluster.replication.leader import QueueLeaders
@@ -250,6 +251,7 @@ class MirroredQueues:
         """Store consecutive replicated messages. Raises PacketError."""
         run = read_run(body)
         self._nodes.pace.count_write(run.queue_id)
+        self._nodes.pace.spend(len(run.messages) // APPENDS_PER_STEP)
         priority = run.line_id - run.queue_id
         replica = self._followed_replica(node, run.queue_id, priority)
         if replica is None:

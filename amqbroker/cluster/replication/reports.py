@@ -15,6 +15,8 @@ from amqbroker.cluster.replication.placement import Placements
 from amqbroker.core.broker import Broker
 
 CHECK_INTERVAL_S: Final = 1.0
+# A check of more queues than this continues in the following ticks.
+QUEUES_PER_TICK: Final = 1024
 # A replica that is out of sync for this long is reported.
 LAG_WARNING_S: Final = 10.0
 
@@ -32,22 +34,36 @@ class ReplicationReports:
         self._has_reported_refusals = False
         self._reported_lagging_nodes: dict[str, bool] = {}
         self._out_of_sync_since: dict[str, float] = {}
+        # The ids of the queues that the current check has yet to visit, and its counts so far.
+        self._unchecked: list[int] = []
+        self._refusing_count = 0
+        self._out_of_sync_counts: dict[str, int] = {}
 
     def tick(self, now: float) -> None:
         """Check all locally led queues, at most once a second."""
-        if now - self._checked_at < CHECK_INTERVAL_S:
+        if not self._unchecked:
+            if now - self._checked_at < CHECK_INTERVAL_S:
+                return
+            self._checked_at = now
+            self._unchecked = list(self._queue_leaders.queues)
+            self._refusing_count = 0
+            self._out_of_sync_counts = {}
+        for queue_id in self._unchecked[:QUEUES_PER_TICK]:
+            self._check_queue(queue_id)
+        del self._unchecked[:QUEUES_PER_TICK]
+        if not self._unchecked:
+            self._report_refusing(self._refusing_count)
+            self._report_lagging(self._out_of_sync_counts, now)
+
+    def _check_queue(self, queue_id: int) -> None:
+        led = self._queue_leaders.queues.get(queue_id)
+        if led is None:
             return
-        self._checked_at = now
-        refusing = 0
-        out_of_sync: dict[str, int] = {}
-        for led in self._queue_leaders.queues.values():
-            if led.is_below_min_in_sync:
-                refusing += 1
-            for node in led.placement.replicas:
-                if node not in led.in_sync.recorded_nodes:
-                    out_of_sync[node] = out_of_sync.get(node, 0) + 1
-        self._report_refusing(refusing)
-        self._report_lagging(out_of_sync, now)
+        if led.is_below_min_in_sync:
+            self._refusing_count += 1
+        for node in led.placement.replicas:
+            if node not in led.in_sync.recorded_nodes:
+                self._out_of_sync_counts[node] = self._out_of_sync_counts.get(node, 0) + 1
 
     def _report_refusing(self, count: int) -> None:
         if (count > 0) == self._has_reported_refusals:

@@ -57,6 +57,15 @@ def test_a_lagging_replica_and_its_recovery_are_each_logged_once(cluster):
     ]
 
 
+@pytest.mark.interpreted
+def test_check_that_spans_several_ticks_counts_every_queue(cluster, monkeypatch):
+    monkeypatch.setattr("amqbroker.cluster.replication.reports.QUEUES_PER_TICK", 1)
+    cluster.nodes["c"].stop()
+    cluster.advance(38.0)
+    (line,) = replica_log_lines(cluster)
+    assert line.startswith("3 queues led by this node have had no in-sync replica")
+
+
 def test_queues_with_too_few_replicas_are_logged_in_one_line(cluster):
     for node in "ac":
         cluster.nodes[node].stop()

@@ -152,6 +152,7 @@ def check_nothing_is_under_way(cluster):
             "leaders that are to come": others.mirrored_queues._pending_terms,
             "damaged replicas": others._broker.turn.damage.damaged_replicas,
             "copies that are read": others.mirrored_queues._readers,
+            "proxies of lost connections": others.sessions.lost_proxies,
             "queues that take publishes later": others.forwarding._deferred_queues,
         }
         for what, table in tables.items():
