@@ -236,6 +236,11 @@ class ResourceMonitor:
             if self._collector is not None and self._collector.limit_young_objects(pauses.seconds):
                 count_timer = loop.call_later(COUNT_INTERVAL_S, count_objects)
 
+        # A burst of work could create a million young references before the next tick.
+        def count_objects_soon() -> None:
+            nonlocal count_timer
+            count_timer = count_timer or loop.call_later(COUNT_INTERVAL_S, count_objects)
+
         # A plain timer costs an idle broker less than a task that sleeps.
         def tick() -> None:
             nonlocal timer
@@ -245,12 +250,14 @@ class ResourceMonitor:
             timer = loop.call_later(TICK_S, tick)
 
         timer = loop.call_later(0, tick)
+        pauses.on_busy_turn = count_objects_soon
         on_collection = pauses.on_collection
         gc.callbacks.append(on_collection)
         try:
             await anyio.sleep_forever()
         finally:
             gc.callbacks.remove(on_collection)
+            pauses.on_busy_turn = None
             timer.cancel()
             if count_timer is not None:
                 count_timer.cancel()

@@ -29,15 +29,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast, final
 
-from amqbroker.server.socket_pacing import CALLS_PER_ROUND
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND, TLS_COST
 
 if TYPE_CHECKING:
     from amqbroker.server.connection import Connection
     from amqbroker.server.runner import Runner
 
+# TLS sockets have a separate limit, which is lower by the factor TLS_COST.
 ACTIVE_MAX: Final = 1024
-# TLS sockets have a separate limit, which is lower by this factor, because their events cost more.
-TLS_COST: Final = 4
 # Exchanging two sockets takes four system calls, whose cost this many reads share.
 READS_UNTIL_ACTIVE: Final = 64
 # The size of one read of a parked TLS socket. It is too small to make the TLS layer pause and
@@ -183,7 +182,7 @@ class Parking:
 
     def _poll(self) -> None:
         self._collect_events(EVENTS_PER_POLL)
-        if len(self._hung_up) > CALLS_PER_ROUND:
+        if len(self._hung_up) > CALLS_PER_ROUND // TLS_COST:
             # Running a round now would return two rounds of sockets before the next poll.
             self._schedule_round()
         elif not self._is_round_scheduled:
@@ -210,10 +209,14 @@ class Parking:
             self._schedule_round()
             # Otherwise the first read could be a turn of its own.
             self._runner.end_turn()
-        for _ in range(min(len(self._hung_up), CALLS_PER_ROUND)):
+        calls = 0
+        while self._hung_up and calls < CALLS_PER_ROUND:
             parked = self._hung_up.popleft()
+            calls += 1 if parked.connection.tls_socket is None else TLS_COST
             if self._is_watched(parked):
                 self._hand_back(parked)
+        if self._hung_up:
+            self._schedule_round()
         for _ in range(min(len(self._unread), CALLS_PER_ROUND)):
             parked = self._unread.popleft()
             parked.is_queued = False

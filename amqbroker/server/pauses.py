@@ -70,6 +70,8 @@ class Pauses:
         self._cpu_s = cpu_clock()
         self._next_log_at = 0.0
         self._unlogged_count = 0
+        # Called after each turn that is not short.
+        self.on_busy_turn: Callable[[], None] | None = None
 
     def switch_to(self, activity: i64, connection_id: int = 0) -> None:
         """Record the start of an activity. The caller must ensure that `end_turn` follows."""
@@ -97,6 +99,8 @@ class Pauses:
         else:
             self._charge_activity(now)
             self._record(seconds, now)
+            if self.on_busy_turn is not None:
+                self.on_busy_turn()
         if now - self._cpu_read_at > CPU_READ_INTERVAL_S:
             self._start_cpu_period(now)
 

@@ -47,7 +47,7 @@ from amqbroker.server.logs import write_line
 from amqbroker.server.outgoing import OutgoingSockets
 from amqbroker.server.parking import Parking
 from amqbroker.server.pauses import BACKGROUND, CLIENT_INPUT, COMMAND, DISCONNECTS, OTHER, Pauses
-from amqbroker.server.socket_pacing import CALLS_PER_ROUND, PacedCalls, PacedScan
+from amqbroker.server.socket_pacing import CALLS_PER_ROUND, TLS_COST, PacedCalls, PacedScan
 from amqbroker.server.tasks import start
 from amqbroker.server.tcp_info import seconds_since_activity
 from amqbroker.store.journal import Batch
@@ -283,7 +283,8 @@ class Runner:
         self.pauses.switch_to(DISCONNECTS)
         del self.connections[connection_id]
         self.forget_pause(connection_id)
-        self._disconnects.charge(max(0, len(self.node.broker.clients[connection_id].channels) - 1))
+        client = self.node.broker.clients[connection_id]
+        self._disconnects.charge(max(len(client.channels), TLS_COST if client.tls else 1) - 1)
         self.node.client_lost(connection_id, reason, self.now, unread)
         if not self.connections:
             self._all_closed.set()

@@ -12,6 +12,8 @@ from typing import Final, final
 
 # The number of calls in one iteration.
 CALLS_PER_ROUND: Final = 128
+# The events and the end of a TLS socket cost this many times as much as those of a plain one.
+TLS_COST: Final = 4
 
 
 class Rounds:

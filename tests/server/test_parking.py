@@ -283,7 +283,7 @@ def test_an_iteration_notices_one_round_of_resets(run):
                 lambda: len(sockets.runner.connections) == 1,
                 lambda: sum(each.transport() is None for each in sockets.connections),
             )
-            assert largest == CALLS_PER_ROUND
+            assert largest == CALLS_PER_ROUND // (TLS_COST if sockets.end_type is TlsEnd else 1)
 
     run(test())
 

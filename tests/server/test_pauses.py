@@ -139,3 +139,11 @@ def test_log_lines_are_rate_limited(loop):
     loop.turn((BACKGROUND, 1))
     assert len(loop.lines) == 2
     assert loop.lines[1].endswith("since the last such line: 3)")
+
+
+def test_only_busy_turns_are_reported_to_the_garbage_collector():
+    loop, reported_at = Loop(), []
+    loop.pauses.on_busy_turn = lambda: reported_at.append(loop.now)
+    loop.turn((CLIENT_INPUT, 0.0005))
+    loop.turn((CLIENT_INPUT, 0.005))
+    assert reported_at == [loop.now]
