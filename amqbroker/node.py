@@ -622,6 +622,7 @@ class Node:
             self.cluster.flush_changes()
         while self._broker.deferred_jobs:
             self._run_deferred()
+        self._broker.notifications.flush()
         self._broker.dead_letters.finish_fan_out()
         self._broker.dead_letters.save_checkpoints()
         redelivered: list[Entry] = []
@@ -810,7 +811,7 @@ class Node:
             line.release_entries()
         for holder in broker.holders():
             holder.release_entries()
-        broker.turn.disposal.batches.clear()
+        broker.turn.disposal.unused.clear()
         broker.dead_letters.release()
         self.compaction.release()
         self._journal.discard_pending()

@@ -141,7 +141,7 @@ ATTRIBUTE_COUNTS = {
     "queues/queue.py:Queue": 40,
     "store/journal.py:Journal": 52,
     "sessions/client.py:Client": 48,
-    "core/broker.py:Broker": 46,
+    "core/broker.py:Broker": 47,
     "sessions/channel.py:Channel": 37,
     "queues/turn.py:Turn": 41,
 }

@@ -27,6 +27,7 @@ from amqbroker.core.delay_queues import delay_queue_for
 from amqbroker.core.deletion_jobs import pace_queue_deletion
 from amqbroker.core.events import Events
 from amqbroker.core.new_queues import SpellingWarnings
+from amqbroker.core.notifications import Notifications
 from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
@@ -99,8 +100,7 @@ class Broker:
         self.clients: dict[int, Client] = {}
         # Exclusive queues by connection id, then by queue id.
         self.exclusive_queues: dict[int, dict[int, Queue]] = {}
-        # A pool of large output buffers, shared by all connections.
-        self.buffer_pool: list[BytesWriter] = []
+        self.buffer_pool: list[BytesWriter] = []  # Large output buffers for all connections.
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
         # Leases and message moves, which hold unacknowledged messages but have no channel.
@@ -115,7 +115,7 @@ class Broker:
         self.channels_to_confirm: list[Channel] = []
         # Unfinished jobs, which are resumed in order as the turn's work budget allows.
         self.deferred_jobs: list[Work] = []
-        # The pending commands of publishers that are paused by backpressure.
+        # The jobs that backpressure has paused, such as the pending commands of publishers.
         self.deferred_publishers: list[Work] = []
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
@@ -139,6 +139,7 @@ class Broker:
         self.alarm_reason = ""
         self.alarms = Alarms()
         self.events = Events(self)
+        self.notifications = Notifications(self)
         self.churn = Churn()
         self.spelling_warnings = SpellingWarnings()
         self.history = History()  # Samples of the node's total traffic and message counts.
@@ -236,7 +237,8 @@ class Broker:
         result.extend(self.turn.skipped.values())
         result.extend(self.dead_letters.unroutable.by_queue.values())
         for client in self.clients.values():
-            result.extend(client.channels.values())
+            for channel in client.channels.values():
+                result.append(channel)  # noqa: PERF402 - compiled, this needs no iterator object
         return result
 
     def is_durable(self, position: i64) -> bool:
@@ -268,6 +270,7 @@ class Broker:
         return (
             self.journal.pending_bytes > self.config.store.journal_pending_bytes_max
             or len(self.journal.appended) > PENDING_COUNT_MAX
+            or len(self.journal.replaced) > PENDING_COUNT_MAX
             or self.memory.blocks_publishers()
             or (self.cluster is not None and self.cluster.is_behind())
         )

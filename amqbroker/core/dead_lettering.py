@@ -80,8 +80,9 @@ if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.queue import Queue
 
-# Dead-lettering pauses while this many messages have dead letters that are not yet on disk.
-UNSYNCED_MAX: Final = 65_536
+# Dead-lettering pauses while this many messages have dead letters that are not yet on disk. One
+# turn may have to settle all of them.
+UNSYNCED_MAX: Final = 16_384
 # The interval between retries of dead letters that a full queue has rejected. A retry happens
 # sooner if that queue delivers a message.
 RETRY_INTERVAL_S: Final = 1.0

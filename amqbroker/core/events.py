@@ -133,10 +133,7 @@ class Events:
         message = Message(
             0, encode_short_string(EVENT_EXCHANGE) + encode_short_string(name), 0, header, b"", True
         )
-        queues = vhost.find_queues(exchange, [name], headers, header).queues
-        self._broker.turn.add_work(len(queues))
-        for queue in queues:
-            queue.enqueue(message)
+        self._broker.notifications.publish(vhost, exchange, name, headers, message)
 
     def has_listeners(self) -> bool:
         """Return whether events are enabled and the event exchange has a binding."""

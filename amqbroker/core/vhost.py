@@ -112,6 +112,8 @@ class RoutingResult:
         self.depends_on_headers = False
         # Whether the message was passed on to a bound or alternate exchange.
         self.is_indirect = False
+        # The names of the exchanges on the route, which need not exist.
+        self.visited_exchanges: dict[str, bool] = {}
         # Exchanges that hold the message for `delay_ms` before routing it.
         self.delaying_exchanges: list[Exchange] = []
         self.delay_ms = 0
@@ -631,7 +633,8 @@ class VirtualHost(QueueHost):
             if len(routing_keys) > 1:
                 result.remove_duplicates()
             return result
-        visited = {exchange.name: True}
+        visited = result.visited_exchanges
+        visited[exchange.name] = True
         to_visit = [exchange]
         while to_visit:
             current = to_visit.pop()

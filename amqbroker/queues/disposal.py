@@ -6,14 +6,15 @@ instead passes a list of them to `Disposal`, which only keeps them alive a littl
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Final, final
+from typing import Final, TypeVar, cast, final
 
 from amqbroker.timers import Timers, TimerTarget
 
 # The number of references that are dropped in one batch, and the pause between two batches.
 REFERENCES_PER_BATCH: Final = 32_768
 BATCH_PAUSE_S: Final = 0.001
+
+T = TypeVar("T")
 
 
 @final
@@ -23,20 +24,24 @@ class Disposal(TimerTarget):
     def __init__(self, timers: Timers) -> None:
         self._timers = timers
         self.references_per_batch = REFERENCES_PER_BATCH
-        self.batches: list[list[object]] = []
+        # Each list of objects, and how many of them one batch frees.
+        self.unused: list[tuple[list[object], int]] = []
 
-    def add(self, unused: Iterable[object], references: int, now: float) -> None:
-        """Keep objects that hold about this many references in all, unless they are few."""
+    def add(self, objects: list[T], references: int, now: float) -> None:
+        """Take over a list of objects that hold about this many references, unless they are few."""
         if references <= self.references_per_batch:
             return
-        if not self.batches:
+        if not self.unused:
             self._timers.set(now + BATCH_PAUSE_S, self, 0)
-        objects = list(unused)
-        size = max(len(objects) * self.references_per_batch // references, 1)
-        for start in range(0, len(objects), size):
-            self.batches.append(objects[start : start + size])
+        batch_size = max(len(objects) * self.references_per_batch // references, 1)
+        self.unused.append((cast("list[object]", objects), batch_size))
 
     def on_timer(self, kind: int, now: float) -> None:
-        del self.batches[-1:]
-        if self.batches:
+        if not self.unused:
+            return
+        objects, batch_size = self.unused[-1]
+        del objects[-batch_size:]
+        if not objects:
+            self.unused.pop()
+        if self.unused:
             self._timers.set(now + BATCH_PAUSE_S, self, 0)

@@ -658,7 +658,7 @@ class MessageGroups(WaitingMessages):
     def dispose(self) -> None:
         """Have the groups freed gradually, because the queue is about to drop this object."""
         turn, groups = self._queue.turn, self._groups_by_key
-        turn.disposal.add(groups.values(), len(groups) * REFERENCES_PER_GROUP, turn.now)
+        turn.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP, turn.now)
 
     def detach_entries(self) -> SortedEntries:
         turn, expiring = self._queue.turn, self.expiring_entries

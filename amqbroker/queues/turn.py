@@ -54,7 +54,7 @@ CONNECTION_SHARE_DIVISOR: Final = 4
 # Once a turn has used this multiple of its budget, further input waits for the next turn.
 OVERRUN_FACTOR: Final = 2
 # The number of queues that get one message in one turn.
-FAN_OUT_MAX: Final = 2_048
+FAN_OUT_MAX: Final = 1_024
 # The limit on a queue's blocked messages, and separately on its delayed messages. This many entries
 # use 160 MB, excluding bodies.
 WAITING_PER_QUEUE_MAX: Final = 1_000_000

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 import anyio
@@ -19,7 +20,11 @@ CLOSE_TIMEOUT_S: Final = 3.0
 # A client that has received all its output and has been silent for this long is not waited for.
 # Blocking client libraries read an idle connection only when the application next uses it.
 IDLE_S: Final = 0.5
+# The wait for events and traces ends if they make no progress for this long.
+NOTIFICATIONS_STALL_S: Final = 3.0
 FLUSH_TIMEOUT_S: Final = 10.0
+
+logger = logging.getLogger("amqbroker")
 
 
 async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: float) -> None:
@@ -36,8 +41,27 @@ async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: fl
         await _wait_for_active_clients(runner)
     for connection in list(runner.connections.values()):
         connection.abort()
+    await _wait_for_notifications(runner)
     with anyio.move_on_after(FLUSH_TIMEOUT_S):
         await runner.stop()
+
+
+async def _wait_for_notifications(runner: Runner) -> None:
+    """Wait until the events and traces are stored, which may need other nodes."""
+    broker = runner.node.broker
+    notifications = broker.notifications
+    with anyio.move_on_after(NOTIFICATIONS_STALL_S) as timeout:
+        while not (notifications.are_stored() or broker.journal.broken):
+            count = notifications.copy_count
+            await runner.wait_turn()
+            if notifications.copy_count > count:
+                timeout.deadline = anyio.current_time() + NOTIFICATIONS_STALL_S
+    if timeout.cancelled_caught:
+        logger.warning(
+            "the last events and traces may be lost: they were not stored within %.0f s, because a "
+            "disk is slow or full, or a queue's leader is unavailable",
+            NOTIFICATIONS_STALL_S,
+        )
 
 
 async def _wait_for_active_clients(runner: Runner) -> None:

@@ -94,10 +94,7 @@ def _publish_copy(
     # Truncate the routing key to the maximum length of a short string.
     address = encode_short_string(TRACE_EXCHANGE) + encode_short_string(key[:255])
     copy = Message(0, address, 0, header, message.body, False)
-    queues = vhost.find_queues(trace, [key], headers, header).queues
-    broker.turn.add_work(len(queues))
-    for queue in queues:
-        queue.enqueue(copy)
+    broker.notifications.publish(vhost, trace, key, headers, copy)
 
 
 def _is_nested_too_deep(header: bytes) -> bool:

@@ -49,16 +49,15 @@ class DeliveryCounts:
             self.remember(entry.index, entry.deliveries)
         return is_first
 
-    def take(self) -> list[tuple[int, int]]:
-        """Remove and return the pending (index, count) pairs, for the next batch."""
-        pending = list(self._pending_counts.items())
-        self._pending_counts = {}
+    def take(self) -> dict[int, int]:
+        """Remove and return the pending counts by index, for the next batch."""
+        pending, self._pending_counts = self._pending_counts, {}
         return pending
 
-    def put_back(self, counts: list[tuple[int, int]]) -> bool:
+    def put_back(self, counts: dict[int, int]) -> bool:
         """Make the counts of a failed batch pending again. Return True if none were pending."""
         is_first = not self._pending_counts
-        for index, count in counts:
+        for index, count in counts.items():
             self._pending_counts.setdefault(index, count)
         return is_first
 

@@ -1,13 +1,18 @@
-"""Encoding of definitions and clean-shutdown records for a journal batch."""
+"""Encoding of definitions, delivery counts and clean-shutdown records for a journal batch."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
+from typing import Final
 
 from amqbroker.message import WRITTEN, Entry
 from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import merged
-from amqbroker.store.records import REDELIVERED_RANGES, BlockWriter
+from amqbroker.store.records import DELIVERIES, REDELIVERED_RANGES, BlockWriter
+
+# A list of all pairs of a large requeue would cause several garbage collections.
+COUNTS_PER_RECORD: Final = 1024
 
 
 def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes | None]]) -> None:
@@ -19,6 +24,13 @@ def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes
                 writer.undefine(key)
             else:
                 writer.define(key, value)
+
+
+def encode_delivery_counts(writer: BlockWriter, queue_id: int, counts: dict[int, int]) -> None:
+    """Encode the delivery counts of a line's messages, which are given by index."""
+    remaining = iter(counts.items())
+    for _ in range(0, len(counts), COUNTS_PER_RECORD):
+        writer.ranges(DELIVERIES, queue_id, list(islice(remaining, COUNTS_PER_RECORD)))
 
 
 def encode_stop(writer: BlockWriter, redelivered: list[Entry], logs: Iterable[QueueLog]) -> None:

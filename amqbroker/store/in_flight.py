@@ -74,7 +74,7 @@ class InFlightBatch:
         self.rewritten_entries: list[RewrittenEntry] = []
         self.replaced_entries: list[Entry] = []
         self.segment_records: list[SegmentRecord] = []
-        self.delivery_counts: list[tuple[QueueLog, list[tuple[int, int]]]] = []
+        self.delivery_counts: list[tuple[QueueLog, dict[int, int]]] = []
         self.ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         # Journal files that the batch deletes.
         self.deleted_files: list[JournalFile] = []

@@ -62,7 +62,6 @@ from amqbroker.store.pending_numbers import PendingNumbers
 from amqbroker.store.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.ranges import split
 from amqbroker.store.records import (
-    DELIVERIES,
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
     SETTLED_RANGES,
@@ -742,7 +741,7 @@ class Journal:
         self._encode_segments(in_flight)
         self._encode_dependent(in_flight)
         sync = not self._writer.is_empty() or self._is_stopping or in_flight.is_atomic
-        if sync or not had_pending or self._settles_are_due:
+        if sync or not had_pending or self._settles_are_due or self.is_disk_full():
             self._ranges_to_retry = self._deferred_ranges + self._ranges_to_retry
             self._deferred_ranges = []
             replacing.encode(self._writer, self.replaced, self.logs)
@@ -824,7 +823,7 @@ class Journal:
         writer = self._writer
         for log in self.logs_with_new_counts:
             counts = log.counts.take()
-            writer.ranges(DELIVERIES, log.queue_id, counts)
+            encoding.encode_delivery_counts(writer, log.queue_id, counts)
             in_flight.delivery_counts.append((log, counts))
         self.logs_with_new_counts = []
         queue_ranges = self._ranges_to_retry

@@ -41,14 +41,18 @@ class DependentDefinition:
 def ranges_of(entries: list[Entry]) -> RangesByQueue:
     """Return the entries' indexes as merged ranges, by queue id."""
     found: RangesByQueue = {}
-    for entry in entries:
-        ranges = found.setdefault(entry.queue_id, [])
-        # Most entries follow their predecessor, so the list to sort stays short.
-        if ranges and ranges[-1][1] + 1 == entry.index:
-            ranges[-1] = (ranges[-1][0], entry.index)
-        else:
-            ranges.append((entry.index, entry.index))
+    start = 0
+    for end in range(1, len(entries) + 1):
+        last = entries[end - 1]
+        # Most entries follow their predecessor, so the lists to sort stay short.
+        if end == len(entries) or not _is_successor(entries[end], last):
+            found.setdefault(last.queue_id, []).append((entries[start].index, last.index))
+            start = end
     return {queue_id: merged(ranges) for queue_id, ranges in found.items()}
+
+
+def _is_successor(entry: Entry, previous: Entry) -> bool:
+    return entry.queue_id == previous.queue_id and entry.index == previous.index + 1
 
 
 def encode(writer: BlockWriter, entries: list[Entry], logs: dict[int, QueueLog]) -> None:

@@ -48,11 +48,11 @@ def test_many_groups_are_freed_in_batches(node, ch, is_purged):
         assert ch.call(Queue.Purge(queue="q"), Queue.PurgeOk).message_count == GROUPS
     else:
         change_queue(node.broker, "/", "q", {"x-group-header": "h"})
-    kinds = [type(unused) for (unused,) in disposal.batches]
+    kinds = [type(each) for objects, _ in disposal.unused for each in objects]
     assert kinds.count(SortedEntries) == GROUPS
     assert kinds.count(MessageGroup) == (0 if is_purged else GROUPS)
     node.advance(1.0)
-    assert not disposal.batches
+    assert not disposal.unused
 
 
 def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_freed_later(node, ch):
@@ -64,7 +64,7 @@ def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_fr
         for tag in tags:
             worker.call(Basic.Consume(queue="q", consumer_tag=tag), Basic.ConsumeOk)
     ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
-    assert [consumer.tag for (consumer,) in disposal.batches] == list("zyab")
+    assert [consumer.tag for consumer in disposal.unused[0][0]] == list("zyab")
 
 
 def test_the_publishes_of_a_large_rollback_are_freed_in_batches(node, ch):
@@ -75,7 +75,10 @@ def test_the_publishes_of_a_large_rollback_are_freed_in_batches(node, ch):
     for _ in range(5):
         ch.publish(key="q")
     ch.call(Tx.Rollback(), Tx.RollbackOk)
-    assert [len(batch) for batch in disposal.batches] == [2, 2, 1]
+    ((publishes, _),) = disposal.unused
+    for remaining in (3, 1, 0):
+        disposal.on_timer(0, node.now)
+        assert len(publishes) == remaining
     node.advance(0.1)
     ch.call(Tx.Commit(), Tx.CommitOk)
-    assert (disposal.batches, ch.get_bodies("q")) == ([], [])
+    assert (disposal.unused, ch.get_bodies("q")) == ([], [])

@@ -7,8 +7,9 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.factories import make_message
+from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
-from tests.support.node import PENDING_BYTES_MAX, MemoryNode
+from tests.support.node import PENDING_BYTES_MAX, MemoryNode, items
 from tests.support.peer import Channel
 
 
@@ -283,3 +284,36 @@ def test_deduplication_counts_against_the_turn_budget_of_a_commit(node, ch):
     node.run()
     ch.expect(Tx.CommitOk)
     assert node.queue("q").ready_count() == count
+
+
+@needs_interpreted
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_settlements_of_a_commit_wait_for_a_slow_disk_unless_it_is_atomic(
+    node, ch, is_atomic, monkeypatch
+):
+    count = 5 * SETTLE_BATCH_SIZE
+    monkeypatch.setattr("amqbroker.core.broker.PENDING_COUNT_MAX", SETTLE_BATCH_SIZE)
+    monkeypatch.setattr("amqbroker.sessions.transactions.ATOMIC_COUNT_MAX", count + is_atomic)
+    ch.declare_queue("q", durable=True)
+    queue, journal = node.queue("q"), node.broker.journal
+    ch.consume("q")
+    for _ in range(count):
+        queue.enqueue(make_message(persistent=True))
+    node.advance(0.1)
+    items(ch)
+    _select(ch)
+    ch.declare_queue("results", durable=True)
+    ch.ack(count, multiple=True)
+    ch.publish(key="results", properties=PERSISTENT)
+    node.disk_is_slow = True
+    node.broker.turn.work_max = SETTLE_BATCH_SIZE
+    ch.send(Tx.Commit())
+    node.run()
+    assert (queue.unacked_count == 0) == is_atomic
+    assert len(journal.replaced) <= 2 * SETTLE_BATCH_SIZE
+    node.disk_is_slow = False
+    for _ in range(5):
+        node.advance(0.1)
+    ch.expect(Tx.CommitOk)
+    node.restart(clean=False)
+    assert (node.queue("q").ready_count(), node.queue("results").ready_count()) == (0, 1)

@@ -29,6 +29,7 @@ KINDS = (
     partial(stream_runs.play, "stream-failures"),
     partial(disk_runs.play, "bad-disks"),
     slow_disk_runs.KINDS["slow-disks"],
+    *(partial(runs.play, name) for name in ("unique-jobs", "announcements")),
 )
 
 

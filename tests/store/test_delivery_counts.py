@@ -29,8 +29,8 @@ def test_only_the_latest_delivery_count_is_recorded_in_a_batch() -> None:
     assert counts.record(written(4, 1))
     assert not counts.record(written(7, 3))
     assert not counts.record(written(4, 2))
-    assert counts.take() == [(4, 2), (7, 3)]
-    assert counts.take() == []
+    assert counts.take() == {4: 2, 7: 3}
+    assert counts.take() == {}
     assert counts.record(written(4, 3))
 
 

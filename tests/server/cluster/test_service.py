@@ -11,12 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from click.testing import CliRunner
 from kazoo.client import KazooClient
+from pamqp.commands import Exchange, Queue
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import PacketWriter
 from amqbroker.cluster.transport.packing import Packer
+from amqbroker.exchanges.registry import EVENT_EXCHANGE
 from amqbroker.server.cluster.handshake import PeerHandshake
 from tests.support.admin.api import Api
 from tests.support.admin.rabbitmqctl import invoke
@@ -653,3 +655,22 @@ def test_the_sync_check_and_take_over_name_the_affected_queues(cluster):
         said = run(first, *words, code=code)
         assert "1 queues (orders) refuse publishes" in said
         assert "forget_cluster_node" in said
+
+
+def test_shutdown_waits_until_another_node_has_stored_the_backlog_of_events(cluster):
+    stopped, other = cluster.start("a"), cluster.start("b")
+    listener, ch = other.channel(), stopped.channel()
+    listener.declare_queue("events", durable=True)
+    listener.bind("events", EVENT_EXCHANGE, "binding.deleted")
+    for number in range(100):
+        ch.declare_queue(f"l{number}")
+        ch.bind(f"l{number}", EVENT_EXCHANGE, "binding.deleted")
+    ch.declare_exchange("x")
+    for number in range(500):
+        ch.send(Queue.Bind(queue="l0", exchange="x", routing_key=str(number), nowait=True))
+    ch.call(Exchange.Delete(exchange="x"), Exchange.DeleteOk)
+    ch.peer.drop()
+    stopped.stop()
+    assert not stopped.find_log("may be lost")
+    keys = [listener.must_get("events", no_ack=True).headers["routing_key"] for _ in range(500)]
+    assert keys == [str(number) for number in range(500)]

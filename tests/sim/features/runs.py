@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.sim.features.announcements import Announcements
 from tests.sim.features.clients import (
     Publisher,
     TransactionalPublisher,
@@ -113,6 +114,12 @@ KINDS = {
         at_once=2,
         operator=ModeOperator,
         extra=UniqueJobs,
+    ),
+    "announcements": Kind(
+        (Faults.crash, Faults.stall, Faults.reset_link, Faults.handover, Faults.disk_stall),
+        rounds=2,
+        wanted={},
+        extra=Announcements,
     ),
     "absences": Kind(
         (Faults.absence,),
