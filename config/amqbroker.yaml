@@ -357,8 +357,6 @@ links:
   allowed: []
   # Pause all shovels and upstreams at startup, until `amqbroker ctl resume_link`. Use this to try a backup. Not for cluster nodes.
   pause_at_start: false
-  # Pause all shovels and upstreams at startup, until `amqbroker ctl resume_link`. Use this to try a backup. Not for cluster nodes.
-  pause_at_start: false
 
 # OpenTelemetry spans for messages that have a sampled traceparent header (docs/internals/TRACING.md). Needs the extra "tracing".
 tracing:

@@ -276,7 +276,7 @@ class Cluster:
         """Process packets that had to wait: one from each peer, and more if the budget allows.
 
         A turn whose budget is already used up processes none, unless the last turn did the same.
-        None are processed during a rest.
+        The other peers also wait if a packet calls for a rest, and during that rest.
         A connection that has become stale or has a malformed packet is dropped. Its socket is
         closed at the next call of `received`.
         """
@@ -290,12 +290,16 @@ class Cluster:
             self.nodes.pace.postpone()
             return
         self._has_unprocessed_packets = False
+        may_resume = True
         for connection in list(self.connections.values()):
-            if connection.unprocessed_packets and not self._resume_connection(connection, now):
+            if not connection.unprocessed_packets:
+                continue
+            if may_resume and not self._resume_connection(connection, now):
                 self.connection_closed(connection.id, now)
             elif connection.unprocessed_packets:
                 self._has_unprocessed_packets = True
                 self.nodes.pace.postpone()
+            may_resume = not self.nodes.pace.needs_rest()
 
     def _resume_connection(self, connection: PeerLink, now: float) -> bool:
         """Process a connection's waiting packets, and return whether it may stay open."""

@@ -58,6 +58,10 @@ class Pace:
     def is_used_up(self) -> bool:
         return self._spent >= self.steps_per_turn
 
+    def needs_rest(self) -> bool:
+        """Return whether this turn has done far more work than its budget allows."""
+        return self._spent >= REST_THRESHOLD_FACTOR * self.steps_per_turn
+
     def is_resting(self) -> bool:
         return self._rest_turns > 0
 
@@ -103,7 +107,7 @@ class Pace:
         """Renew the budget, unless the next turn is part of a rest."""
         if self.is_resting():
             self._rest_turns -= 1
-        elif self._spent >= REST_THRESHOLD_FACTOR * self.steps_per_turn:
+        elif self.needs_rest():
             self._rest_turns = REST_TURNS
         self.is_behind = self._has_postponed or self.is_resting()
         self._has_postponed = False

@@ -150,10 +150,13 @@ def _page_out_next_lines(broker: Broker) -> bool:
     while memory.lines_to_evict:
         chosen: dict[int, int] = {}
         total = 0
-        while memory.lines_to_evict and total < memory.unacked_scan_max:
-            line_id = next(iter(memory.lines_to_evict))
-            chosen[line_id] = memory.lines_to_evict.pop(line_id)
-            total += chosen[line_id]
+        for line_id, count in memory.lines_to_evict.items():
+            total += count
+            if chosen and total > memory.unacked_scan_max:
+                break
+            chosen[line_id] = count
+        for line_id in chosen:
+            del memory.lines_to_evict[line_id]
         if _page_out_oldest(broker, chosen):
             return True
     return False

@@ -81,7 +81,7 @@ READ_AHEAD_BYTES: Final = 2 * MIB
 SMALL_READ_BYTES: Final = 64 * 1024
 # Paged-out messages up to this body size share one placeholder object per size.
 SHARED_PLACEHOLDER_SIZE_MAX: Final = 16 * 1024
-UNACKED_SCAN_MAX: Final = 8_192
+UNACKED_SCAN_MAX: Final = 4_096
 # Returned by `Line.spill` when there is nothing left to page out.
 NOTHING_TO_SPILL: Final = -1
 

@@ -136,7 +136,9 @@ class Parking:
         """
         if not self._watched:
             return
-        self._collect_events(len(self._watched))
+        for _ in range(0, len(self._watched), EVENTS_PER_POLL):
+            if self._collect_events() < EVENTS_PER_POLL:
+                break
         for parked in self._unread:
             if not parked.is_suspended and self._is_watched(parked):
                 self._suspend_deliveries(parked)
@@ -181,17 +183,17 @@ class Parking:
             self._epoll.unregister(connection.descriptor)
 
     def _poll(self) -> None:
-        self._collect_events(EVENTS_PER_POLL)
+        self._collect_events()
         if len(self._hung_up) > CALLS_PER_ROUND // TLS_COST:
             # Running a round now would return two rounds of sockets before the next poll.
             self._schedule_round()
         elif not self._is_round_scheduled:
             self._run_round()
 
-    def _collect_events(self, count_max: int) -> None:
-        if self._epoll is None:
-            return
-        for descriptor, events in self._epoll.poll(count_max):
+    def _collect_events(self) -> int:
+        """Queue the sockets that have new events, and return the number of events."""
+        ready = [] if self._epoll is None else self._epoll.poll(EVENTS_PER_POLL)
+        for descriptor, events in ready:
             parked = self._watched.get(descriptor)
             if parked is None or parked.has_hung_up:
                 continue
@@ -202,6 +204,7 @@ class Parking:
             elif not parked.is_queued:
                 parked.is_queued = True
                 self._unread.append(parked)
+        return len(ready)
 
     def _run_round(self) -> None:
         self._is_round_scheduled = False
@@ -337,7 +340,7 @@ class Epoll:
 
     def poll(self, count_max: int) -> list[tuple[int, int]]:
         """Return the descriptors that have new events, each with its flags."""
-        events: list[tuple[int, int]] = self._epoll.poll(0, max(1, count_max))
+        events: list[tuple[int, int]] = self._epoll.poll(0, count_max)
         return events
 
     def close(self) -> None:

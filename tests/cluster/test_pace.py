@@ -18,6 +18,7 @@ from amqbroker.cluster.pace import (
     Pace,
 )
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
@@ -570,3 +571,19 @@ def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn(reconnects_at_on
     found = queue(cluster, "a")
     assert (found.ready_count(), found.unacked_count, len(found.consumers.all)) == (0, 0, 20)
     at_rest.check_nothing_is_under_way(cluster)
+
+
+def test_packets_wait_during_a_rest():
+    cluster = WatchedCluster()
+    cluster.advance(1.0)
+    mirror = broker(cluster, "b")
+    pace = mirror.cluster.nodes.pace
+    pace.spend(REST_THRESHOLD_FACTOR * STEPS)
+    connection = mirror.cluster.nodes.connections["a"]
+    connection.unprocessed_packets.append(Packet(0, 0, 0, 0))
+    mirror.cluster.cluster._has_unprocessed_packets = True
+    waiting = []
+    for _ in range(REST_TURNS + 2):
+        cluster.nodes["b"].node.end_turn(cluster.now)
+        waiting.append(len(connection.unprocessed_packets))
+    assert waiting == [1] * (REST_TURNS + 1) + [0]

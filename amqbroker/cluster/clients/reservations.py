@@ -216,7 +216,9 @@ class Reservations:
     def release_unclaimed(self, node: str) -> None:
         """Release what is still reserved for `node`, which has sent all claims and settlements."""
         if node in self._reservations_by_node:
-            self._release(self._remove(node), has_claimed=True)
+            reservation = self._remove(node)
+            self._nodes.pace.spend(max(len(reservation.entries), len(reservation.placeholders)))
+            self._release(reservation, has_claimed=True)
 
     def _remove(self, node: str) -> Reservation:
         reservation = self._reservations_by_node.pop(node)
