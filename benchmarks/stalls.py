@@ -265,19 +265,27 @@ def spread(run: Run, count: int, *, queue_count: int) -> None:
     """Page out unacknowledged messages that are spread over the channels of one connection."""
     names = [f"q{i}" for i in range(queue_count)]
     send(run.client, map(declare, names))
-    worker = run.connect()
-    for number in range(CHANNEL + 1, CHANNEL + 1 + SPREAD_CHANNELS):
-        consume = Basic.Consume(queue=names[number % queue_count], nowait=True)
-        worker.send(method(number, Channel.Open()) + method(number, consume))
-    messages = b"".join(map(message, names)) * (count // queue_count)
+    rounds = count // queue_count
 
-    def deliver() -> None:
+    def subscribe() -> Client:
+        worker, frames = run.connect(), []
+        for number in range(CHANNEL + 1, CHANNEL + 1 + SPREAD_CHANNELS):
+            consume = Basic.Consume(queue=names[number % queue_count], nowait=True)
+            frames += [method(number, Channel.Open()), method(number, consume)]
+        worker.send(b"".join(frames))
+        return worker
+
+    def deliver(messages: bytes) -> Client:
+        worker = subscribe()
         with ThreadPoolExecutor(1) as pool:
             pool.submit(send, run.client, [messages])
-            receive(worker, count // queue_count * queue_count)
+            receive(worker, rounds * queue_count)
+        return worker
 
-    run.measure("deliver all", deliver)
+    messages = b"".join(map(message, names)) * rounds
+    worker = run.measure("publish and deliver all", lambda: deliver(messages))
     run.measure("disconnect", worker.drop)
+    run.measure("deliver all from disk", lambda: deliver(b"")).drop()
 
 
 def blocked(run: Run, count: int) -> None:

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 # The maximum number of bytes paged out per batch.
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
+# A batch evicts this many times as many messages if they are already on disk. That keeps up with a
+# turn's deliveries from disk, which backpressure on publishers does not slow down.
+EVICTION_FACTOR: Final = 2
 UNLIMITED: Final = 1 << 60
 
 
@@ -147,6 +150,9 @@ def page_out_unacked(broker: Broker) -> None:
 def _page_out_next_lines(broker: Broker) -> bool:
     """Page out one batch from the first `lines_to_evict`. Return False if none has any to give."""
     memory = broker.memory
+    writing_bytes = memory.unacked_writing_bytes
+    evicted_max = memory.evicted_unacked_count + EVICTION_FACTOR * memory.unacked_scan_max
+    has_progressed = False
     while memory.lines_to_evict:
         chosen: dict[int, int] = {}
         total = 0
@@ -157,9 +163,11 @@ def _page_out_next_lines(broker: Broker) -> bool:
             chosen[line_id] = count
         for line_id in chosen:
             del memory.lines_to_evict[line_id]
-        if _page_out_oldest(broker, chosen):
-            return True
-    return False
+        has_progressed = _page_out_oldest(broker, chosen) or has_progressed
+        is_writing = memory.unacked_writing_bytes > writing_bytes
+        if is_writing or memory.evicted_unacked_count >= evicted_max or memory.excess_bytes() <= 0:
+            break
+    return has_progressed
 
 
 def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:

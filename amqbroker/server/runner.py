@@ -510,6 +510,9 @@ class Runner:
             if was_waiting:
                 # The messages were acknowledged. Confirm them now instead of in another turn.
                 node.end_turn(now)
+            if node.broker.memory.is_evicting_unacked and node.broker.journal.is_idle():
+                # Evicting messages that are on disk writes nothing, so no batch starts a turn.
+                self.end_turn()
             return
         # Peers and links are not counted as clients, but would wait for the event loop too.
         if extends_backlog and is_sole_burst and node.cluster is None and not node.has_links:

@@ -10,6 +10,7 @@ from pamqp import commands
 
 from amqbroker.core.cleanup import DroppedMessages
 from amqbroker.core.page_out import (
+    EVICTION_FACTOR,
     LazyHeldIndexes,
     OldestEntries,
     _oldest_by_line,
@@ -525,6 +526,18 @@ def test_paging_stays_with_one_queue_per_batch_while_more_messages_are_delivered
     page_out_unacked(node.broker)
     assert [len(node.queue(name).line.unacked_being_written) for name in names] == [20, 0, 0, 0, 0]
     node.advance(0.1)
+
+
+def test_batch_evicts_more_messages_if_they_are_already_on_disk(node, ch):
+    memory = node.broker.memory
+    memory.unacked_scan_max, memory.segment_messages_min = 20, 10
+    fill(ch, *[BODY] * 100)
+    memory.spill(node.queue("q").line, 0)
+    node.advance(0.1)
+    node.channel().consume("q")
+    memory.bytes_max, memory.lines_to_evict = 0, {node.queue("q").line.id: 100}
+    page_out_unacked(node.broker)
+    assert memory.evicted_unacked_count == EVICTION_FACTOR * 20
 
 
 def test_queue_that_cannot_be_paged_out_does_not_shield_others(node, ch):

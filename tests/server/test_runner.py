@@ -32,6 +32,7 @@ from tests.server.empty_files import read_nothing
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer
+from tests.support.queues.paging import fill
 from tests.support.sockets import SocketTransport
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
@@ -369,3 +370,26 @@ def test_the_event_loop_sleeps_until_a_deadline_that_is_less_than_a_millisecond_
 
     anyio.run(run)
     assert delays == [runner.TIMER_RESOLUTION_S]
+
+
+def test_turns_continue_until_messages_that_are_on_disk_have_been_evicted():
+    node = MemoryNode()
+    memory = node.broker.memory
+    memory.unacked_scan_max, memory.segment_messages_min = 10, 2
+    fill(node.channel(), *[bytes(1000)] * 200)
+    memory.spill(node.queue("q").line, 0)
+    node.advance(0.1)
+    node.channel().consume("q")
+    node.advance(1.0)
+    memory.bytes_max = 0
+
+    async def evict():
+        made = runner.Runner(node.node, None, read_nothing, lambda *_: None, lambda: node.now)
+        made.end_turn()
+        with anyio.fail_after(5):
+            while memory.evicted_unacked_count < 200:
+                await made.wait_turn()
+        made.halt()
+
+    anyio.run(evict)
+    assert memory.bytes == 0
