@@ -462,8 +462,7 @@ class Line:
         anyway do not enlarge it.
         """
         ready = self.ready
-        # Keep the oldest messages in memory if there are consumers, which will need them next.
-        keep: i64 = HEAD_MESSAGES_KEPT if self.queue.consumers.all and not ready.is_paged else 0
+        keep = self._head_count_to_keep()
         if ready.tail_count() <= keep:
             return NOTHING_TO_SPILL
         excess = ready.tail_cost() - self.spill_target_bytes
@@ -480,6 +479,17 @@ class Line:
                 extra += entry.message.cost + ENTRY_OVERHEAD_BYTES
         self._append_to_backlog(entries)
         return extra
+
+    def _head_count_to_keep(self) -> i64:
+        """Return how many of the oldest messages stay in memory, because consumers need them next.
+        Under memory pressure, they may be only as large as one read.
+        """
+        ready = self.ready
+        if ready.is_paged or not self.queue.consumers.all:
+            return 0
+        if self.memory.excess_bytes() <= 0:
+            return HEAD_MESSAGES_KEPT
+        return SMALL_READ_BYTES * ready.tail_count() // max(ready.tail_cost(), 1)
 
     def write_tail(self) -> None:
         """If the line has a long backlog on disk, page out its newest messages now, while they are
@@ -581,7 +591,7 @@ class Line:
 
     def _page_out_requeued(self, entries: list[Entry], held: HeldIndexes) -> list[Entry]:
         """Write requeued entries to new segments, and return those that stay in memory."""
-        if len(entries) < self.memory.segment_messages_min:
+        if not self.memory.justifies_segment(entries):
             return entries
         backlog = self._ensure_backlog()
         kept: list[Entry] = []
@@ -590,7 +600,7 @@ class Line:
         while start < len(entries):
             run = self.segment_run(entries, start, limits)
             start += len(run)
-            if len(run) < self.memory.segment_messages_min:
+            if not self.memory.justifies_segment(run):
                 kept.extend(run)
                 continue
             holes = backlog.insert(self.memory.writer, run)
@@ -668,7 +678,7 @@ class Line:
         while start < len(entries) and written_bytes < bytes_max:
             run = self.segment_run(entries, start, limits)
             start += len(run)
-            if len(run) < self.memory.segment_messages_min:
+            if not self.memory.justifies_segment(run):
                 continue
             holes = backlog.insert_unacked(self.memory.writer, run)
             if self.log is not None:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, Message, evicted_message
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message, evicted_message
 from amqbroker.queues.streams.buffers import ReadBuffers
 from amqbroker.store.backlog import SegmentSlice
 from amqbroker.store.segment_outbox import (
@@ -52,8 +52,9 @@ HEAD_BYTES_MAX: Final = 16 * MIB
 REQUEUED_BATCH_BYTES: Final = 12 * MIB
 HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
 REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
-# The minimum number of requeued or unacknowledged messages that justifies a new segment.
+# The number or the size of requeued or unacknowledged messages that justifies a new segment.
 SEGMENT_MESSAGES_MIN: Final = 256
+SEGMENT_BYTES_MIN: Final = MIB
 # The base budget for paging in one journal batch. Messages that the batch would have journaled
 # anyway do not count against it.
 SPILL_BYTES: Final = 4 * MIB
@@ -221,6 +222,12 @@ class Memory:
     def set_free_space(self, free_bytes: i64) -> None:
         """Derive the paging budget from the free disk space."""
         self.disk_budget = max(free_bytes // FREE_SPACE_DIVISOR, SPILL_BYTES_MIN)
+
+    def justifies_segment(self, entries: list[Entry]) -> bool:
+        """Return whether requeued or unacknowledged messages are worth a segment of their own."""
+        if len(entries) >= self.segment_messages_min:
+            return True
+        return sum([entry.message.cost for entry in entries]) >= SEGMENT_BYTES_MIN
 
     def check_tail(self, line: Line) -> None:
         """Schedule a line's tail for paging if it has grown too long."""

@@ -550,3 +550,20 @@ def test_queue_that_cannot_be_paged_out_does_not_shield_others(node, ch):
     node.queue("q").wake()
     node.advance(0.1)
     assert memory.evicted_unacked_count == 20
+
+
+@pytest.mark.parametrize("state", ["ready", "unacknowledged", "requeued"])
+def test_few_large_messages_are_paged_out_although_their_queue_has_a_consumer(node, ch, state):
+    bodies = [b"%02d" % number * 50_000 for number in range(30)]
+    fill(ch, *bodies)
+    busy, worker = node.channel(), node.channel()
+    busy.qos(1)
+    busy.consume("q")
+    tags = [] if state == "ready" else [worker.must_get("q").tag for _ in bodies[1:]]
+    if state == "requeued":
+        worker.nack(tags[-1], multiple=True)
+    press(node)
+    assert node.broker.memory.bytes < 2 * len(bodies[0])
+    node.advance(0.1)
+    node.restart(clean=False)
+    assert node.channel().get_bodies("q") == bodies
