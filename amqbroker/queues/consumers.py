@@ -273,6 +273,7 @@ class Consumers:
         "_unblocked_groups",
         "active_consumer",
         "all",
+        "awaited_requeues",
         "had_consumer",
         "had_direct_delivery",
         "is_paused",
@@ -287,6 +288,8 @@ class Consumers:
         self._priority_max = 0
         self.is_single_active = single_active
         self.is_paused = is_paused
+        # The number of closed channels whose messages must return before the next delivery pass.
+        self.awaited_requeues: i64 = 0
         self.active_consumer: Consumer | None = None
         # The unblocked consumers, grouped by priority, highest first.
         self._unblocked_groups: list[PriorityGroup] = []

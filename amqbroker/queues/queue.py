@@ -406,6 +406,7 @@ class Queue:
             and self.priority_lines is None
             and (self.dead_letters is None or self.dead_letters.allows_direct_delivery())
             and not self.is_suspended
+            and self.consumers.awaited_requeues == 0
             and self.watermark is None
         ):
             consumer = self.consumers.next_consumer()
@@ -484,6 +485,8 @@ class Queue:
     def deliver(self) -> bool:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.is_scheduled = False
+        if self.consumers.awaited_requeues > 0:
+            return False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.resume()
         if self.is_suspended and self.retries is not None:
@@ -537,7 +540,8 @@ class Queue:
         remains.
         """
         self.touch()
-        if self.is_delivering or self.turn.is_cut_off or self._run_delivery_pass():
+        must_wait = self.turn.is_cut_off or self.consumers.awaited_requeues > 0
+        if self.is_delivering or must_wait or self._run_delivery_pass():
             self.wake()
             return False
         return True

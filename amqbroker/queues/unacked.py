@@ -186,6 +186,21 @@ class UnackedDeliveries:
         """Return the outstanding entries, oldest first."""
         return [entry for entry in self._entries[self._head :] if entry.outstanding]
 
+    def queues(self) -> list[Queue]:
+        """Return the queues of the outstanding entries."""
+        found: dict[Queue, None] = {}
+        latest: Queue | None = None
+        for position in range(self._head, len(self._entries)):
+            entry = self._entries[position]
+            if not entry.outstanding:
+                continue
+            if entry.line.queue is not latest:
+                latest = entry.line.queue
+                found[latest] = None
+            if entry.delivery_tag >= self._ordered_from_tag:
+                break
+        return list(found)
+
     def has_any_from(self, queues: dict[int, Queue]) -> bool:
         """Return whether an outstanding entry is from one of `queues`, which is keyed by id."""
         checked: Queue | None = None

@@ -12,6 +12,7 @@ from amqbroker.sessions.transactions import apply_commit
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.core.vhost import VirtualHost
+    from amqbroker.queues.consumers import Consumers
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
@@ -24,11 +25,16 @@ class RequeueJob(Work):
     If a commit is in progress, the job finishes the commit first. If the transaction's publishes
     are not yet durable across the cluster, the deliveries that it would have settled are requeued
     too. Before that, it updates `left_queues`, which have each lost a consumer of the channel.
+
+    If the job takes several turns, a queue that serves one consumer at a time waits for it. Newer
+    messages would otherwise reach the next consumer before the requeued ones.
     """
 
     def __init__(self, channel: Channel, left_queues: list[Queue]) -> None:
         self._channel = channel
         self._left_queues = left_queues
+        # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
+        self._waiting: list[tuple[Queue, Consumers]] = []
 
     def resume(self) -> None:
         """Requeue deliveries until the turn's budget is used up."""
@@ -56,8 +62,25 @@ class RequeueJob(Work):
             broker.cleanup.continue_requeue(self)
         else:
             broker.closing_channels.pop(id(channel), None)
+            self._resume_queues()
             return
-        broker.closing_channels[id(channel)] = channel
+        if id(channel) not in broker.closing_channels:
+            broker.closing_channels[id(channel)] = channel
+            self._hold_back_queues()
+
+    def _hold_back_queues(self) -> None:
+        for queue in self._channel.unacked.queues():
+            consumers = queue.consumers
+            is_ordered = consumers.is_single_active or not consumers.all
+            if is_ordered and not queue.type.has_independent_consumers:
+                consumers.awaited_requeues += 1
+                self._waiting.append((queue, consumers))
+
+    def _resume_queues(self) -> None:
+        for queue, consumers in self._waiting:
+            consumers.awaited_requeues -= 1
+            if not queue.deleted:
+                queue.wake()
 
     def _update_left_queues(self, work_max: int) -> None:
         broker = self._channel.client.broker

@@ -356,3 +356,29 @@ def test_deferred_command_does_not_wait_for_the_requeues_of_many_channels(node, 
     node.run()
     assert [entry.index for entry in queue.line.ready.entries()] == list(range(queue.ready_count()))
     assert queue.unacked_count == 0
+
+
+@pytest.mark.parametrize("is_single_active", [True, False])
+@pytest.mark.parametrize("backlog", [0, 3])
+def test_newer_messages_do_not_overtake_a_requeue_that_takes_several_turns(
+    node, ch, is_single_active, backlog
+):
+    names, held = ("a", "b", "c"), SETTLE_BATCH_SIZE
+    bodies = [b"%d" % number for number in range(held + backlog)]
+    worker, successor = node.channel(), node.channel()
+    worker.qos(held)
+    for name in names:
+        ch.declare_queue(name, arguments={"x-single-active-consumer": is_single_active})
+        ch.fill(name, *bodies)
+        worker.consume(name)
+    node.broker.turn.work_max = SETTLE_BATCH_SIZE
+    node.paused = True
+    node.lose(node.core_client(worker.peer).id)
+    node.broker.turn.work = 0
+    successor.send(Basic.Consume(queue="c", no_ack=True, nowait=True))
+    node.hand_over()
+    node.queue("c").publish(make_message(b"new"), 0, 0)
+    node.paused = False
+    node.run()
+    expected = [*bodies, b"new"]
+    assert [successor.expect_delivery().body for _ in expected] == expected
