@@ -92,9 +92,11 @@ class Notifications(Work):
         self._is_scheduled = False
         # Enqueuing an event can deliver it, and so cause a trace, which must then wait its turn.
         self._is_enqueuing = False
-        # The number of copies that have been enqueued, and the journal position of the last one.
-        self.copy_count = 0
-        self._position = 0
+        # The number of notifications so far, and of those that have reached all of their queues.
+        self.published_count = 0
+        self.finished_count = 0
+        # The journal position at which all enqueued copies are durable.
+        self.position = 0
 
     def publish(
         self, vhost: VirtualHost, exchange: Exchange, key: str, headers: Table, message: Message
@@ -105,6 +107,7 @@ class Notifications(Work):
             return
         notification = Notification(vhost, message, queues, route_bytes)
         self._backlog.append(notification)
+        self.published_count += 1
         self._backlog_bytes += notification.size_bytes
         turn = self._broker.turn
         if not self._is_enqueuing:
@@ -138,10 +141,6 @@ class Notifications(Work):
             self._enqueue_oldest()
         self._schedule_backlog()
 
-    def are_stored(self) -> bool:
-        """Return whether every notification is as durable as its queues require."""
-        return not self._backlog and self._broker.is_durable(self._position)
-
     def flush(self) -> None:
         """Enqueue the whole backlog now, because the node is stopping."""
         while self._backlog:
@@ -162,14 +161,14 @@ class Notifications(Work):
         queues = oldest.take_queues(turn.fan_out_max)
         if oldest.is_finished():
             self._backlog.popleft()
+            self.finished_count += 1
             self._backlog_bytes -= oldest.size_bytes
             if not self._backlog:
                 self._shared_routes.clear()
         turn.add_work(max(1, len(queues)))
-        self.copy_count += len(queues)
         self._is_enqueuing = True
         try:
             for queue in queues:
-                self._position = max(self._position, int(queue.enqueue(oldest.message)))
+                self.position = max(self.position, int(queue.enqueue(oldest.message)))
         finally:
             self._is_enqueuing = False

@@ -47,15 +47,22 @@ async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: fl
 
 
 async def _wait_for_notifications(runner: Runner) -> None:
-    """Wait until the events and traces are stored, which may need other nodes."""
+    """Wait until the events and traces so far are stored, which may need other nodes.
+
+    Later ones are not waited for, because the clients of other nodes can keep causing them.
+    """
     broker = runner.node.broker
-    notifications = broker.notifications
+    notifications, journal = broker.notifications, broker.journal
+    count = notifications.published_count
     with anyio.move_on_after(NOTIFICATIONS_STALL_S) as timeout:
-        while not (notifications.are_stored() or broker.journal.broken):
-            count = notifications.copy_count
+        while notifications.finished_count < count and not journal.broken:
+            finished_before = notifications.finished_count
             await runner.wait_turn()
-            if notifications.copy_count > count:
+            if notifications.finished_count > finished_before:
                 timeout.deadline = anyio.current_time() + NOTIFICATIONS_STALL_S
+        position = notifications.position
+        while not (broker.is_durable(position) or journal.broken):
+            await runner.wait_turn()
     if timeout.cancelled_caught:
         logger.warning(
             "the last events and traces may be lost: they were not stored within %.0f s, because a "

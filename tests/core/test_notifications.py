@@ -198,7 +198,7 @@ def test_backlog_reaches_a_replicated_listener_on_another_node_in_order():
         source.events.emit("test", {"name": name})
     assert source.notifications in source.deferred_jobs
     source.notifications.flush()
-    assert not source.notifications.are_stored()
+    assert not source.is_durable(source.notifications.position)
     cluster.advance(1.0)
-    assert source.notifications.are_stored()
+    assert source.is_durable(source.notifications.position)
     assert event_names(listener, "l") == names

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import socket
 import sys
+from types import SimpleNamespace
 
+import anyio
 import pytest
 from pamqp.commands import Basic, Connection
 
+from amqbroker.exchanges.registry import EVENT_EXCHANGE
+from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR, OVERRUN_FACTOR
 from amqbroker.server import shutdown
 from amqbroker.testing import broker, broker_thread
+from tests.support.node import MemoryNode
 from tests.support.peer import Peer
 from tests.support.polling import wait_until
 from tests.support.sockets import SocketTransport
@@ -52,3 +57,25 @@ def test_a_client_is_waited_for_until_it_has_received_its_output(monkeypatch):
         wait_until(lambda: len(checks) > 10, "the silent client has been checked repeatedly")
         assert slow.peer.expect(Connection.Close).reply_code == 320
         slow.peer.drop()
+
+
+def test_shutdown_waits_for_the_backlog_of_events_but_not_for_later_ones():
+    node = MemoryNode()
+    ch, core = node.channel(), node.broker
+    ch.declare_queue("events", durable=True)
+    ch.bind("events", EVENT_EXCHANGE, "test")
+    core.turn.work_max = CONNECTION_SHARE_DIVISOR
+
+    def emit_in_a_busy_turn(count):
+        core.turn.add_work(OVERRUN_FACTOR * core.turn.work_max)
+        for _ in range(count):
+            core.events.emit("test", {})
+
+    async def wait_turn():
+        emit_in_a_busy_turn(2)
+        node._turn()
+
+    emit_in_a_busy_turn(10)
+    anyio.run(shutdown._wait_for_notifications, SimpleNamespace(node=node, wait_turn=wait_turn))
+    assert 10 <= node.queue("events").ready_count() < core.notifications.published_count
+    node.run()

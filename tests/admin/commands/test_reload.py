@@ -280,6 +280,7 @@ OTHERS: Settings = {
     "encryption.plaintext": "warn",
     "encryption.on_damage": "skip",
     "links.allowed": ["127.0.0.0/8"],
+    "links.pause_at_start": True,
     "memory.high_watermark": 0.5,
     "memory.queue_bytes_max": 2_000_000,
     "dead_letters.published_history": "ignored",
