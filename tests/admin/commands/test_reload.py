@@ -359,6 +359,8 @@ def test_every_setting_is_reloaded_or_reported_as_needing_a_restart(tmp_path: Pa
     given = {key: OTHERS[key] for key in OTHERS if key != "data_dir" and key not in FILES}
     # The broker has no TLS listener, so that no file is read.
     del given["tls_listeners"], given["management.tls_listeners"]
+    # It cannot be combined with the cluster settings.
+    del given["links.pause_at_start"]
     new = redacted_settings(load(options=tree(given)))
     with started(tmp_path) as (process, file):
         before = ask(process, "environment")["result"]
