@@ -94,7 +94,13 @@ class Run:
             self.settle()
 
     def settle(self) -> None:
+        known = len(self.load.record.problems)
         self.say(f"quiet: {self.load.settle()} messages were kept")
+        self.say_problems_after(known)
+
+    def say_problems_after(self, known_count: int) -> None:
+        for problem in self.load.record.problems[known_count:][:5]:
+            self.say(f"    WRONG {problem}")
 
     def one(self, number: int, fault: Fault) -> None:
         """One fault, until all is well again."""
@@ -125,8 +131,7 @@ class Run:
             f"longest pause {pause:.2f} s ({who}); refused {self.load.record.refused - refused}, "
             f"again {self.load.record.came_back - again}"
         )
-        for problem in self.load.record.problems[known:][:5]:
-            self.say(f"    WRONG {problem}")
+        self.say_problems_after(known)
 
     def say(self, text: str) -> None:
         """With the time."""

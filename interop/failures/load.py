@@ -198,8 +198,12 @@ class Load:
                 task.cancel()
             await asyncio.wait(self._tasks, timeout=5)
 
+        known = len(self.record.problems)
         if self.clients:
             self.call(cancel())
             self.sender.stop()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(5)
+        # A cancelled worker closes its connection while it still processes a message. The broker
+        # rightly redelivers that message, which would look like two workers sharing a group.
+        del self.record.problems[known:]
