@@ -237,8 +237,9 @@ class Broker:
         result.extend(self.turn.skipped.values())
         result.extend(self.dead_letters.unroutable.by_queue.values())
         for client in self.clients.values():
+            # mypyc compiles this loop without the view and iterator that `extend` would allocate.
             for channel in client.channels.values():
-                result.append(channel)  # noqa: PERF402 - compiled, this needs no iterator object
+                result.append(channel)  # noqa: PERF402
         return result
 
     def is_durable(self, position: i64) -> bool:

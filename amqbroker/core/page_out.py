@@ -123,8 +123,8 @@ class RemainingEntries:
                 start = end
 
     def estimates(self, count_min: int) -> dict[int, int]:
-        """Return the ids of the lines with at least `count_min` entries, each with the number of
-        its held entries, of which only some may have been counted.
+        """Estimate the number of held entries by line id, omitting lines with fewer than
+        `count_min`. The scan may have ended early, so its count is only a lower bound.
         """
         return {
             int(line.id): max(count, int(line.queue.unacked_count))
@@ -148,7 +148,7 @@ def page_out_unacked(broker: Broker) -> None:
 
 
 def _page_out_next_lines(broker: Broker) -> bool:
-    """Page out one batch from the first `lines_to_evict`. Return False if none has any to give."""
+    """Page out one batch from the first `lines_to_evict`. Return whether there was progress."""
     memory = broker.memory
     writing_bytes = memory.unacked_writing_bytes
     evicted_max = memory.evicted_unacked_count + EVICTION_FACTOR * memory.unacked_scan_max

@@ -28,7 +28,7 @@ class Disposal(TimerTarget):
         self.unused: list[tuple[list[object], int]] = []
 
     def add(self, objects: list[T], references: int, now: float) -> None:
-        """Take over a list of objects that hold about this many references, unless they are few."""
+        """Free `objects` in batches if they hold many `references`. The list is emptied."""
         if references <= self.references_per_batch:
             return
         if not self.unused:

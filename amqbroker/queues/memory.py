@@ -179,7 +179,7 @@ class Memory:
         self.evicted_unacked_count: i64 = 0
         # Whether more outstanding messages must be paged out.
         self.is_evicting_unacked = False
-        # The lines from which to take them first, by id, with an estimate of their number.
+        # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.

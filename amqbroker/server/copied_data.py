@@ -1,4 +1,4 @@
-"""Keeps a single broker that starts on a copy of a data directory from running its links.
+"""Pauses all links when a single broker starts on a copy of a data directory.
 
 The links belong to the original. In the copy, they would take messages from their remote sources.
 """

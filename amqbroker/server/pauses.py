@@ -70,7 +70,7 @@ class Pauses:
         self._cpu_s = cpu_clock()
         self._next_log_at = 0.0
         self._unlogged_count = 0
-        # Called after each turn that is not short.
+        # Called after each turn that takes longer than SHORT_PAUSE_S.
         self.on_busy_turn: Callable[[], None] | None = None
 
     def switch_to(self, activity: i64, connection_id: int = 0) -> None:

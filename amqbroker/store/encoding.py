@@ -11,7 +11,7 @@ from amqbroker.store.queue_log import QueueLog
 from amqbroker.store.ranges import merged
 from amqbroker.store.records import DELIVERIES, REDELIVERED_RANGES, BlockWriter
 
-# A list of all pairs of a large requeue would cause several garbage collections.
+# One tuple per message of a large requeue, all alive at once, would trigger garbage collections.
 COUNTS_PER_RECORD: Final = 1024
 
 
