@@ -298,7 +298,17 @@ class Checks:
         expect(tasks.add.delay(4, 5).get(RESULT_S), 9, "result after the loss")
         expect(running.get(RESULT_S), "slept", "result of the task that ran meanwhile")
 
+    def _is_idle(self) -> bool:
+        no_tasks: dict[str, list[object]] = {self._worker.name: []}
+        return bool(self._inspect().reserved() == no_tasks and self._inspect().active() == no_tasks)
+
     def shutdown(self) -> None:
+        """The worker ends on a remote control command.
+
+        After a reconnect, the worker sends basic.qos when it accepts a task. It discards a
+        shutdown command that arrives before the reply, so this check waits until it is idle.
+        """
+        wait_until(self._is_idle, "the worker is idle", 10)
         self._app.control.shutdown(destination=self._only)
         try:
             expect(self._worker.process.wait(30), 0, "exit code of the worker")

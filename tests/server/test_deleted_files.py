@@ -15,9 +15,10 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def delete_everything(node):
-    for path in node.data_dir.iterdir():
+    for path in list(node.data_dir.iterdir()):
         if path.is_dir():
-            shutil.rmtree(path)
+            # Renamed first, so that the node cannot create a file in it during the removal.
+            shutil.rmtree(path.rename(path.with_suffix(".deleted")))
         elif path.name != SOCKET_NAME:
             path.unlink()
 
