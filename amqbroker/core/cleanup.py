@@ -145,6 +145,10 @@ class Cleanup(Work):
         self._requeue_jobs.append(job)
         self._schedule()
 
+    def requeue_job_count(self) -> int:
+        """Return the number of jobs that wait to continue a requeue."""
+        return len(self._requeue_jobs)
+
     def queue_deleted(self, queue: Queue) -> None:
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""
         self._deleted_queues.append(queue)
@@ -188,9 +192,7 @@ class Cleanup(Work):
     def _requeue_some(self) -> None:
         turn = self._broker.turn
         work_max = turn.connection_work_limit()
-        for _ in range(len(self._requeue_jobs)):
-            if turn.work >= work_max:
-                return
+        while self._requeue_jobs and turn.work < work_max:
             self._requeue_jobs.popleft().resume()
 
     def _close_some(self) -> None:

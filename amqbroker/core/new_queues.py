@@ -106,7 +106,7 @@ def check_new_queue(
 ) -> None:
     """Raise 406 if the declaration is invalid, or 403 if the user lacks a required permission."""
     resource = queue_resource(name, vhost.name)
-    _check_dead_letter_exchange(user, vhost.name, name, arguments)
+    check_dead_letter_exchange(user, vhost.name, name, arguments)
     check_queue_arguments(resource, arguments)
     check_arguments(cluster, resource, arguments)
     invalid = type_of(arguments).invalid_property(durable, exclusive, auto_delete)
@@ -123,7 +123,7 @@ def check_queue_limit(vhost: VirtualHost, name: str, count: int = 1) -> None:
         )
 
 
-def _check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Table) -> None:
+def check_dead_letter_exchange(user: User, vhost: str, name: str, arguments: Table) -> None:
     """Validate the `x-dead-letter-exchange` argument, if present.
 
     The value must be a string. The user needs read permission on the queue and write permission on

@@ -50,7 +50,8 @@ def reduce_memory(broker: Broker) -> None:
     if excess > 0:
         excess -= _evict_stored_messages(broker, excess, can_write)
     is_unfinished = False
-    if excess > 0:
+    # Paging out a head visits all held messages. Skip that if evicting them frees nearly enough.
+    if excess > (memory.headroom_bytes() // 2 if memory.is_evicting_unacked else 0):
         held = LazyHeldIndexes(broker, broker.holders())
         is_unfinished = memory.page_out_heads(lines, excess, held, can_write)
     memory.end_paging_round(is_unfinished)

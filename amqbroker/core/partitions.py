@@ -20,7 +20,12 @@ from amqbroker.auth import permissions
 from amqbroker.auth.users import User
 from amqbroker.core.cluster_api import ClusterApi
 from amqbroker.core.names import exchange_resource, queue_resource
-from amqbroker.core.new_queues import add_queue_type, check_new_queue, check_queue_limit
+from amqbroker.core.new_queues import (
+    add_queue_type,
+    check_dead_letter_exchange,
+    check_new_queue,
+    check_queue_limit,
+)
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Exchange, Table
@@ -51,6 +56,7 @@ def check_partitions(
         )
     if missing:
         user.check(permissions.READ, permissions.EXCHANGE, exchange.name, vhost.name)
+    arguments = _partition_arguments(vhost, exchange)
     for name in missing:
         if name in vhost.queues:
             raise precondition_failed(
@@ -58,8 +64,11 @@ def check_partitions(
             )
         user.check(permissions.CONFIGURE, permissions.QUEUE, name, vhost.name)
         user.check(permissions.WRITE, permissions.QUEUE, name, vhost.name)
-        arguments = _partition_arguments(vhost, exchange)
-        check_new_queue(cluster, user, vhost, name, exchange.durable, False, False, arguments)
+        if name == missing[0]:
+            check_new_queue(cluster, user, vhost, name, exchange.durable, False, False, arguments)
+        else:
+            # The arguments are the same, so only the permissions can differ.
+            check_dead_letter_exchange(user, vhost.name, name, arguments)
     if missing:
         check_queue_limit(vhost, missing[-1], len(missing))
 

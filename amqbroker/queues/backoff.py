@@ -117,6 +117,8 @@ def read_backoff(arguments: Table, definition: Table) -> Backoff | None:
     wins.
     """
     kind = definition.get(RETRY_TYPE.removeprefix("x-"), arguments.get(RETRY_TYPE))
+    if kind is None:
+        return None
     min_delay = min(_positive_values(arguments, definition, RETRY_MIN), default=0)
     kinds = ARGUMENTS[RETRY_TYPE].values.choices
     if not isinstance(kind, str) or kind not in kinds or kind == NO_RETRY or min_delay == 0:

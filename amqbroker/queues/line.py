@@ -373,6 +373,8 @@ class Line:
             return
         if len(paged_out) < len(entries):
             self.ready.put_back([entry for entry in entries if not entry.message.is_evicted()])
+        # Returning a message to its segment costs about twice as much as any other requeue.
+        self.queue.turn.add_work(len(paged_out))
         paged_out.sort(key=index_of)
         backlog = self._ensure_backlog()
         # Close the open segment, whose index range must not grow to cover messages that were

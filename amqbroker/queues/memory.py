@@ -48,8 +48,8 @@ EAGER_SPILL_BYTES: Final = 256 * 1024
 # Under memory pressure, read-ahead and requeued messages beyond this size are evicted even if they
 # are about to be used.
 HEAD_BYTES_MAX: Final = 16 * MIB
-# The size of the requeued messages that a line pages out in one turn.
-REQUEUED_BATCH_BYTES: Final = 12 * MIB
+# The size of the requeued and read-ahead messages that are paged out in one turn.
+REQUEUED_BATCH_BYTES: Final = 3 * MIB
 HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
 REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
 # The number or the size of requeued or unacknowledged messages that justifies a new segment.
@@ -272,7 +272,11 @@ class Memory:
 
     def excess_bytes(self) -> i64:
         """Return the number of bytes to free under memory pressure."""
-        return self._resident_bytes() - self.bytes_max + self.bytes_max // HEADROOM_DIVISOR
+        return self._resident_bytes() - self.bytes_max + self.headroom_bytes()
+
+    def headroom_bytes(self) -> i64:
+        """Return how far below the limit a round of paging tries to get."""
+        return self.bytes_max // HEADROOM_DIVISOR
 
     def spill_longest_tails(self, lines: list[Line]) -> i64:
         """Schedule the longest tails for paging. Return how many more bytes must be freed
@@ -296,9 +300,12 @@ class Memory:
         """
         lines.sort(key=evictable_head_cost, reverse=True)
         batch_bytes = self.requeued_batch_bytes
+        total: i64 = 0
         for line in lines:
-            if excess <= 0 or evictable_head_cost(line) < self.head_eviction_min_bytes:
+            if total >= excess or evictable_head_cost(line) < self.head_eviction_min_bytes:
                 break
+            if total >= batch_bytes:
+                return True
             size = line.ready.head_memory_bytes()
             freed = line.page_out_head(held, can_write, batch_bytes)
             if size > batch_bytes and freed < size:
@@ -306,7 +313,7 @@ class Memory:
                     return True
                 # Most of these messages must stay in memory. They must not shield the older ones.
                 freed += line.page_out_head(held, can_write, size)
-            excess -= freed
+            total += freed
         return False
 
     def end_paging_round(self, is_unfinished: bool = False) -> None:

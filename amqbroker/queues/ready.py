@@ -32,6 +32,8 @@ from amqbroker.queues.entry import QueueEntry
 COMPACT_MIN: Final = 512
 # Up to this many requeued entries are inserted one by one. More are sorted and merged.
 INSERTS_MAX: Final = 64
+# Requeued entries are sorted once this many have accumulated, even if none is needed yet.
+UNSORTED_MAX: Final = 4096
 
 
 @final
@@ -168,6 +170,8 @@ class ReadyList:
             self.body_bytes += len(entry.message.body)
             self._requeued_bytes += entry.message.cost
         self._unsorted_requeued.extend(entries)
+        if len(self._unsorted_requeued) >= UNSORTED_MAX:
+            self._sort_requeued()
 
     def remove(self, entry: QueueEntry) -> None:
         """Remove an entry from any part of the list."""

@@ -21,6 +21,7 @@ from amqbroker.queue_options import (
     DEFAULT_RETRY_LIMIT,
     LINK_ID_CACHE_SIZE,
     LINK_ID_CACHE_TTL_MS,
+    OPTIONS,
     UNTIL_FINISHED_MODE,
 )
 from amqbroker.queues.arguments import GROUP_LIMIT
@@ -190,12 +191,13 @@ class _Options:
     """Typed access to the merged arguments and policy of a queue, by option name."""
 
     def __init__(self, arguments: Table, definition: Table, queue_type: QueueType) -> None:
-        self._arguments = arguments
-        self._definition = definition
-        self._queue_type = queue_type
+        self._values: dict[str, object] = {}
+        for name in [*[key.removeprefix("x-") for key in arguments], *definition]:
+            if name in OPTIONS:
+                self._values[name] = effective_value(name, arguments, definition, queue_type)
 
     def get(self, name: str) -> object:
-        return effective_value(name, self._arguments, self._definition, self._queue_type)
+        return self._values.get(name)
 
     def number(self, name: str, default: int = NO_LIMIT) -> int:
         value = self.get(name)

@@ -51,6 +51,7 @@ class Pauses:
     ) -> None:
         self.counts = [0] * (len(PAUSE_BOUNDS_S) + 1)
         self.seconds = 0.0
+        self.last_turn_s = 0.0
         self._connection_name = connection_name
         self._clock = clock
         self._cpu_clock = cpu_clock
@@ -92,7 +93,7 @@ class Pauses:
         """Record the turn that has just ended as one pause."""
         now = self._turn_ended_at = self._clock()
         self._is_in_turn = False
-        seconds = now - self._started_at
+        seconds = self.last_turn_s = now - self._started_at
         if seconds <= SHORT_PAUSE_S:
             self.counts[0] += 1
             self.seconds += seconds

@@ -6,7 +6,8 @@ checks and emits log lines. Only one batch is written at a time; records that ar
 fsync form the next batch.
 
 A short read that wakes an idle event loop is rarely followed by another in the same iteration. Its
-turn therefore ends at once, which saves the trip through the event loop's list of callbacks.
+turn therefore ends at once, which saves the trip through the event loop's list of callbacks. While
+turns are long, the reply to a short read is instead sent ahead of the turn's deferred work.
 
 This is the only place that catches arbitrary exceptions from the core. An exception while handling
 a client's input is a bug that closes only that connection (with 541, as RabbitMQ does when a
@@ -70,6 +71,8 @@ READ_COST_BYTES: Final = 32 * 1024
 CACHE_MISSES_MAX: Final = 8
 # A busy event loop gets from one turn to the next read in less than this time.
 IDLE_MIN_S: Final = 0.000_015
+# After a turn of this duration, replies do not wait for the end of the next turn.
+LONG_TURN_S: Final = 0.002
 # uvloop rounds a shorter delay to zero, which would make the event loop spin.
 TIMER_RESOLUTION_S: Final = 0.001
 
@@ -233,8 +236,16 @@ class Runner:
             connection.pause_reading()
         if self._is_turn_scheduled or self.pauses.preceding_idle_s() < IDLE_MIN_S:
             self.end_turn()
+            if self.pauses.last_turn_s > LONG_TURN_S:
+                self._reply_early(connection)
         else:
             self._context.run(self._turn_callback)
+
+    def _reply_early(self, connection: Connection) -> None:
+        client = self.node.broker.clients.get(connection.id)
+        has_reply = client is not None and client.has_output and self._failure is None
+        if has_reply and self._flushes.admit():
+            connection.flush()
 
     def _pass_input(self, connection_id: int, data: bytes) -> None:
         self.pauses.switch_to(CLIENT_INPUT, connection_id)

@@ -30,12 +30,7 @@ from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.consumers import Consumer, WaitingGet
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.unacked import (
-    Holder,
-    UnackedDeliveries,
-    clear_global_prefetch_flags,
-    slices_of,
-)
+from amqbroker.queues.unacked import Holder, UnackedDeliveries, clear_global_prefetch_flags
 from amqbroker.sessions import remote_sessions
 from amqbroker.sessions.ack_timeouts import AckWatch, unwatch_if_finished
 from amqbroker.sessions.confirms import Confirms
@@ -415,8 +410,10 @@ class Channel(Holder):
         return entries
 
     def held_slices(self) -> Iterator[list[QueueEntry]]:
-        settled = [] if self.transaction is None else self.transaction.settled_entries()
-        return chain(self.unacked.slices(int(self.next_delivery_tag)), slices_of(settled))
+        unacked = self.unacked.slices(int(self.next_delivery_tag))
+        if self.transaction is None:
+            return unacked
+        return chain(unacked, *[each.slices() for each in self.transaction.settlements])
 
     def replace(self, entries: dict[int, QueueEntry]) -> None:
         """Replace unacknowledged entries with the entries that have the same tag in `entries`."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.message import ON_REMOTE_NODE
@@ -17,6 +17,10 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
+# The smallest batch of a job that takes turns with others, and the extra work of such a batch.
+SHARED_BATCH_MIN: Final = 16
+SHARED_BATCH_WORK: Final = 8
+
 
 @final
 class RequeueJob(Work):
@@ -28,6 +32,9 @@ class RequeueJob(Work):
 
     If the job takes several turns, a queue that serves one consumer at a time waits for it. Newer
     messages would otherwise reach the next consumer before the requeued ones.
+
+    Several jobs take turns in small batches. The messages of channels that shared a queue then
+    return roughly in index order, which is far cheaper than interleaving one channel after another.
     """
 
     def __init__(self, channel: Channel, left_queues: list[Queue]) -> None:
@@ -40,8 +47,7 @@ class RequeueJob(Work):
         """Requeue deliveries until the turn's budget is used up."""
         channel = self._channel
         broker = channel.client.broker
-        turn = broker.turn
-        work_max = turn.connection_work_limit()
+        work_max = broker.turn.connection_work_limit()
         try:
             self._update_left_queues(work_max)
             if channel.transaction is not None:
@@ -51,10 +57,7 @@ class RequeueJob(Work):
         except TurnExhausted:
             pass
         else:
-            while channel.unacked.count > 0 and turn.work < work_max:
-                entries = channel.unacked.take_first(SETTLE_BATCH_SIZE)
-                local_entries = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
-                channel.requeue(local_entries, True)
+            self._requeue_some(work_max)
         if channel.transaction is not None:
             # An atomic commit delays all journal writes, so it must not wait for other channels.
             broker.deferred_jobs.append(self)
@@ -67,6 +70,23 @@ class RequeueJob(Work):
         if id(channel) not in broker.closing_channels:
             broker.closing_channels[id(channel)] = channel
             self._hold_back_queues()
+
+    def _requeue_some(self, work_max: int) -> None:
+        channel = self._channel
+        broker = channel.client.broker
+        turn = broker.turn
+        other_jobs = broker.cleanup.requeue_job_count()
+        is_new = id(channel) not in broker.closing_channels
+        if other_jobs == 0 or (is_new and channel.unacked.count <= SETTLE_BATCH_SIZE):
+            while channel.unacked.count > 0 and turn.work < work_max:
+                self._requeue(SETTLE_BATCH_SIZE)
+        elif not is_new:
+            turn.add_work(SHARED_BATCH_WORK)
+            self._requeue(max(SETTLE_BATCH_SIZE // (other_jobs + 1), SHARED_BATCH_MIN))
+
+    def _requeue(self, count_max: int) -> None:
+        entries = self._channel.unacked.take_first(count_max)
+        self._channel.requeue([entry for entry in entries if entry.file != ON_REMOTE_NODE], True)
 
     def _hold_back_queues(self) -> None:
         for queue in self._channel.unacked.queues():

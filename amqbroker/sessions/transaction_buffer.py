@@ -10,7 +10,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.paging_index import PagingIndex
+from amqbroker.queues.paging_index import SLICE_SIZE, PagingIndex
 from amqbroker.queues.unacked import delivery_tag_of
 
 if TYPE_CHECKING:
@@ -55,13 +55,14 @@ class BufferedPublish:
 class BufferedSettlement:
     """Deliveries to be settled with the same outcome when the transaction commits."""
 
-    __slots__ = ("_is_sorted", "_paging_index", "entries", "outcome")
+    __slots__ = ("_is_sorted", "_paging_index", "_taken_count", "entries", "outcome")
 
     def __init__(self, entries: list[QueueEntry], outcome: int) -> None:
         """`entries` must be in the order of their tags."""
         self.entries = entries
         self.outcome = outcome
         self._is_sorted = True
+        self._taken_count = 0
         self._paging_index: PagingIndex | None = None
 
     def extend(self, entries: list[QueueEntry]) -> None:
@@ -81,9 +82,18 @@ class BufferedSettlement:
         """Remove and return up to `count` deliveries."""
         taken = self.entries[:count]
         del self.entries[:count]
+        self._taken_count += len(taken)
         if self._paging_index is not None:
             self._paging_index.remove_prefix(len(taken))
         return taken
+
+    def slices(self) -> Iterator[list[QueueEntry]]:
+        """Yield the deliveries as `Holder.held_slices` describes, without copying the list."""
+        passed, end = 0, self._taken_count + len(self.entries)
+        while passed < end:
+            start = max(passed - self._taken_count, 0)
+            passed = self._taken_count + start + SLICE_SIZE
+            yield self.entries[start : start + SLICE_SIZE]
 
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         """Return the deliveries as `Holder.paging_slices` describes."""
@@ -203,7 +213,11 @@ class Transaction:
     def take_settled_entries(self) -> list[QueueEntry]:
         """Remove all settlements and return their deliveries, without copying the first list."""
         self.settlements_changed()
-        entries = self.settlements.popleft().entries if self.settlements else []
+        entries: list[QueueEntry] = []
+        if self.settlements:
+            first = self.settlements.popleft()
+            # An unfinished `slices` must not see the list's later use.
+            entries, first.entries = first.entries, []
         while self.settlements:
             entries.extend(self.settlements.popleft().entries)
         return entries

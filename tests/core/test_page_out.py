@@ -376,6 +376,37 @@ def test_requeued_messages_are_paged_out_in_batches(
     assert node.channel().get_bodies("q") == bodies
 
 
+def test_all_queues_share_one_batch_of_requeued_messages(node, ch):
+    names, memory = ["q", "r", "s"], node.broker.memory
+    bodies = [b"%d " % number + BODY for number in range(100)]
+    for name in names:
+        fill(ch, *bodies, queue=name)
+        ch.consume(name)
+    ch.close()
+    memory.requeued_batch_bytes = memory.bytes // len(names)
+    memory.bytes_max, memory.segment_messages_min = 0, 50
+    for batches in (1, 2, 3):
+        assert memory.needs_paging()
+        reduce_memory(node.broker)
+        assert sum(node.queue(name).line.ready.on_disk_count for name in names) == batches * 100
+    node.advance(0.1)
+    assert [node.channel().get_bodies(name) for name in names] == [bodies] * len(names)
+
+
+@pytest.mark.parametrize(("unacked", "is_paged"), [(150, False), (30, True)])
+def test_requeued_messages_stay_if_unacked_ones_make_most_of_the_headroom(
+    node, ch, unacked, is_paged
+):
+    publish(ch)
+    tags = [ch.must_get("q").tag for _ in range(COUNT)]
+    ch.nack(tags[COUNT - unacked - 1], multiple=True)
+    memory = node.broker.memory
+    memory.bytes_max = memory.bytes - 10_000
+    reduce_memory(node.broker)
+    assert memory.is_evicting_unacked
+    assert (node.queue("q").line.ready.on_disk_count > 0) == is_paged
+
+
 def test_requeued_messages_that_must_stay_in_memory_do_not_shield_older_ones(
     node: MemoryNode, ch: Channel
 ) -> None:

@@ -70,7 +70,7 @@ class RestrictedNode(MemoryNode):
         allowed = Permission(
             most if RestrictedNode.kind == "configure" else ".*",
             most if RestrictedNode.kind == "write" else ".*",
-            ".*",
+            most if RestrictedNode.kind == "read" else ".*",
         )
         user = User("fussy", password="fussy-pw", permissions={"/": allowed})
         return Config(vhosts=config.vhosts, users=(*config.users, user))
@@ -264,6 +264,13 @@ def test_declaring_partitions_needs_the_permissions_of_each_step(node: MemoryNod
         403,
     )
     assert "mine-2" not in node.vhost().exchanges
+
+
+def test_a_dead_letter_exchange_needs_read_access_to_every_partition():
+    node = RestrictedNode("read")
+    with pytest.raises(AssertionError, match="read access to queue 'orders-2'"):
+        _declare(node.connect("fussy").open_channel(), dead_letter_exchange="dead")
+    assert not node.vhost().queues
 
 
 @pytest.mark.parametrize("kind", ["configure", "write"])

@@ -8,7 +8,7 @@ import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.ready import COMPACT_MIN, ReadyList
+from amqbroker.queues.ready import COMPACT_MIN, UNSORTED_MAX, ReadyList
 from tests.support.factories import make_entry, make_queue
 
 STEPS = (
@@ -211,4 +211,13 @@ def test_a_requeue_in_many_batches_restores_the_order(is_shuffled: bool) -> None
     for start in range(0, 1000, 100):
         ready.put_back(returned[start : start + 100])
         assert ready.head().index == min(map(_index, returned[: start + 100]))
+    assert [ready.take() for _ in entries] == entries
+
+
+def test_requeued_entries_do_not_accumulate_for_one_long_sort():
+    queue, ready = make_queue(), ReadyList()
+    entries = [make_entry(queue, index) for index in range(3 * UNSORTED_MAX)]
+    for offset in range(7):
+        ready.put_back(entries[offset::7])
+        assert len(ready._unsorted_requeued) < UNSORTED_MAX
     assert [ready.take() for _ in entries] == entries

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import threading
+import time
 from collections.abc import Iterator
 from contextvars import copy_context
 from pathlib import Path
@@ -20,6 +21,7 @@ from pika.exceptions import ProbableAuthenticationError
 
 from amqbroker.auth.passwords import verify
 from amqbroker.cli.client import ControlClient
+from amqbroker.core.work import Work
 from amqbroker.errors import DiskError
 from amqbroker.server import authentication, runner
 from amqbroker.server.bursts import SOLE_BURSTS_MIN
@@ -194,6 +196,43 @@ def test_a_turn_scheduled_from_a_threads_context_can_start_tasks(
     peer.greet()
     peer.log_in("guest", "wrong")
     assert peer.expect(commands.Connection.Close).reply_code == 403
+
+
+class BusyJob(Work):
+    """Keeps every turn busy. Once a client's basic.qos has run, it waits for `answered`."""
+
+    def __init__(self, channel):
+        self._channel = channel
+        self.answered, self.ended = threading.Event(), threading.Event()
+        self.was_answered = False
+
+    def resume(self):
+        if self._channel.prefetch_default:
+            self.was_answered = self.answered.wait(3)
+            self.ended.set()
+            return
+        end = time.monotonic() + 2 * runner.LONG_TURN_S
+        while time.monotonic() < end:
+            pass
+        self._channel.client.broker.deferred_jobs.append(self)
+
+
+@needs_interpreted
+def test_a_reply_does_not_wait_for_the_deferred_work_of_a_busy_node(peers, monkeypatch):
+    jobs = []
+
+    def start_job(channel, _frame):
+        jobs.append(BusyJob(channel))
+        channel.client.broker.deferred_jobs.append(jobs[0])
+        channel.send(methods.TxSelectOk())
+
+    monkeypatch.setitem(HANDLERS, methods.TxSelect, start_job)
+    ch = peers.connect().open_channel()
+    ch.call(commands.Tx.Select(), commands.Tx.SelectOk)
+    ch.qos(7)
+    jobs[0].answered.set()
+    assert jobs[0].ended.wait(10)
+    assert jobs[0].was_answered
 
 
 @needs_interpreted

@@ -358,6 +358,26 @@ def test_deferred_command_does_not_wait_for_the_requeues_of_many_channels(node, 
     assert queue.unacked_count == 0
 
 
+def test_channels_that_shared_a_queue_requeue_roughly_in_index_order(node, ch):
+    ch.declare_queue("q")
+    workers, channel_count = node.connect(), 32
+    for _ in range(channel_count):
+        workers.open_channel().consume("q")
+    queue = node.queue("q")
+    for _ in range(channel_count * 2 * SETTLE_BATCH_SIZE):
+        queue.enqueue(make_message())
+    node.run()
+    node.broker.turn.work_max = 4 * SETTLE_BATCH_SIZE
+    node.paused = True
+    node.lose(node.core_client(workers).id)
+    while queue.unacked_count > 0:
+        node.node.end_turn(node.now)
+        indexes = [entry.index for entry in queue.line.ready.entries()]
+        # The first channels are requeued before the others have closed.
+        assert sum(index >= len(indexes) for index in indexes) <= 3 * SETTLE_BATCH_SIZE
+    assert indexes == list(range(channel_count * 2 * SETTLE_BATCH_SIZE))
+
+
 @pytest.mark.parametrize("is_single_active", [True, False])
 @pytest.mark.parametrize("backlog", [0, 3])
 def test_newer_messages_do_not_overtake_a_requeue_that_takes_several_turns(

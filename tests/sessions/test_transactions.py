@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
+from amqbroker.queues.paging_index import SLICE_SIZE
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.factories import make_message
 from tests.support.interpreted import needs_interpreted
@@ -317,3 +318,38 @@ def test_settlements_of_a_commit_wait_for_a_slow_disk_unless_it_is_atomic(
     ch.expect(Tx.CommitOk)
     node.restart(clean=False)
     assert (node.queue("q").ready_count(), node.queue("results").ready_count()) == (0, 1)
+
+
+def _settled_slices(node, ch, count):
+    """Acknowledge `count` deliveries in a transaction, and start to visit them."""
+    ch.declare_queue("q")
+    ch.consume("q")
+    for _ in range(count):
+        node.queue("q").enqueue(make_message())
+    node.run()
+    items(ch)
+    _select(ch)
+    ch.ack(count, multiple=True)
+    return node.core_channel(ch).held_slices()
+
+
+def test_a_visit_of_settled_deliveries_follows_a_commit_in_progress(node, ch):
+    slices = _settled_slices(node, ch, 4 * SLICE_SIZE)
+    assert [entry.index for entry in next(slices)] == list(range(SLICE_SIZE))
+    node.broker.turn.work_max = 8
+    node.paused = True
+    ch.send(Tx.Commit())
+    node.hand_over()
+    first = 4 * SLICE_SIZE - node.queue("q").unacked_count
+    assert SLICE_SIZE < first < 3 * SLICE_SIZE
+    assert [entry.index for each in slices for entry in each] == list(range(first, 4 * SLICE_SIZE))
+    node.paused = False
+    node.run()
+    ch.expect(Tx.CommitOk)
+
+
+def test_a_visit_of_settled_deliveries_ends_at_a_rollback(node, ch):
+    slices = _settled_slices(node, ch, 2 * SLICE_SIZE)
+    next(slices)
+    ch.call(Tx.Rollback(), Tx.RollbackOk)
+    assert not any(slices)
