@@ -47,7 +47,6 @@ from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
 from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR
 from amqbroker.queues.waiting import WaitingMessages
-from amqbroker.queues.watermark import advance_watermarks
 from amqbroker.sessions import connection_methods, read_ahead
 from amqbroker.sessions.blocking import AlarmNotifier
 from amqbroker.sessions.client import CLOSING, DONE, Client
@@ -122,6 +121,8 @@ class Node:
         self._baseline_memory_bytes = 0
         # Whether clients can connect. False while the node is joining a cluster.
         self.is_serving = False
+        # Set while the I/O layer is finding out which clients are about to close.
+        self.holds_deliveries = False
         self._batch_bytes: i64 = 0
         # The last journal block of the batch in flight, or 0 if that batch is not synced.
         self._batch_block: i64 = 0
@@ -412,8 +413,8 @@ class Node:
         broker.now = now
         if self._gateway is not None and self._gateway.progress():
             self._wake_waiters()
-        elif broker.turn.pending_watermarks:
-            advance_watermarks(broker.turn)
+        elif broker.turn.pending_watermarks.count > 0:
+            broker.turn.pending_watermarks.advance()
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
         if self._link_definitions_version != broker.link_definitions_version:
@@ -431,7 +432,7 @@ class Node:
         if broker.dead_letters.has_work():
             broker.dead_letters.route_discarded()
         broker.turn.is_cut_off = self._is_cut_off()
-        if broker.turn.scheduled_queues and not broker.turn.is_cut_off:
+        if broker.turn.scheduled_queues and not (broker.turn.is_cut_off or self.holds_deliveries):
             self._serve_queues()
         broker.turn.work = 0
         if broker.memory.needs_paging():
@@ -525,8 +526,7 @@ class Node:
         replication.
         """
         broker = self._broker
-        if broker.turn.pending_watermarks:
-            advance_watermarks(broker.turn)
+        broker.turn.pending_watermarks.restart()
         durable = broker.durable_position()
         if self._journal.change_positions:
             self._journal.forget_committed_changes(durable)
@@ -566,6 +566,7 @@ class Node:
         if (
             broker.channels_to_confirm
             or broker.deferred_jobs
+            or broker.turn.pending_watermarks.unvisited_count > 0
             or (broker.turn.scheduled_queues and not self._is_cut_off())
             or (self.has_links and self.relay.has_work())
             or self._link_definitions_version != broker.link_definitions_version

@@ -486,6 +486,9 @@ class Queue:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.is_scheduled = False
         if self.consumers.awaited_requeues > 0:
+            # Otherwise all waiting queues would be sorted in the turn in which the wait ends.
+            for line in self.lines():
+                line.ready.sort_requeued()
             return False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.resume()

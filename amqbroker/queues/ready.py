@@ -105,7 +105,7 @@ class ReadyList:
         self.count -= 1
         head = self._head
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         if self._requeued and self._requeued_is_first():
             requeued = self._requeued.pop()
             self.body_bytes -= len(requeued.message.body)
@@ -140,7 +140,7 @@ class ReadyList:
         must be in memory.
         """
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         if self._requeued and self._requeued_is_first():
             return self._requeued[-1]
         entry = self._entries[self._head]
@@ -152,7 +152,7 @@ class ReadyList:
         if not self.is_paged or self._head < len(self._entries):
             return True
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         return bool(self._requeued) and self._requeued[-1].index < self.first_disk_index
 
     def _requeued_is_first(self) -> bool:
@@ -171,7 +171,7 @@ class ReadyList:
             self._requeued_bytes += entry.message.cost
         self._unsorted_requeued.extend(entries)
         if len(self._unsorted_requeued) >= UNSORTED_MAX:
-            self._sort_requeued()
+            self.sort_requeued()
 
     def remove(self, entry: QueueEntry) -> None:
         """Remove an entry from any part of the list."""
@@ -207,7 +207,7 @@ class ReadyList:
     def take_by_index(self, index: i64) -> QueueEntry | None:
         """Remove and return the entry with this index, if it is requeued or at the front."""
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         offset = self._insertion_point(index)
         if offset < len(self._requeued) and self._requeued[offset].index == index:
             picked = self._requeued.pop(offset)
@@ -226,7 +226,7 @@ class ReadyList:
         self.body_bytes -= len(picked.message.body)
         return picked
 
-    def _sort_requeued(self) -> None:
+    def sort_requeued(self) -> None:
         """Merge the newly requeued entries into the sorted list."""
         unsorted = self._unsorted_requeued
         self._unsorted_requeued = []
@@ -326,7 +326,7 @@ class ReadyList:
         `count` still includes these entries. The caller must then call `keep` or `load`.
         """
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         if not self.is_paged:
             self._split_front_and_tail(0)
         if self._requeued:
@@ -411,7 +411,7 @@ class ReadyList:
         These are the in-memory indexes that a new segment of older messages must not span.
         """
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         requeued = self._requeued[self._insertion_point(high) : self._insertion_point(low - 1)]
         indexes: list[int] = [entry.index for entry in requeued]
         if self._head < len(self._entries):
@@ -500,7 +500,7 @@ class ReadyList:
         """
         entries: list[QueueEntry] = []
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         if count < i64(len(self._requeued)):
             entries.extend(self._requeued[len(self._requeued) - count :])
         else:
@@ -515,7 +515,7 @@ class ReadyList:
         """Return the lowest index in memory or on disk, or `default` if that is lower."""
         lowest = min(default, self.first_disk_index) if self.on_disk_count > 0 else default
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         if self._requeued:
             lowest = min(lowest, self._requeued[-1].index)
         for entry in _first_entries(self._entries, self._head, 1):
@@ -530,7 +530,7 @@ class ReadyList:
         The result has a sorted list of up to `count_max` entries for each part of the ready list.
         """
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         stop = self._insertion_point(start - 1)
         requeued = self._requeued[max(self._insertion_point(end - 1), stop - count_max) : stop]
         requeued.reverse()
@@ -542,7 +542,7 @@ class ReadyList:
     def entries(self) -> list[QueueEntry]:
         """Return all entries that are in memory, in index order, without removing them."""
         if self._unsorted_requeued:
-            self._sort_requeued()
+            self.sort_requeued()
         entries = self._requeued[::-1]
         for entry in self._entries[self._head :]:
             if entry is not None:

@@ -27,6 +27,7 @@ from amqbroker.queues.link_ids import LinkIdGenerator
 from amqbroker.queues.memory import Memory
 from amqbroker.queues.waiting import Quota
 from amqbroker.queues.wall_clock import WallClock
+from amqbroker.queues.watermark import PendingWatermarks
 from amqbroker.store.segment_outbox import SegmentOutbox
 from amqbroker.timers import Timers
 from amqbroker.traffic import History, WaitHistogram
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from amqbroker.queues.skipped import SkippedMessages
     from amqbroker.queues.traces.recorder import TraceRecorder
     from amqbroker.queues.unacked import Holder
-    from amqbroker.queues.watermark import Watermark
 
 # The work budget of a turn, equivalent to a few milliseconds. Input processing and deliveries each
 # get this budget.
@@ -120,8 +120,7 @@ class Turn:
         # The deduplication caches that have new ids for the next batch.
         self.dirty_caches: list[DeduplicationCache] = []
         self.link_ids = LinkIdGenerator(random)
-        # The watermarks of queues with uncommitted messages.
-        self.pending_watermarks: list[Watermark] = []
+        self.pending_watermarks = PendingWatermarks()
         # Queues, by id, whose drops are postponed until dead-letter routing catches up.
         self.stalled_queues: dict[int, Queue] = {}
         # The dead letters that are left to a queue's next leader, by queue id.

@@ -27,11 +27,12 @@ if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.turn import Turn
     from amqbroker.store.journal import Journal
 
 # The value of `Line.first_uncommitted_index` when all messages of the line are committed.
 ALL_COMMITTED: Final = 1 << 62
+# The number of watermarks that are examined at a time.
+VISITS_PER_STEP: Final = 512
 
 
 def is_async(queue: Queue) -> bool:
@@ -59,12 +60,38 @@ def update_watermark(queue: Queue) -> None:
         queue.watermark = None
 
 
-def advance_watermarks(turn: Turn) -> None:
-    """Make the messages that have been committed since the last call available for delivery."""
-    watermarks = turn.pending_watermarks
-    turn.pending_watermarks = []
-    for watermark in watermarks:
-        watermark.advance()
+@final
+class PendingWatermarks:
+    """A node's watermarks that have uncommitted messages.
+
+    Every turn starts a pass over them, unless one is running. A pass may take several turns,
+    because thousands of queues can wait for a failed mirror.
+    """
+
+    def __init__(self) -> None:
+        self._watermarks: deque[Watermark] = deque()
+        self.count: i64 = 0
+        # The number of watermarks that the current pass has yet to visit.
+        self.unvisited_count: i64 = 0
+        self.visits_max: i64 = VISITS_PER_STEP
+
+    def add(self, watermark: Watermark) -> None:
+        self._watermarks.append(watermark)
+        self.count += 1
+
+    def restart(self) -> None:
+        """Begin a new pass, because more has been committed."""
+        self.unvisited_count = 0
+        self.advance()
+
+    def advance(self) -> None:
+        """Make the committed messages of the next watermarks available for delivery."""
+        if self.unvisited_count == 0:
+            self.unvisited_count = self.count
+        for _ in range(min(self.unvisited_count, self.visits_max)):
+            self.unvisited_count -= 1
+            self.count -= 1
+            self._watermarks.popleft().advance()
 
 
 @final
@@ -189,7 +216,7 @@ class Watermark:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._queue.turn.pending_watermarks.append(self)
+            self._queue.turn.pending_watermarks.add(self)
 
     def _is_committed(self, position: i64) -> bool:
         replicator = self._queue.replicator

@@ -42,7 +42,7 @@ READS_UNTIL_ACTIVE: Final = 64
 # The size of one read of a parked TLS socket. It is too small to make the TLS layer pause and
 # resume the lower transport. A socket that fills it becomes active.
 TLS_READ_BYTES: Final = 16_384
-# The number of events that are collected in one iteration, unless channels are closing.
+# The number of events that are collected at a time.
 EVENTS_PER_POLL: Final = 2048
 
 # The flags of epoll(7), which the select module defines only on Linux.
@@ -84,6 +84,8 @@ class Parking:
         self._unread: deque[ParkedSocket] = deque()
         self._hung_up: deque[ParkedSocket] = deque()
         self._is_round_scheduled = False
+        # The polls after which `suspend_unread` has seen every socket that had input at its start.
+        self._polls_left = 0
 
     def add(self, connection: Connection) -> None:
         """Make a connection active, and park the oldest active one if there are too many."""
@@ -129,21 +131,25 @@ class Parking:
         else:
             self._watched[descriptor] = parked
 
-    def suspend_unread(self) -> None:
+    def suspend_unread(self) -> bool:
         """Suspend deliveries to the clients that have unread input, because a channel has closed.
 
         They may be closing too. Each message that they got from that channel would lose an attempt.
+        Return False if more events remain. The caller must then deliver nothing, and call again.
         """
-        if not self._watched:
-            return
-        for _ in range(0, len(self._watched), EVENTS_PER_POLL):
-            if self._collect_events() < EVENTS_PER_POLL:
-                break
+        if self._polls_left == 0:
+            self._polls_left = len(self._watched) // EVENTS_PER_POLL + 1
+        self._polls_left -= 1
+        if self._collect_events() < EVENTS_PER_POLL:
+            self._polls_left = 0
+        if self._unread or self._hung_up:
+            self._schedule_round()
+        if self._polls_left > 0:
+            return False
         for parked in self._unread:
             if not parked.is_suspended and self._is_watched(parked):
                 self._suspend_deliveries(parked)
-        if self._unread or self._hung_up:
-            self._schedule_round()
+        return True
 
     def close(self) -> None:
         """Close the epoll set, because all connections are being aborted."""

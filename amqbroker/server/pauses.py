@@ -28,6 +28,9 @@ ACTIVITY_COUNT: Final = 6
 PAUSE_BOUNDS_S: Final = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 SHORT_PAUSE_S: Final = 0.001
 LONG_PAUSE_S: Final = 1.0
+# After a turn of this duration, more such turns are expected for a while.
+SLOW_TURN_S: Final = 0.005
+SLOW_PERIOD_S: Final = 0.1
 # The minimum time between two log lines.
 LOG_INTERVAL_S: Final = 60.0
 TICK_S: Final = 0.25
@@ -51,7 +54,6 @@ class Pauses:
     ) -> None:
         self.counts = [0] * (len(PAUSE_BOUNDS_S) + 1)
         self.seconds = 0.0
-        self.last_turn_s = 0.0
         self._connection_name = connection_name
         self._clock = clock
         self._cpu_clock = cpu_clock
@@ -69,6 +71,7 @@ class Pauses:
         self._turn_ended_at = self._cpu_read_at = clock()
         self._tick_due_at = self._turn_ended_at + TICK_S
         self._cpu_s = cpu_clock()
+        self._slow_until = 0.0
         self._next_log_at = 0.0
         self._unlogged_count = 0
         # Called after each turn that takes longer than SHORT_PAUSE_S.
@@ -93,17 +96,23 @@ class Pauses:
         """Record the turn that has just ended as one pause."""
         now = self._turn_ended_at = self._clock()
         self._is_in_turn = False
-        seconds = self.last_turn_s = now - self._started_at
+        seconds = now - self._started_at
         if seconds <= SHORT_PAUSE_S:
             self.counts[0] += 1
             self.seconds += seconds
         else:
             self._charge_activity(now)
             self._record(seconds, now)
+            if seconds > SLOW_TURN_S:
+                self._slow_until = now + SLOW_PERIOD_S
             if self.on_busy_turn is not None:
                 self.on_busy_turn()
         if now - self._cpu_read_at > CPU_READ_INTERVAL_S:
             self._start_cpu_period(now)
+
+    def had_slow_turn(self) -> bool:
+        """Return whether a slow turn ended shortly before the current activity."""
+        return self._activity_started_at < self._slow_until
 
     def preceding_idle_s(self) -> float:
         """Return the time between the last turn and the current activity, or 0 unless that activity

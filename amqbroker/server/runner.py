@@ -71,8 +71,6 @@ READ_COST_BYTES: Final = 32 * 1024
 CACHE_MISSES_MAX: Final = 8
 # A busy event loop gets from one turn to the next read in less than this time.
 IDLE_MIN_S: Final = 0.000_015
-# After a turn of this duration, replies do not wait for the end of the next turn.
-LONG_TURN_S: Final = 0.002
 # uvloop rounds a shorter delay to zero, which would make the event loop spin.
 TIMER_RESOLUTION_S: Final = 0.001
 
@@ -236,7 +234,7 @@ class Runner:
             connection.pause_reading()
         if self._is_turn_scheduled or self.pauses.preceding_idle_s() < IDLE_MIN_S:
             self.end_turn()
-            if self.pauses.last_turn_s > LONG_TURN_S:
+            if self.pauses.had_slow_turn():
                 self._reply_early(connection)
         else:
             self._context.run(self._turn_callback)
@@ -430,8 +428,8 @@ class Runner:
         node = self.node
         now = self.now
         if node.broker.cleanup.has_closed_busy_channel:
-            node.broker.cleanup.has_closed_busy_channel = False
-            self.parking.suspend_unread()
+            node.holds_deliveries = not self.parking.suspend_unread()
+            node.broker.cleanup.has_closed_busy_channel = node.holds_deliveries
         node.end_turn(now)
         if node.needs_disk_check():
             self.disk_check_requested.set()
@@ -646,7 +644,9 @@ class Runner:
             except DiskError as error:
                 reason = str(error)
         self.node.messages_read(request, data, reason, self.now)
-        self._run_turn()
+        # Several reads can complete in one iteration, and must not each add a turn to a busy one.
+        if not self._is_turn_scheduled:
+            self._run_turn()
 
     async def _read_for_verification(self, request: FileRead) -> None:
         try:

@@ -298,3 +298,24 @@ def test_resetting_a_watermark_discards_its_pending_advance(cluster):
     watermark.reset()
     assert not watermark.is_pending()
     disks_catch_up(cluster)
+
+
+def test_many_waiting_queues_are_examined_a_few_per_turn(cluster):
+    ch, names = channel(cluster, "b"), [f"q{number}" for number in range(7)]
+    for name in names:
+        ch.declare_queue(name, durable=True, arguments=QUORUM)
+    cluster.advance(1.0)
+    node, worker = cluster.nodes["b"].node, channel(cluster, "b")
+    pending = node.broker.turn.pending_watermarks
+    pending.visits_max = 2
+    cluster.slow_disks = {"c"}
+    for name in names:
+        worker.consume(name)
+        ch.publish(name.encode(), key=name, properties=PERSISTENT)
+    cluster.advance(0.2)
+    for unvisited in (5, 3, 1, 0):
+        node.end_turn(node.broker.now)
+        assert (pending.count, pending.unvisited_count) == (7, unvisited)
+        assert node.has_work() == (unvisited > 0)
+    disks_catch_up(cluster)
+    assert sorted(bodies(worker)) == [name.encode() for name in names]

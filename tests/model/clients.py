@@ -2,7 +2,8 @@
 on."""
 
 from dataclasses import replace
-from functools import partial
+from functools import partial, wraps
+from unittest.mock import patch
 
 from pamqp import frame
 from pamqp.body import ContentBody
@@ -10,6 +11,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
 from pamqp.commands import Queue as QueueMethod
 from pamqp.header import ContentHeader
 
+from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
 from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
@@ -46,6 +48,24 @@ def open_channel(run):
         run.open_channel(connection)
 
 
+def _sometimes_paced(step):
+    """Make a step requeue one message per turn about half of the time, in the interpreted build."""
+
+    @wraps(step)
+    def paced(run):
+        if run.numbers % 2 == 0:
+            step(run)
+            return
+        turn = run.node.node.broker.turn
+        work_max, turn.work_max = turn.work_max, CONNECTION_SHARE_DIVISOR
+        with patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1):
+            step(run)
+        turn.work_max = work_max
+
+    return paced
+
+
+@_sometimes_paced
 def close_channel(run):
     """Close a channel, or make the broker close it by acknowledging an unknown tag."""
     if channel := run.pick(run.model.channels):
@@ -68,6 +88,7 @@ def _closed(run, channel):
     run.follow()
 
 
+@_sometimes_paced
 def close_connection(run):
     """Close or drop a connection."""
     if connection := run.pick(run.peers):

@@ -29,6 +29,7 @@ from amqbroker.server.socket_pacing import CALLS_PER_ROUND
 from amqbroker.server.tls_handshakes import accept_tls
 from amqbroker.wire.frames import HEARTBEAT_FRAME
 from tests.support.client import method, publish
+from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode
 
 pytestmark = pytest.mark.skipif(not hasattr(select, "epoll"), reason="parking needs epoll")
@@ -317,6 +318,23 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_ma
 
     run(test())
     assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
+
+
+@needs_interpreted
+def test_a_closed_channel_has_the_events_of_parked_sockets_collected_in_steps(run, monkeypatch):
+    monkeypatch.setattr(parking, "EVENTS_PER_POLL", 4)
+    node, channels, _ = node_with_queue(11)
+
+    async def test():
+        async with parked(node, channels) as sockets:
+            for far in sockets.ends[:10]:
+                far.send(HEARTBEAT_FRAME)
+            lot = sockets.runner.parking
+            steps = [(lot.suspend_unread(), len(lot._unread)) for _ in range(3)]
+            assert steps == [(False, 4), (False, 8), (True, 10)]
+            assert all(each.is_suspended for each in lot._unread)
+
+    run(test())
 
 
 @with_many_clients

@@ -26,6 +26,7 @@ from amqbroker.errors import DiskError
 from amqbroker.server import authentication, runner
 from amqbroker.server.bursts import SOLE_BURSTS_MIN
 from amqbroker.server.connection import SLICE_BYTES
+from amqbroker.server.pauses import SLOW_TURN_S
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
 from amqbroker.timers import TimerTarget
@@ -211,7 +212,7 @@ class BusyJob(Work):
             self.was_answered = self.answered.wait(3)
             self.ended.set()
             return
-        end = time.monotonic() + 2 * runner.LONG_TURN_S
+        end = time.monotonic() + 2 * SLOW_TURN_S
         while time.monotonic() < end:
             pass
         self._channel.client.broker.deferred_jobs.append(self)
@@ -432,3 +433,37 @@ def test_turns_continue_until_messages_that_are_on_disk_have_been_evicted():
 
     anyio.run(evict)
     assert memory.bytes == 0
+
+
+def test_reads_that_complete_together_share_a_turn_that_is_already_scheduled():
+    node, names = MemoryNode(), ["q", "r", "s", "t"]
+    for name in names:
+        fill(node.channel(), *[bytes(1000)] * 10, queue=name)
+        node.broker.memory.spill(node.queue(name).line, 0)
+    node.advance(0.1)
+    node.paused = True
+    for name in names:
+        node.queue(name).line.read_ahead(True, True)
+
+    async def count_turns():
+        turns, reads, all_started = [], [], anyio.Event()
+
+        async def read_at(*piece):
+            reads.append(piece)
+            if len(reads) == len(names):
+                all_started.set()
+            await all_started.wait()
+            made.end_turn()
+            return node._disk.read_at(*piece)
+
+        made = runner.Runner(node.node, None, read_at, lambda *_: None, lambda: node.now)
+        made.after_turn_callback = lambda: turns.append(len(reads))
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(made.run)
+            while any(node.queue(name).line.ready.on_disk_count for name in names):
+                await made.wait_turn()
+            made.halt()
+            tasks.cancel_scope.cancel()
+        return turns.count(len(names))
+
+    assert anyio.run(count_turns) <= 2

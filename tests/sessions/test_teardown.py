@@ -372,6 +372,8 @@ def test_channels_that_shared_a_queue_requeue_roughly_in_index_order(node, ch):
     node.lose(node.core_client(workers).id)
     while queue.unacked_count > 0:
         node.node.end_turn(node.now)
+        # Only the last turn may leave entries for a later sort.
+        assert not queue.line.ready._unsorted_requeued or queue.unacked_count == 0
         indexes = [entry.index for entry in queue.line.ready.entries()]
         # The first channels are requeued before the others have closed.
         assert sum(index >= len(indexes) for index in indexes) <= 3 * SETTLE_BATCH_SIZE

@@ -3,7 +3,8 @@
 The few queues of a run then fill the backlogs as thousands do in a real cluster, and faults strike
 while a failover, a handover or the loss of a connection has reached only some of the queues. The
 search for the entries to compact likewise visits one queue or holder per turn, and a purge releases
-one held message per turn. In the interpreted build, paging skips held messages two at a time.
+one held message per turn. Watermarks advance one at a time. In the interpreted build, paging skips
+held messages two at a time, and closed channels requeue one message at a time.
 A turn runs only a few of the clients' commands, but must not leave a remote settlement waiting.
 """
 
@@ -47,6 +48,7 @@ def _smallest_budget(_cluster, node):
     node.node.compaction.visits_per_turn = 1
     node.node.broker.turn.work_max = 16
     node.node.broker.turn.fan_out_max = 1
+    node.node.broker.turn.pending_watermarks.visits_max = 1
     node.node.broker.cleanup.releases_per_turn = 1
     node.node.broker.turn.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
@@ -58,6 +60,8 @@ def smallest_budgets():
     """Give all nodes the smallest budgets within the block."""
     with (
         patch.object(MemoryCluster, "steps_per_turn", _smallest_budget),
+        patch("amqbroker.sessions.teardown.SETTLE_BATCH_SIZE", 1),
+        patch("amqbroker.sessions.teardown.SHARED_BATCH_MIN", 1),
         patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
         patch("amqbroker.queues.paging_index.SLICE_SIZE", 2),
         patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),
