@@ -284,6 +284,9 @@ class BrokerHost(ClusterHost):
         self.gateway.placements.became_controller()
         self.gateway.handovers.became_controller()
 
+    def prepare_connection(self, member_id: str) -> bool:
+        return self.gateway.prepare_connection(member_id)
+
     def connection_established(self, member_id: str) -> None:
         self.gateway.connection_established(member_id)
         self.gateway.retry_waiting()

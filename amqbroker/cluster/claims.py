@@ -23,6 +23,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NewLeader, Settlement, pack_claim, send_settlements_ignored
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
@@ -67,8 +68,10 @@ class Claims:
             RESERVATIONS_MIN_RELEASE
         )
 
-    def send_claims(self, claims: list[Claim]) -> None:
-        """Send claims to the current leaders of their queues."""
+    def send_claims(self, claims: list[Claim], handshaking: PeerLink | None = None) -> None:
+        """Send claims to the current leaders of their queues. `handshaking` is the connection to
+        use if they all have one leader, which does not count as reachable yet (early_claims.py).
+        """
         nodes, own_id = self._nodes, self._nodes.own_id
         if any(self._unacked_settlements.values()):
             self._drop_obsolete_settlements(claims)
@@ -78,7 +81,7 @@ class Claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
                 continue
-            connection = nodes.connection_to(queue.leader)
+            connection = handshaking or nodes.connection_to(queue.leader)
             if connection is None:
                 detach(claim)
                 continue

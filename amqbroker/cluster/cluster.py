@@ -322,14 +322,18 @@ class Cluster:
         for index, (kind, body) in enumerate(packet.messages):
             is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
             only_replicates = only_replicates and kind in (protocol.APPEND_RUN, protocol.SETTLED)
+            is_done = True
             if kind == protocol.COMMITTED and connection.handshake_done:
-                if not self.commits.on_committed(connection, Unpacker(body)):
-                    self._postpone_rest(connection, packet, index)
-                    return
+                is_done = self.commits.on_committed(connection, Unpacker(body))
+            elif kind == protocol.HELLO:
+                is_done = self._on_hello(connection, Unpacker(body), now)
             elif kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
                 self._dispatch(connection, kind, Unpacker(body), now)
             elif connection.handshake_done:
                 self._host.received(connection.id, kind, body)
+            if not is_done:
+                self._postpone_rest(connection, packet, index)
+                return
         # Process acknowledgements last. A single packet can both acknowledge changes and report
         # that the mirror ignored them, and the report must be handled first.
         connection.record_acks(packet)
@@ -350,9 +354,7 @@ class Cluster:
 
     def _dispatch(self, connection: PeerLink, kind: int, unpacker: Unpacker, now: float) -> None:
         """Dispatch a membership or commit message. `ClusterGateway` dispatches all other types."""
-        if kind == protocol.HELLO:
-            self._on_hello(connection, unpacker, now)
-        elif kind == protocol.REFUSED:
+        if kind == protocol.REFUSED:
             self.refusal_reason = unpacker.text()
         elif not connection.handshake_done:
             return
@@ -423,7 +425,8 @@ class Cluster:
             unreachable.append(unpacker.text())
         self.election.neighbours[member_id].unreachable_members = frozenset(unreachable)
 
-    def _on_hello(self, connection: PeerLink, unpacker: Unpacker, now: float) -> None:
+    def _on_hello(self, connection: PeerLink, unpacker: Unpacker, now: float) -> bool:
+        """Accept or refuse a peer. Return False if the HELLO must be processed again later."""
         protocol_version, version = unpacker.number(), unpacker.text()
         if protocol_version != PROTOCOL:
             self._refuse(
@@ -431,7 +434,7 @@ class Cluster:
                 f"node {connection.id} runs version {version}, which is incompatible with version "
                 f"{self.version}: upgrade through an intermediate version",
             )
-            return
+            return True
         cluster_id, name, address = unpacker.text(), unpacker.text(), unpacker.text()
         incarnation, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
         stored, applied = read_version(unpacker), read_version(unpacker)
@@ -439,7 +442,9 @@ class Cluster:
         reason = reason or self._release_refusal_reason(name, version)
         if reason:
             self._refuse(connection, reason)
-            return
+            return True
+        if not connection.handshake_done and not self._host.prepare_connection(connection.id):
+            return False
         if self._refusal_reasons.pop(connection.id, ""):
             self.election.record_contact(connection.id, now)
         if epoch > self.nodes.epoch:
@@ -474,6 +479,7 @@ class Cluster:
             self._host.connection_established(connection.id)
         else:
             self._host.retry_waiting_commands()
+        return True
 
     def _refusal_reason(self, node: str, cluster_id: str, name: str, address: str) -> str:
         """Return why a peer may not join the cluster, or an empty string if it may."""

@@ -21,6 +21,7 @@ from typing import final
 from amqbroker.cluster.claims import Claims
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.definitions.log import Version
+from amqbroker.cluster.early_claims import EarlyClaims
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NO_TERM, NewLeader
 from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP
@@ -64,6 +65,8 @@ class Failover:
         self._forwarding = forwarding
         self._new_leader = new_leader
         self._claims = claims
+        # The claims that precede the handshakes in progress, by node.
+        self._early_claims: dict[str, EarlyClaims] = {}
         # The queues that have started a new leader term since the last batch of definitions was
         # applied, by id.
         self._queues_in_new_term: dict[int, Queue] = {}
@@ -145,21 +148,45 @@ class Failover:
             self._send_claims(moved, is_failover=True)
         return bool(moved)
 
+    def prepare_connection(self, node: str) -> bool:
+        """Send the next claims to a node whose handshake is about to complete, if they are too many
+        for one turn. Return whether the handshake may complete.
+        """
+        early = self._early_claims.get(node)
+        if early is None:
+            channel_count = sum(len(each.channels) for each in self._broker.local_clients())
+            if channel_count <= self._nodes.pace.steps_per_turn:
+                return True
+            early = EarlyClaims(self._broker, self._nodes, self._claims, node)
+            self._early_claims[node] = early
+        return early.send_next()
+
     def connection_established(self, node: str) -> None:
         """Report local clients' consumers and unsettled messages to `node` again, after the
         connection to it is restored.
         """
+        early = self._early_claims.get(node)
         queues = {
             int(queue.id): queue
             for queue in self._broker.queues_by_id.values()
-            if queue.leader == node and self._claims.leader_accepts_claims(queue)
+            if queue.leader == node
+            and self._claims.leader_accepts_claims(queue)
+            and (early is None or not early.covers(queue))
         }
         if queues:
             self._send_claims(queues, is_failover=False)
+        self.end_handshake(node)
+
+    def end_handshake(self, node: str) -> None:
+        """Resume the clients that waited for a handshake, which has completed or failed."""
+        early = self._early_claims.pop(node, None)
+        if early is not None:
+            early.resume_clients()
 
     def _send_claims(self, queues: dict[int, Queue], *, is_failover: bool) -> None:
-        claims = leader_changes.collect_claims(self._broker, queues, is_failover=is_failover)
-        searches = sum(1 + len(client.channels) for client in self._broker.clients.values())
+        clients = self._broker.clients.values()
+        claims = leader_changes.collect_claims(clients, queues, is_failover=is_failover)
+        searches = sum(1 + len(client.channels) for client in clients)
         self._nodes.pace.spend(len(claims) + searches // CLAIM_SEARCHES_PER_STEP)
         self._claims.send_claims(claims)
 

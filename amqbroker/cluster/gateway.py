@@ -606,10 +606,14 @@ class ClusterGateway(ClusterApi):
 
     # Peer connections.
 
+    def prepare_connection(self, node: str) -> bool:
+        """Do the next part of the work that precedes a handshake. Return whether all is done."""
+        # The proxies of the previous connection must be closed before new sessions open.
+        return node not in self.sessions.lost_proxies and self.failover.prepare_connection(node)
+
     def connection_established(self, node: str) -> None:
         """Resend status, claims and unacknowledged publishes after a connection is established."""
         connection = self.nodes.connections[node]
-        self.sessions.connection_established(node)
         self.statuses.send_to(connection)
         self.replica_states.send_to(connection)
         self.slow_disks.send_to(connection)
@@ -634,6 +638,7 @@ class ClusterGateway(ClusterApi):
         self.claims.connection_lost(node)
         self.new_leader.connection_changed(node)
         self.sessions.connection_lost(node)
+        self.failover.end_handshake(node)
         self.statuses.update(node, None)
         self.slow_disks.connection_lost(node)
         self._control_messages.append(ControlMessage(node, protocol.CONNECTION_LOST, b""))

@@ -3,7 +3,8 @@
 Ready messages are paged out first (queues/memory.py). If that is not enough, unacknowledged
 messages follow. A message that is still in a segment is evicted immediately. Others are first
 written to dedicated segments, a few with each journal batch. The lines that have many of them take
-turns, so that a batch need not examine the messages of all queues.
+turns, so that a batch need not examine the messages of all queues. Requeued and read-ahead messages
+come last.
 
 The entry stays in memory and on its channel, which is all that settling it requires. A requeued
 message stays on disk until a consumer needs it. A rejected message that must be dead-lettered is
@@ -49,12 +50,19 @@ def reduce_memory(broker: Broker) -> None:
         excess -= _page_out_replicas(memory, lines, excess)
     if excess > 0:
         excess -= _evict_stored_messages(broker, excess, can_write)
+    if memory.is_evicting_unacked:
+        # Heads follow when that has ended, because paging one out visits the remaining messages.
+        excess = 0
+    _end_round(broker, excess, can_write)
+
+
+def _end_round(broker: Broker, excess: i64, can_write: bool) -> None:
+    """End a round of paging, after freeing up to `excess` bytes at the heads of the lines."""
     is_unfinished = False
-    # Paging out a head visits all held messages. Skip that if evicting them frees nearly enough.
-    if excess > (memory.headroom_bytes() // 2 if memory.is_evicting_unacked else 0):
+    if excess > 0:
         held = LazyHeldIndexes(broker, broker.holders())
-        is_unfinished = memory.page_out_heads(lines, excess, held, can_write)
-    memory.end_paging_round(is_unfinished)
+        is_unfinished = broker.memory.page_out_heads(broker.all_lines(), excess, held, can_write)
+    broker.memory.end_paging_round(is_unfinished)
 
 
 def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
@@ -139,13 +147,22 @@ def page_out_unacked(broker: Broker) -> None:
     memory = broker.memory
     before = memory.bytes
     has_progressed = _page_out_next_lines(broker)
-    if not has_progressed and memory.excess_bytes() > 0:
-        _evict_stored_messages(broker, memory.excess_bytes(), True)
+    is_exhausted = False
+    if not has_progressed and (excess := memory.excess_bytes()) > 0:
+        writing_bytes = memory.unacked_writing_bytes
+        is_too_little = _evict_stored_messages(broker, excess, True) < excess
         # That scan ends early, so it may have found only messages that cannot be paged out.
         has_progressed = _page_out_next_lines(broker) or _page_out_oldest(broker, {})
-    if not (has_progressed or memory.bytes < before) or memory.excess_bytes() <= 0:
+        is_batch_full = memory.unacked_writing_bytes - writing_bytes >= _batch_bytes(memory)
+        # New deliveries must not prolong the round if other messages take the rest of the memory.
+        is_exhausted = is_too_little and not (memory.lines_to_evict or is_batch_full)
+    if is_exhausted or not (has_progressed or memory.bytes < before) or memory.excess_bytes() <= 0:
         memory.is_evicting_unacked = False
-        memory.end_paging_round()
+        _end_round(broker, memory.excess_bytes(), True)
+
+
+def _batch_bytes(memory: Memory) -> i64:
+    return min(BATCH_BYTES_MAX, memory.disk_budget)
 
 
 def _page_out_next_lines(broker: Broker) -> bool:
@@ -180,7 +197,7 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
         return False
     before = memory.bytes
     held = LazyHeldIndexes(broker, list(broker.internal_channels))
-    budget = min(BATCH_BYTES_MAX, memory.disk_budget)
+    budget = _batch_bytes(memory)
     stored: i64 = 0
     unfinished: dict[int, int] = {}
     for oldest in _oldest_by_line(broker, memory.unacked_scan_max, chosen):

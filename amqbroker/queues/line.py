@@ -335,7 +335,8 @@ class Line:
         """Mark all ready messages as redelivered, because they may be duplicates. A message may
         have been delivered before, or its publisher may have been told that it was lost.
         """
-        self.ready.mark_all_redelivered()
+        if self.ready.count > 0:
+            self.ready.mark_all_redelivered()
         if self.backlog is not None and self.backlog.unread > 0:
             self.backlog.redelivered.add(0, self.next_index - 1)
 

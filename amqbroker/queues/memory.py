@@ -272,11 +272,7 @@ class Memory:
 
     def excess_bytes(self) -> i64:
         """Return the number of bytes to free under memory pressure."""
-        return self._resident_bytes() - self.bytes_max + self.headroom_bytes()
-
-    def headroom_bytes(self) -> i64:
-        """Return how far below the limit a round of paging tries to get."""
-        return self.bytes_max // HEADROOM_DIVISOR
+        return self._resident_bytes() - self.bytes_max + self.bytes_max // HEADROOM_DIVISOR
 
     def spill_longest_tails(self, lines: list[Line]) -> i64:
         """Schedule the longest tails for paging. Return how many more bytes must be freed

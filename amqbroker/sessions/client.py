@@ -315,7 +315,7 @@ class Client(TimerTarget):
         were received before the commands that are already in the list.
         """
         turn = self.broker.turn
-        work_max = turn.connection_work_limit()
+        work_max = turn.work if self.awaits_peer() else turn.connection_work_limit()
         done: i64 = 0
         count: i64 = len(commands)
         while done < count:
@@ -367,7 +367,15 @@ class Client(TimerTarget):
             return True
         if self.login.pending is not None or self.awaits_authorization():
             return False
-        return not self.reading_blocked and not self.is_throttled
+        return not (self.reading_blocked or self.is_throttled or self.awaits_peer())
+
+    def awaits_peer(self) -> bool:
+        """Return whether commands must wait for another node's handshake, because the client's
+        claims have preceded it (cluster/early_claims.py).
+        """
+        if not self.remote_sessions or self.state != RUNNING:
+            return False
+        return not all(each.cluster.is_up(each.node) for each in self.remote_sessions.values())
 
     def awaits_authorization(self) -> bool:
         """Return whether the connection is waiting for the result of a permission check."""

@@ -8,6 +8,7 @@ resumes from that state, and is also told about deliveries settled in the meanti
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.unacked import Holder
     from amqbroker.sessions.channel import Channel
+    from amqbroker.sessions.client import Client
 
 # A consumer that sets this argument is cancelled on failover instead of being preserved.
 CANCEL_ON_FAILOVER: Final = "x-cancel-on-ha-failover"
@@ -171,13 +173,15 @@ def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry
     return len(deliveries)
 
 
-def collect_claims(broker: Broker, queues: dict[int, Queue], *, is_failover: bool) -> list[Claim]:
+def collect_claims(
+    clients: Iterable[Client], queues: dict[int, Queue], *, is_failover: bool
+) -> list[Claim]:
     """Return the consumers and deliveries that local clients must restore on new queue leaders.
 
     After a failover, consumers with x-cancel-on-ha-failover are cancelled instead.
     """
     claims: list[Claim] = []
-    for client in broker.clients.values():
+    for client in clients:
         if client.proxy_for:
             continue
         for channel in list(client.channels.values()):

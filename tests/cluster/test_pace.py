@@ -545,8 +545,7 @@ def test_reservations_of_a_failed_node_are_released_a_few_queues_per_turn():
     assert max(before - after for before, after in pairwise(counts)) <= CHANGED_MAX
 
 
-@pytest.mark.parametrize("reconnects_at_once", [False, True])
-def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn(reconnects_at_once):
+def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn():
     cluster = WatchedCluster()
     declared(cluster, "a")
     workers = [channel(cluster, "b") for _ in range(20)]
@@ -560,9 +559,7 @@ def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn(reconnects_at_on
     sessions = leader.cluster.sessions
     leader.cluster.cluster.connection_closed("b", cluster.now)
     assert len(sessions.lost_proxies["b"]) >= len(workers) - STEPS
-    if reconnects_at_once:
-        sessions.connection_established("b")
-        assert not sessions.lost_proxies
+    assert not leader.cluster.prepare_connection("b")
     cluster.advance(2.0)
     for worker, tag in zip(workers, tags, strict=True):
         assert not worker.peer.waiting()

@@ -393,18 +393,28 @@ def test_all_queues_share_one_batch_of_requeued_messages(node, ch):
     assert [node.channel().get_bodies(name) for name in names] == [bodies] * len(names)
 
 
-@pytest.mark.parametrize(("unacked", "is_paged"), [(150, False), (30, True)])
-def test_requeued_messages_stay_if_unacked_ones_make_most_of_the_headroom(
-    node, ch, unacked, is_paged
-):
+def test_requeued_messages_are_paged_out_after_the_unacked_ones(node, ch):
     publish(ch)
     tags = [ch.must_get("q").tag for _ in range(COUNT)]
-    ch.nack(tags[COUNT - unacked - 1], multiple=True)
-    memory = node.broker.memory
-    memory.bytes_max = memory.bytes - 10_000
+    ch.nack(tags[COUNT // 2 - 1], multiple=True)
+    memory, ready = node.broker.memory, node.queue("q").line.ready
+    memory.bytes_max = 0
     reduce_memory(node.broker)
-    assert memory.is_evicting_unacked
-    assert (node.queue("q").line.ready.on_disk_count > 0) == is_paged
+    assert (memory.is_evicting_unacked, ready.on_disk_count) == (True, 0)
+    node.advance(0.1)
+    assert (memory.evicted_unacked_count, ready.on_disk_count) == (COUNT // 2, COUNT // 2)
+
+
+def test_new_deliveries_do_not_prolong_a_round_that_cannot_reach_its_target(node, ch):
+    publish(ch)
+    memory = node.broker.memory
+    memory.bytes_max, memory.segment_messages_min = memory.bytes, 1
+    ch.must_get("q")
+    memory.is_evicting_unacked = True
+    page_out_unacked(node.broker)
+    assert memory.unacked_writing_bytes > 0
+    assert not memory.is_evicting_unacked
+    node.advance(0.1)
 
 
 def test_requeued_messages_that_must_stay_in_memory_do_not_shield_older_ones(
@@ -418,8 +428,8 @@ def test_requeued_messages_that_must_stay_in_memory_do_not_shield_older_ones(
     memory = node.broker.memory
     memory.requeued_batch_bytes, memory.bytes_max = 50_000, 0
     reduce_memory(node.broker)
-    assert node.queue("q").line.ready.on_disk_count == 300
     node.advance(0.1)
+    assert node.queue("q").line.ready.on_disk_count == 300
     node.restart(clean=False)
     assert node.channel().get_bodies("q") == bodies
 

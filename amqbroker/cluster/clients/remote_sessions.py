@@ -305,11 +305,6 @@ class RemoteSessions:
         for client in list(self._broker.clients.values()):
             remote_sessions.on_session_lost(client, node)
 
-    def connection_established(self, node: str) -> None:
-        """Close the remaining proxies of the previous connection, before new sessions open."""
-        while node in self.lost_proxies:
-            self._close_lost_proxies(node, self._nodes.pace.steps_per_turn)
-
     def resume(self) -> None:
         """Continue closing lost proxies and releasing reservations."""
         if self.lost_proxies:

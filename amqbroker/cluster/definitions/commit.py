@@ -219,8 +219,11 @@ class CommitProtocol:
             before.pack(packer)
             entry.version.pack(packer)
             packer.number(1 if entry.is_snapshot else 0)
-            packer.blob(entry.changes)
-            connection.send(protocol.CHANGE, packer.take())
+            packer.blob_size(entry.changes)
+            head = packer.take()
+            out = connection.begin(protocol.CHANGE, len(head) + len(entry.changes))
+            out.write(head)
+            out.write(entry.changes)
         progress.sent_version = self.log.newest_version
         if not controller.committed_version.is_same(progress.applied_version):
             _send_version(connection, protocol.COMMITTED, controller.committed_version)

@@ -56,6 +56,10 @@ class ClusterHost:
         """Take over the controller's duties, including the assignment of queue ids."""
         raise NotImplementedError
 
+    def prepare_connection(self, member_id: str) -> bool:
+        """Return whether a peer's handshake may complete. If not, the call is repeated later."""
+        return True
+
     def connection_established(self, member_id: str) -> None:
         """Handle a completed handshake with a peer."""
         raise NotImplementedError

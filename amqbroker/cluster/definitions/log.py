@@ -285,8 +285,9 @@ class DefinitionLog:
         packer = Packer()
         pending.version.pack(packer)
         packer.number(1 if pending.is_snapshot else 0)
-        packer.blob(pending.changes)
-        return self._definitions.write_local_record(_record_name(pending), packer.take())
+        packer.blob_size(pending.changes)
+        record = packer.take() + pending.changes
+        return self._definitions.write_local_record(_record_name(pending), record)
 
     def commit(self, version: Version) -> bool:
         """Apply the pending changes up to a committed version, and return whether there were

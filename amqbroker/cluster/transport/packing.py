@@ -34,6 +34,10 @@ class Packer:
         write_i32_be(self.out, i32(len(value)))
         self.out.write(value)
 
+    def blob_size(self, value: bytes) -> None:
+        """Write only the length prefix of a large byte string, which the caller then appends."""
+        write_i32_be(self.out, i32(len(value)))
+
     def text(self, value: str) -> None:
         """Write a length-prefixed UTF-8 string."""
         self.blob(value.encode("utf-8", "surrogateescape"))

@@ -153,6 +153,7 @@ def check_nothing_is_under_way(cluster):
             "damaged replicas": others._broker.turn.damage.damaged_replicas,
             "copies that are read": others.mirrored_queues._readers,
             "proxies of lost connections": others.sessions.lost_proxies,
+            "handshakes with early claims": others.failover._early_claims,
             "queues that take publishes later": others.forwarding._deferred_queues,
         }
         for what, table in tables.items():
