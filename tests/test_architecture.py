@@ -59,7 +59,7 @@ IO_LAYER = len(LAYERS) - 1
 # The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
 CLUSTER_LAYERS = (
     *("pace", "transport", "membership", "definitions", "replication", "clients"),
-    *("handover_state", "new_leader", "claims", "failover", "handover"),
+    *("handover_state", "new_leader", "claims", "early_claims", "failover", "handover"),
     *("cluster", "gateway", "broker", "join"),
 )
 
@@ -154,7 +154,7 @@ OUTSIDE_ASSIGNMENT_COUNTS = {
     "sessions/client.py:Client": 20,
     "core/broker.py:Broker": 39,
     "sessions/channel.py:Channel": 67,
-    "queues/turn.py:Turn": 24,
+    "queues/turn.py:Turn": 23,
 }
 
 # How often code outside queues/ tests whether a queue is a stream. Such a test is for the message

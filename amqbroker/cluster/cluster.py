@@ -54,6 +54,8 @@ TIME_REQUESTS_MIN_RELEASE: Final = 4
 RUNS_MIN_RELEASE: Final = 4
 # Queue changes are not held back once a connection has buffered this many bytes of messages.
 HELD_BYTES_MAX: Final = 1024 * 1024
+# Assembling a larger packet, such as a snapshot of the definitions, takes a turn of its own.
+LARGE_PACKET_BYTES: Final = 2 * 1024 * 1024
 # After messages were replicated, settlements wait this long to share a packet with the next ones.
 SETTLEMENT_DELAY_S: Final = 0.005
 # The membership message types whose values are greater than DELETE_REQUEST. `Cluster` handles these
@@ -266,6 +268,8 @@ class Cluster:
             # out and is removed.
             self.election.record_contact(member_id, now)
         for packet in connection.reader.receive(data):
+            if packet.size > LARGE_PACKET_BYTES:
+                self.nodes.pace.use_up()
             if connection.unprocessed_packets or self.nodes.pace.is_used_up():
                 connection.unprocessed_packets.append(packet)
                 self._has_unprocessed_packets = True

@@ -34,6 +34,8 @@ BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 # A batch evicts this many times as many messages if they are already on disk. That keeps up with a
 # turn's deliveries from disk, which backpressure on publishers does not slow down.
 EVICTION_FACTOR: Final = 2
+# A search for messages to page out stops once it has found this many batches of them.
+SEARCH_FACTOR: Final = 6
 UNLIMITED: Final = 1 << 60
 
 
@@ -93,7 +95,8 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
     """Evict the unacknowledged messages that are already on disk.
 
     Return the bytes freed, plus the bytes that will be freed once the remaining unacknowledged
-    messages have been written and evicted. The latter are counted only until they reach `excess`.
+    messages have been written and evicted. The latter are counted only until they reach `excess`,
+    and are assumed to reach it if the search stops early.
     """
     memory = broker.memory
     before = memory.bytes
@@ -106,6 +109,10 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
             attempts_left -= len(loaded)
             loaded = [e for e in loaded if memory.excess_bytes() > 0 and not e.line.unload(e)]
         remaining.add(loaded)
+        is_long = remaining.count >= SEARCH_FACTOR * memory.unacked_scan_max
+        if can_write and is_long and remaining.longest >= memory.segment_messages_min:
+            # These keep several batches busy, and the next search finds the others.
+            remaining.bytes = max(remaining.bytes, excess)
         if memory.excess_bytes() <= 0 or (can_write and remaining.bytes >= excess):
             break
     if remaining.bytes > 0 and can_write:
@@ -121,14 +128,19 @@ class RemainingEntries:
 
     def __init__(self) -> None:
         self.bytes: i64 = 0
+        self.count = 0
+        # The highest count of one line.
+        self.longest = 0
         self._counts: dict[Line, int] = {}
 
     def add(self, entries: list[QueueEntry]) -> None:
+        self.count += len(entries)
         start = 0
         for end, entry in enumerate(entries, 1):
             self.bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
             if end == len(entries) or entries[end].line is not entry.line:
-                self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
+                count = self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
+                self.longest = max(self.longest, count)
                 start = end
 
     def estimates(self, count_min: int) -> dict[int, int]:

@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 from pamqp.commands import Queue
 
+from amqbroker.cluster.cluster import LARGE_PACKET_BYTES
 from amqbroker.cluster.definitions import log
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.membership.slow_disks import FAST, SLOW
@@ -18,7 +19,7 @@ from amqbroker.cluster.pace import (
     Pace,
 )
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packets import Packet
+from amqbroker.cluster.transport.packets import Packet, PacketWriter
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.placement import REMOTE_LEADER
@@ -568,6 +569,20 @@ def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn():
     found = queue(cluster, "a")
     assert (found.ready_count(), found.unacked_count, len(found.consumers.all)) == (0, 0, 20)
     at_rest.check_nothing_is_under_way(cluster)
+
+
+def test_a_large_packet_is_processed_in_a_later_turn_than_it_is_assembled():
+    cluster = WatchedCluster()
+    cluster.advance(1.0)
+    mirror, writer = broker(cluster, "b").cluster.cluster, PacketWriter()
+    connection = mirror.connections["a"]
+    writer.add(protocol.STORAGE_ACK_REQUEST, bytes(LARGE_PACKET_BYTES))
+    mirror.received("a", writer.take(connection.seen_position, 0, 0, 0), cluster.now)
+    waiting = []
+    for _ in range(2):
+        cluster.nodes["b"].node.end_turn(cluster.now)
+        waiting.append(len(connection.unprocessed_packets))
+    assert waiting == [1, 0]
 
 
 def test_packets_wait_during_a_rest():

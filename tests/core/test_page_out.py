@@ -11,8 +11,10 @@ from pamqp import commands
 from amqbroker.core.cleanup import DroppedMessages
 from amqbroker.core.page_out import (
     EVICTION_FACTOR,
+    SEARCH_FACTOR,
     LazyHeldIndexes,
     OldestEntries,
+    RemainingEntries,
     _oldest_by_line,
     page_out_unacked,
     reduce_memory,
@@ -403,6 +405,21 @@ def test_requeued_messages_are_paged_out_after_the_unacked_ones(node, ch):
     assert (memory.is_evicting_unacked, ready.on_disk_count) == (True, 0)
     node.advance(0.1)
     assert (memory.evicted_unacked_count, ready.on_disk_count) == (COUNT // 2, COUNT // 2)
+
+
+@needs_interpreted
+def test_the_search_for_unacked_messages_stops_after_a_few_batches(node, ch, monkeypatch):
+    monkeypatch.setattr("amqbroker.queues.paging_index.SLICE_SIZE", 10)
+    publish(ch)
+    deliver(ch)
+    memory = node.broker.memory
+    memory.bytes_max, memory.unacked_scan_max, memory.segment_messages_min = 0, 10, 5
+    counted, add = [], RemainingEntries.add
+    with patch.object(RemainingEntries, "add", lambda *a: (counted.extend(a[1]), add(*a))):
+        reduce_memory(node.broker)
+    assert 0 < len(counted) <= (SEARCH_FACTOR + 1) * 10
+    node.advance(1.0)
+    assert memory.evicted_unacked_count == COUNT
 
 
 def test_new_deliveries_do_not_prolong_a_round_that_cannot_reach_its_target(node, ch):

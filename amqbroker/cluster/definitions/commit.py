@@ -25,7 +25,6 @@ from amqbroker.cluster.definitions.log import (
 )
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
-from amqbroker.cluster.pace import WINDOW_TURNS
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -317,7 +316,7 @@ class CommitProtocol:
             self.commit()
 
     def _installment_end(self, version: Version) -> Version:
-        steps = WINDOW_TURNS * self._nodes.pace.steps_per_turn
+        steps = self._nodes.pace.steps_per_turn
         return self.log.installment_end(version, steps * CHANGE_BYTES_PER_STEP)
 
     def applied_up_to(self) -> i64:
