@@ -265,13 +265,14 @@ def spread(run: Run, count: int, *, queue_count: int) -> None:
     """Page out unacknowledged messages that are spread over the channels of one connection."""
     names = [f"q{i}" for i in range(queue_count)]
     send(run.client, map(declare, names))
-    rounds = count // queue_count
+    rounds = max(count // queue_count, 1)
 
     def subscribe() -> Client:
-        worker, frames = run.connect(), []
-        for number in range(CHANNEL + 1, CHANNEL + 1 + SPREAD_CHANNELS):
-            consume = Basic.Consume(queue=names[number % queue_count], nowait=True)
-            frames += [method(number, Channel.Open()), method(number, consume)]
+        worker, numbers = run.connect(), range(CHANNEL + 1, CHANNEL + 1 + SPREAD_CHANNELS)
+        frames = [method(number, Channel.Open()) for number in numbers]
+        for i in range(max(SPREAD_CHANNELS, queue_count)):
+            consume = Basic.Consume(queue=names[i % queue_count], nowait=True)
+            frames.append(method(numbers[i % SPREAD_CHANNELS], consume))
         worker.send(b"".join(frames))
         return worker
 
@@ -388,6 +389,7 @@ SCENARIOS = {
     "held": (held, 1_000_000),
     "many-channels": (partial(spread, queue_count=1), 1_000_000),
     "many-queues": (partial(spread, queue_count=50), 1_000_000),
+    "short-queues": (partial(spread, queue_count=5000), 1_000_000),
     "blocked": (blocked, 1_000_000),
     "bindings": (bindings, 200_000),
     "partitions": (partitions, 200_000),

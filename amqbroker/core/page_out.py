@@ -20,7 +20,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.memory import SPILL_WRITES_MAX, HeldIndexes, Memory
+from amqbroker.queues.memory import SEGMENT_BYTES_MIN, SPILL_WRITES_MAX, HeldIndexes, Memory
 from amqbroker.queues.replica import Replica, sole_owner
 from amqbroker.queues.unacked import Holder
 from amqbroker.store.backlog import INDEX_MAX
@@ -28,6 +28,7 @@ from amqbroker.store.backlog import INDEX_MAX
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
 
 # The maximum number of bytes paged out per batch.
 BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -109,8 +110,7 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
             attempts_left -= len(loaded)
             loaded = [e for e in loaded if memory.excess_bytes() > 0 and not e.line.unload(e)]
         remaining.add(loaded)
-        is_long = remaining.count >= SEARCH_FACTOR * memory.unacked_scan_max
-        if can_write and is_long and remaining.longest >= memory.segment_messages_min:
+        if can_write and remaining.count >= SEARCH_FACTOR * memory.unacked_scan_max:
             # These keep several batches busy, and the next search finds the others.
             remaining.bytes = max(remaining.bytes, excess)
         if memory.excess_bytes() <= 0 or (can_write and remaining.bytes >= excess):
@@ -129,28 +129,29 @@ class RemainingEntries:
     def __init__(self) -> None:
         self.bytes: i64 = 0
         self.count = 0
-        # The highest count of one line.
-        self.longest = 0
         self._counts: dict[Line, int] = {}
+        self._sizes: dict[Line, int] = {}
 
     def add(self, entries: list[QueueEntry]) -> None:
         self.count += len(entries)
         start = 0
+        size: i64 = 0
         for end, entry in enumerate(entries, 1):
-            self.bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
+            size += entry.message.cost
             if end == len(entries) or entries[end].line is not entry.line:
-                count = self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
-                self.longest = max(self.longest, count)
-                start = end
+                self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
+                self._sizes[entry.line] = self._sizes.get(entry.line, 0) + size
+                self.bytes += size + (end - start) * ENTRY_OVERHEAD_BYTES
+                start, size = end, 0
 
     def estimates(self, count_min: int) -> dict[int, int]:
-        """Estimate the number of held entries by line id, omitting lines with fewer than
-        `count_min`. The scan may have ended early, so its count is only a lower bound.
+        """Estimate the number of held entries by line id, omitting lines that have too little for
+        a segment. The scan may have ended early, so its count is only a lower bound.
         """
         return {
             int(line.id): max(count, int(line.queue.unacked_count))
             for line, count in self._counts.items()
-            if count >= count_min
+            if count >= count_min or self._sizes[line] >= SEGMENT_BYTES_MIN
         }
 
 
@@ -164,13 +165,40 @@ def page_out_unacked(broker: Broker) -> None:
         writing_bytes = memory.unacked_writing_bytes
         is_too_little = _evict_stored_messages(broker, excess, True) < excess
         # That scan ends early, so it may have found only messages that cannot be paged out.
-        has_progressed = _page_out_next_lines(broker) or _page_out_oldest(broker, {})
+        has_progressed = _page_out_next_lines(broker) or _page_out_oldest(
+            broker, _candidates(broker)
+        )
         is_batch_full = memory.unacked_writing_bytes - writing_bytes >= _batch_bytes(memory)
         # New deliveries must not prolong the round if other messages take the rest of the memory.
         is_exhausted = is_too_little and not (memory.lines_to_evict or is_batch_full)
     if is_exhausted or not (has_progressed or memory.bytes < before) or memory.excess_bytes() <= 0:
         memory.is_evicting_unacked = False
         _end_round(broker, memory.excess_bytes(), True)
+
+
+def _candidates(broker: Broker) -> dict[int, int]:
+    """Return the lines that may have held messages to page out, in the form of `lines_to_evict`.
+
+    The queues' counters decide, because thousands of queues may each hold too few for a segment.
+    """
+    memory = broker.memory
+    found: dict[int, int] = {}
+    for queue in broker.all_queues():
+        has_waiting = _may_have_waiting_messages(queue)
+        if queue.unacked_count == 0 and not has_waiting:
+            continue
+        is_long = has_waiting or queue.unacked_count >= memory.segment_messages_min
+        for line in queue.lines():
+            has_segments = line.backlog is not None and bool(line.backlog.segments)
+            if is_long or has_segments or line.unacked_bytes >= SEGMENT_BYTES_MIN:
+                found[line.id] = queue.unacked_count
+    return found
+
+
+def _may_have_waiting_messages(queue: Queue) -> bool:
+    if queue.retries is not None or queue.groups is not None:
+        return True
+    return queue.skipped is not None or queue.dead_letters is not None
 
 
 def _batch_bytes(memory: Memory) -> i64:
@@ -201,11 +229,11 @@ def _page_out_next_lines(broker: Broker) -> bool:
 
 
 def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
-    """Page out the oldest held messages of the `chosen` lines, or of all lines if that is empty.
-    Return whether any were written or evicted.
+    """Page out the oldest held messages of the `chosen` lines. Return whether any were written or
+    evicted.
     """
     memory = broker.memory
-    if memory.excess_bytes() <= 0:
+    if not chosen or memory.excess_bytes() <= 0:
         return False
     before = memory.bytes
     held = LazyHeldIndexes(broker, list(broker.internal_channels))
@@ -229,7 +257,7 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
         if candidates and budget > stored and memory.excess_bytes() > 0:
             skipped.extend(held.of_line(line.id))
             stored += line.page_out_unacked(candidates, skipped, budget - stored)
-        if line.id in chosen and oldest.first_omitted_index < INDEX_MAX:
+        if oldest.first_omitted_index < INDEX_MAX:
             unfinished[line.id] = chosen[line.id]
     if stored == 0 and memory.bytes >= before:
         return False
@@ -244,7 +272,7 @@ def _evictable_holders(broker: Broker) -> list[Holder]:
 
 def _oldest_by_line(broker: Broker, count_max: i64, chosen: Collection[int]) -> list[OldestEntries]:
     """Return the `count_max` oldest held entries whose messages may be evicted, for each line with
-    an id in `chosen`, or for all lines if that is empty.
+    an id in `chosen`.
     """
     by_line: dict[int, OldestEntries] = {}
     cutoffs: dict[int, int] = {}
@@ -253,7 +281,7 @@ def _oldest_by_line(broker: Broker, count_max: i64, chosen: Collection[int]) -> 
         for entry in entries:
             line = entry.line
             if oldest is None or oldest.line is not line:
-                if chosen and line.id not in chosen:
+                if line.id not in chosen:
                     cutoffs[line.id] = 0
                     continue
                 if entry.message.is_evicted() or line.queue.deleted:

@@ -54,7 +54,7 @@ HEAD_EVICTION_MIN_BYTES: Final = 64 * 1024
 REPLICA_JOURNAL_BYTES_MAX: Final = 8 * MIB
 # The number or the size of requeued or unacknowledged messages that justifies a new segment.
 SEGMENT_MESSAGES_MIN: Final = 256
-SEGMENT_BYTES_MIN: Final = MIB
+SEGMENT_BYTES_MIN: Final = 128 * 1024
 # The base budget for paging in one journal batch. Messages that the batch would have journaled
 # anyway do not count against it.
 SPILL_BYTES: Final = 4 * MIB

@@ -33,6 +33,7 @@ from tests.support.queues.paging import fill, press
 
 BODY = bytes(1000)
 COUNT = 600
+EVERY_LINE = range(1 << 62)
 TRANSIENT = commands.Basic.Properties(delivery_mode=1)
 
 
@@ -422,6 +423,34 @@ def test_the_search_for_unacked_messages_stops_after_a_few_batches(node, ch, mon
     assert memory.evicted_unacked_count == COUNT
 
 
+def hold_in_many_queues(ch, queue_count, body):
+    """Give a consumer 100 messages from each of several queues."""
+    for name in map(str, range(queue_count)):
+        ch.declare_queue(name, durable=True)
+        ch.consume(name)
+        for _ in range(100):
+            ch.publish(body, key=name, properties=PERSISTENT)
+
+
+def test_a_few_unacked_messages_of_moderate_size_in_each_queue_are_paged_out(node, ch):
+    hold_in_many_queues(ch, 3, bytes(2000))
+    node.broker.memory.bytes_max = 0
+    reduce_memory(node.broker)
+    node.advance(1.0)
+    assert node.broker.memory.evicted_unacked_count == 300
+
+
+@needs_interpreted
+def test_queues_that_hold_too_little_for_a_segment_are_not_searched_to_the_end(node, ch):
+    hold_in_many_queues(ch, 6, b"")
+    memory = node.broker.memory
+    memory.bytes_max, memory.unacked_scan_max = 0, 10
+    with patch.object(OldestEntries, "add", side_effect=AssertionError("an entry is examined")):
+        reduce_memory(node.broker)
+        node.advance(1.0)
+    assert (memory.evicted_unacked_count, memory.is_evicting_unacked) == (0, False)
+
+
 def test_new_deliveries_do_not_prolong_a_round_that_cannot_reach_its_target(node, ch):
     publish(ch)
     memory = node.broker.memory
@@ -472,12 +501,12 @@ def test_a_repeated_selection_visits_neither_paged_out_nor_newer_entries(holder)
         transaction.settle(unacked.take_all(), ACK)
     for entry in entries[1:10_000]:
         entry.message = evicted_message(1)
-    _oldest_by_line(broker, 10, ())
+    _oldest_by_line(broker, 10, EVERY_LINE)
     with (
         patch.object(Message, "is_evicted", autospec=True, side_effect=Message.is_evicted) as test,
         patch.object(OldestEntries, "add", autospec=True, side_effect=OldestEntries.add) as add,
     ):
-        (oldest,) = _oldest_by_line(broker, 10, ())
+        (oldest,) = _oldest_by_line(broker, 10, EVERY_LINE)
     assert oldest.entries == entries[:1] + entries[10_000:10_009]
     assert max(test.call_count, add.call_count) < 3 * CHUNK_MAX
 
@@ -500,7 +529,7 @@ def test_the_selection_misses_no_entry_while_the_holders_change(seed):
             for each in removed + unacked.take_first(rng.randrange(unacked.count)):
                 loaded.pop(each.index, None)
         count = rng.choice([10, 100, 1000])
-        for oldest in _oldest_by_line(broker, count, ()):
+        for oldest in _oldest_by_line(broker, count, EVERY_LINE):
             found = [each.index for each in oldest.entries] + [oldest.first_omitted_index]
             assert found == [*sorted(loaded), INDEX_MAX][: count + 1]
             for each in oldest.entries:
@@ -525,7 +554,7 @@ def test_selection_visits_few_entries_if_many_channels_consume_one_queue():
     entries = [make_entry(queue, index) for index in range(20_000)]
     deliver_in_turn(broker, entries, 50)
     with patch.object(OldestEntries, "add", autospec=True, side_effect=OldestEntries.add) as add:
-        (oldest,) = _oldest_by_line(broker, 500, ())
+        (oldest,) = _oldest_by_line(broker, 500, EVERY_LINE)
     assert oldest.entries == entries[:500]
     assert add.call_count < 2000
 
