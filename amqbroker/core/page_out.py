@@ -116,9 +116,10 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
         if memory.excess_bytes() <= 0 or (can_write and remaining.bytes >= excess):
             break
     if remaining.bytes > 0 and can_write:
-        memory.is_evicting_unacked = True
         memory.lines_to_evict = remaining.estimates(memory.segment_messages_min)
-        return before - memory.bytes + remaining.bytes
+        if memory.lines_to_evict or _candidates(broker):
+            memory.is_evicting_unacked = True
+            return before - memory.bytes + remaining.bytes
     return before - memory.bytes
 
 

@@ -481,7 +481,8 @@ class Channel(Holder):
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:
             self.client.broker.cleanup.has_closed_busy_channel = True
-        RequeueJob(self, [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]).resume()
+        left_queues = [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]
+        RequeueJob(self, consumers, left_queues).resume()
         self.client.broker.cleanup.channel_closed(id(self))
         if self.reply_consumer is not None:
             self.client.broker.reply_consumers.pop(self.reply_consumer.key, None)

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
+    from amqbroker.sessions.consumer import ChannelConsumer
 
 # The smallest batch of a job that takes turns with others, and the extra work of such a batch.
 SHARED_BATCH_MIN: Final = 16
@@ -37,8 +38,11 @@ class RequeueJob(Work):
     return roughly in index order, which is far cheaper than interleaving one channel after another.
     """
 
-    def __init__(self, channel: Channel, left_queues: list[Queue]) -> None:
+    def __init__(
+        self, channel: Channel, consumers: list[ChannelConsumer], left_queues: list[Queue]
+    ) -> None:
         self._channel = channel
+        self._consumers = consumers
         self._left_queues = left_queues
         # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
         self._waiting: list[tuple[Queue, Consumers]] = []
@@ -88,8 +92,19 @@ class RequeueJob(Work):
         entries = self._channel.unacked.take_first(count_max)
         self._channel.requeue([entry for entry in entries if entry.file != ON_REMOTE_NODE], True)
 
+    def _source_queues(self) -> list[Queue]:
+        """Return the queues of the remaining deliveries. The channel's consumers usually account
+        for all of them, which spares a visit to each.
+        """
+        channel = self._channel
+        busy = [consumer for consumer in self._consumers if consumer.unacked > 0]
+        count = sum([consumer.unacked for consumer in busy])
+        if channel.transaction is None and count == channel.unacked.count:
+            return list({consumer.queue: None for consumer in busy})
+        return channel.unacked.queues()
+
     def _hold_back_queues(self) -> None:
-        for queue in self._channel.unacked.queues():
+        for queue in self._source_queues():
             consumers = queue.consumers
             is_ordered = consumers.is_single_active or not consumers.all
             if is_ordered and not queue.type.has_independent_consumers:

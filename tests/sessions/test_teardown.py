@@ -12,6 +12,7 @@ from pamqp.commands import Channel as ChannelMethods
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.vhosts import delete_vhost
+from amqbroker.queues.unacked import UnackedDeliveries
 from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from tests.support.factories import make_message
@@ -356,6 +357,34 @@ def test_deferred_command_does_not_wait_for_the_requeues_of_many_channels(node, 
     node.run()
     assert [entry.index for entry in queue.line.ready.entries()] == list(range(queue.ready_count()))
     assert queue.unacked_count == 0
+
+
+@needs_interpreted
+@pytest.mark.parametrize("has_fetched", [False, True])
+def test_a_close_searches_for_queues_only_if_some_deliveries_have_no_consumer(
+    node, ch, has_fetched, monkeypatch
+):
+    worker, names = node.channel(), ["a", "b", "c"]
+    for name in names:
+        ch.declare_queue(name)
+    for name in names[:2]:
+        worker.consume(name)
+    for _ in range(SETTLE_BATCH_SIZE):
+        for name in names[:2]:
+            node.queue(name).publish(make_message(), 0, 0)
+    ch.fill("c", b"m")
+    items(worker)
+    if has_fetched:
+        worker.must_get("c")
+    else:
+        monkeypatch.delattr(UnackedDeliveries, "queues")
+    node.broker.turn.work_max = 4
+    node.paused = True
+    node.lose(node.core_client(worker.peer).id)
+    waits = [node.queue(name).consumers.awaited_requeues for name in names]
+    assert waits == [1, 1, has_fetched]
+    node.paused = False
+    node.run()
 
 
 def test_channels_that_shared_a_queue_requeue_roughly_in_index_order(node, ch):
