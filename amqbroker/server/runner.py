@@ -241,8 +241,8 @@ class Runner:
 
     def _reply_early(self, connection: Connection) -> None:
         client = self.node.broker.clients.get(connection.id)
-        has_reply = client is not None and client.has_output and self._failure is None
-        if has_reply and self._flushes.admit():
+        has_reply = client is not None and client.output.reply_bytes > 0
+        if has_reply and self._failure is None and self._flushes.admit():
             connection.flush()
 
     def _pass_input(self, connection_id: int, data: bytes) -> None:
