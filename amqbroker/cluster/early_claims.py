@@ -64,6 +64,6 @@ class EarlyClaims:
         return not self._unvisited
 
     def resume_clients(self) -> None:
-        """Let the clients continue, because the handshake has completed or failed."""
+        """Resume the paused clients after the handshake has completed or failed."""
         for client in self._paused:
             client.pending_commands.schedule()

@@ -180,7 +180,7 @@ def page_out_unacked(broker: Broker) -> None:
 def _candidates(broker: Broker) -> dict[int, int]:
     """Return the lines that may have held messages to page out, in the form of `lines_to_evict`.
 
-    The queues' counters decide, because thousands of queues may each hold too few for a segment.
+    This uses the queues' counters, which avoids scanning queues too small for a segment.
     """
     memory = broker.memory
     found: dict[int, int] = {}

@@ -486,7 +486,7 @@ class Queue:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.is_scheduled = False
         if self.consumers.awaited_requeues > 0:
-            # Otherwise all waiting queues would be sorted in the turn in which the wait ends.
+            # Sort incrementally, to avoid one long pause when the requeue ends.
             for line in self.lines():
                 line.ready.sort_requeued()
             return False

@@ -84,7 +84,7 @@ class Parking:
         self._unread: deque[ParkedSocket] = deque()
         self._hung_up: deque[ParkedSocket] = deque()
         self._is_round_scheduled = False
-        # The polls after which `suspend_unread` has seen every socket that had input at its start.
+        # The maximum number of polls that the current `suspend_unread` pass still needs.
         self._polls_left = 0
 
     def add(self, connection: Connection) -> None:

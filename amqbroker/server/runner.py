@@ -644,7 +644,7 @@ class Runner:
             except DiskError as error:
                 reason = str(error)
         self.node.messages_read(request, data, reason, self.now)
-        # Several reads can complete in one iteration, and must not each add a turn to a busy one.
+        # Reads that complete in the same iteration share the turn that is already scheduled.
         if not self._is_turn_scheduled:
             self._run_turn()
 
