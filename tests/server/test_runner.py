@@ -27,6 +27,7 @@ from amqbroker.server import authentication, runner
 from amqbroker.server.bursts import SOLE_BURSTS_MIN
 from amqbroker.server.connection import SLICE_BYTES
 from amqbroker.server.pauses import SLOW_TURN_S
+from amqbroker.server.tasks import start
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.testing import Broker
 from amqbroker.timers import TimerTarget
@@ -459,7 +460,7 @@ def test_reads_that_complete_together_share_a_turn_that_is_already_scheduled():
         made = runner.Runner(node.node, None, read_at, lambda *_: None, lambda: node.now)
         made.after_turn_callback = lambda: turns.append(len(reads))
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(made.run)
+            start(tasks, made.run)
             while any(node.queue(name).line.ready.on_disk_count for name in names):
                 await made.wait_turn()
             made.halt()
