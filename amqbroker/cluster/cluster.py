@@ -269,12 +269,19 @@ class Cluster:
             self.election.record_contact(member_id, now)
         for packet in connection.reader.receive(data):
             if packet.size > LARGE_PACKET_BYTES:
-                self.nodes.pace.use_up()
+                self._postpone_large_packet(packet)
             if connection.unprocessed_packets or self.nodes.pace.is_used_up():
                 connection.unprocessed_packets.append(packet)
                 self._has_unprocessed_packets = True
             else:
                 self._process_packet(connection, packet, now)
+
+    def _postpone_large_packet(self, packet: Packet) -> None:
+        if any(kind == protocol.CHANGE for kind, _ in packet.messages):
+            # It is probably a snapshot, and storing that takes a long turn too.
+            self.nodes.pace.request_rest()
+        else:
+            self.nodes.pace.use_up()
 
     def resume_input(self, now: float) -> None:
         """Process packets that had to wait: one from each peer, and more if the budget allows.

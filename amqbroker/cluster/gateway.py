@@ -311,6 +311,7 @@ class ClusterGateway(ClusterApi):
         else:
             before = queue.leader
             self.failover.apply_placement(queue, leader, placement)
+            self.placements.forget_applied_decision(queue)
             self.leader_counts.leader_changed(before, queue.leader)
 
     def rules_changed(self, queue: Queue) -> None:

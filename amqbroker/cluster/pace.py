@@ -78,6 +78,11 @@ class Pace:
         self._spent = max(self._spent, self.steps_per_turn)
         self.postpone()
 
+    def request_rest(self) -> None:
+        """Account for work that cannot be divided and is far above the budget."""
+        self.spend(REST_THRESHOLD_FACTOR * self.steps_per_turn)
+        self.postpone()
+
     def count_write(self, queue_id: i64) -> None:
         """Account for a message that a peer has sent to a queue."""
         if queue_id == self._last_written_queue:

@@ -185,6 +185,25 @@ def test_a_running_node_applies_the_placements_of_a_snapshot_over_many_turns(lea
         assert len(queue(cluster, queue(cluster, "a", name).leader, name).consumers.all) == 1
 
 
+def test_a_large_snapshot_is_not_examined_in_the_turn_that_stores_it():
+    cluster, _ = busy_cluster("a")
+    outdate(cluster, "b")
+    cluster.wake()
+    pending = broker(cluster, "b").cluster.cluster.commits.log.pending_entries
+    cluster.until(lambda: pending and pending[0].is_snapshot)
+    assert pending[0].early_changes is None
+    cluster.check("abc")
+
+
+def test_the_controller_discards_its_decisions_as_they_are_applied():
+    cluster, _ = busy_cluster()
+    cluster.administered.cluster.handovers.rebalance()
+    placements = cluster.administered.cluster.placements
+    cluster.until(lambda: placements._decided_placements)
+    cluster.check("abc")
+    assert not placements._decided_placements
+
+
 @pytest.mark.parametrize("fault", ["cut", "restart", "controller"])
 def test_a_partly_applied_snapshot_is_completed_after_a_fault(fault):
     cluster, consuming = busy_cluster()
@@ -571,18 +590,21 @@ def test_proxies_of_a_lost_connection_are_closed_a_few_per_turn():
     at_rest.check_nothing_is_under_way(cluster)
 
 
-def test_a_large_packet_is_processed_in_a_later_turn_than_it_is_assembled():
+@pytest.mark.parametrize(
+    ("kind", "turns"), [(protocol.STORAGE_ACK_REQUEST, 1), (protocol.CHANGE, REST_TURNS + 1)]
+)
+def test_a_large_packet_is_processed_in_a_later_turn_than_it_is_assembled(kind, turns):
     cluster = WatchedCluster()
     cluster.advance(1.0)
     mirror, writer = broker(cluster, "b").cluster.cluster, PacketWriter()
     connection = mirror.connections["a"]
-    writer.add(protocol.STORAGE_ACK_REQUEST, bytes(LARGE_PACKET_BYTES))
+    writer.add(kind, bytes(LARGE_PACKET_BYTES))
     mirror.received("a", writer.take(connection.seen_position, 0, 0, 0), cluster.now)
     waiting = []
-    for _ in range(2):
+    for _ in range(turns + 1):
         cluster.nodes["b"].node.end_turn(cluster.now)
         waiting.append(len(connection.unprocessed_packets))
-    assert waiting == [1, 0]
+    assert waiting == [1] * turns + [0]
 
 
 def test_packets_wait_during_a_rest():

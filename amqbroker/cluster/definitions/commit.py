@@ -355,7 +355,11 @@ class CommitProtocol:
         if self.log.newest_version.epoch != epoch:
             # Pending changes from an earlier controller may have been abandoned.
             return True
-        if self.log.prepare_snapshot(version, self._nodes.pace.steps_per_turn):
+        pace = self._nodes.pace
+        # Storing a snapshot may have taken all of this turn.
+        if pace.needs_rest() and not self.log.is_complete():
+            return False
+        if self.log.prepare_snapshot(version, pace.steps_per_turn):
             return False
         end = self._installment_end(version)
         if self.log.commit(end):

@@ -149,14 +149,16 @@ class Placements:
         self._in_sync_proposals.pop(queue.id, None)
         self.succession.forget(queue.id)
 
+    def forget_applied_decision(self, queue: Queue) -> None:
+        """Discard a queue's decided placement if the queue has reached its version."""
+        if self.latest_placement(queue) is queue.placement:
+            self._decided_placements.pop(queue.id, None)
+
     def latest_placement(self, queue: Queue) -> Placement | None:
         """Return a queue's newest placement, even if it is not applied yet."""
-        found = self._decided_placements.get(queue.id)
-        applied = queue.placement
-        if found is not None and applied is not None and applied.version >= found.version:
-            del self._decided_placements[queue.id]
-            return applied
-        return found if found is not None else applied
+        found, applied = self._decided_placements.get(queue.id), queue.placement
+        is_applied = found is None or (applied is not None and applied.version >= found.version)
+        return applied if is_applied else found
 
     def tick(self, now: float) -> None:
         """Re-evaluate the scheduled queues and replicate any new placements."""
