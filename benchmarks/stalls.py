@@ -360,9 +360,10 @@ def transactions(run: Run, count: int) -> None:
     worker.call(Tx.Select())
     run.measure("acknowledge", lambda: send(worker, [ack_frame(count, True)]))
     run.measure("roll back acknowledgements", lambda: worker.call(Tx.Rollback()))
-    send(worker, [message("q") * count])
+    publishes = message("q") * count
+    run.measure("publish", lambda: send(worker, [publishes]))
     run.measure("roll back publishes", lambda: worker.call(Tx.Rollback()))
-    send(worker, [ack_frame(count, True), message("q") * count])
+    run.measure("do both again", lambda: send(worker, [ack_frame(count, True), publishes]))
     run.measure("commit both", lambda: worker.call(Tx.Commit()))
 
 

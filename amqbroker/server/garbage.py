@@ -15,6 +15,7 @@ import gc
 import logging
 import sys
 import time
+from itertools import chain
 from typing import Final, final
 
 from amqbroker.core.alarms import MEMORY_HYSTERESIS_DIVISOR, Alarms, format_megabytes
@@ -29,6 +30,9 @@ SURVIVORS_MAX: Final = 10_000
 # runs after this much busy time, and its survivors are frozen if it took this much CPU time.
 BUSY_S_PER_COLLECTION: Final = 0.04
 SLOW_COLLECTION_S: Final = 0.002
+# A young object of this size, such as a list of 65,536 entries, is frozen without a collection. It
+# may be growing so fast that the next collection would come too late.
+LARGE_OBJECT_BYTES: Final = 512 * 1024
 # The minimum interval after a collection that froze nothing, as a multiple of its duration. This
 # limits the cost of examining the same survivors repeatedly.
 COST_RATIO: Final = 100
@@ -71,7 +75,8 @@ class Collector:
         gc.callbacks.append(freeze_survivors)
 
     def limit_young_objects(self, busy_s: float) -> bool:
-        """Collect if the youngest generation has grown unnoticed, or a collection is due.
+        """Collect if the youngest generation has grown unnoticed, or a collection is due. Freeze
+        instead if it has a large object.
 
         `busy_s` is the event loop's total busy time. Return whether to call again after
         `COUNT_INTERVAL_S`.
@@ -83,7 +88,10 @@ class Collector:
             return False
         self._counted_at_busy_s = busy_s
         is_due = abs(busy_s - self._collected_at_busy_s) > self._collection_interval_s
-        if is_due or count_objects(0) > YOUNG_OBJECTS_MAX:
+        sizes = young_object_sizes()
+        if max(sizes, default=0) > LARGE_OBJECT_BYTES:
+            gc.freeze()
+        elif is_due or len(sizes) > YOUNG_OBJECTS_MAX:
             self._collected_at_busy_s = busy_s
             self._collect()
         return True
@@ -126,19 +134,31 @@ class Collector:
         self._grown_count = 0
 
 
-def count_objects(generation: int | None) -> int:
-    """Return the number of objects in a generation, or in all of them.
+def count_unfrozen_objects() -> int:
+    """Return the number of objects in all generations.
 
     A thread fails if a list refers to the tuple that it is building. No bytecode may therefore run
     while the list of objects exists, because the interpreter could switch threads there.
     """
-    return next(map(len, map(gc.get_objects, [generation])))
+    return next(map(len, map(gc.get_objects, [None])))
+
+
+def young_object_sizes() -> list[int]:
+    """Return the size of each object in the youngest generation.
+
+    As in `count_unfrozen_objects`, no bytecode may run, and so no collection with its callbacks.
+    """
+    gc.disable()
+    try:
+        return list(map(sys.getsizeof, chain.from_iterable(map(gc.get_objects, [0]))))
+    finally:
+        gc.enable()
 
 
 def freeze_survivors(phase: str, details: dict[str, int]) -> None:
     """Freeze the oldest generation if it is large after a collection. A `gc.callbacks` callback."""
     is_after_oldest = phase == "stop" and details["generation"] == OLDEST
-    if is_after_oldest and count_objects(None) > SURVIVORS_MAX:
+    if is_after_oldest and count_unfrozen_objects() > SURVIVORS_MAX:
         gc.freeze()
 
 

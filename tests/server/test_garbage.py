@@ -60,6 +60,16 @@ def test_few_survivors_are_frozen_after_a_slow_collection(examined, monkeypatch,
     assert all(each is not entries for each in gc.get_objects()) is is_frozen
 
 
+def test_a_large_young_list_is_frozen_without_a_collection(examined):
+    collector = Collector()
+    gc.collect()
+    examined.clear()
+    entries = [None] * (garbage.LARGE_OBJECT_BYTES // 4)
+    collector.limit_young_objects(garbage.BUSY_S_PER_COUNT)
+    assert not examined
+    assert all(each is not entries for each in gc.get_objects())
+
+
 @pytest.mark.parametrize(("took_s", "count"), [(0.0001, 6), (0.0014, 2), (0.1, 6)])
 def test_collections_are_frequent_unless_they_reexamine_many_survivors(
     examined, monkeypatch, took_s, count
@@ -142,7 +152,8 @@ def test_a_full_collection_frees_frozen_cycles(examined):
     assert collect_everything(0, 0) >= 10_000 * garbage.BLOCK_BYTES
 
 
-def test_counting_objects_does_not_break_a_thread_that_builds_tuples():
+@pytest.mark.parametrize("inspect", [garbage.count_unfrozen_objects, garbage.young_object_sizes])
+def test_inspecting_objects_does_not_break_a_thread_that_builds_tuples(inspect):
     def build():
         return [tuple(str(number) for number in range(3)) for _ in range(20_000)]
 
@@ -153,7 +164,7 @@ def test_counting_objects_does_not_break_a_thread_that_builds_tuples():
         with ThreadPoolExecutor(1) as pool:
             future = pool.submit(build)
             while not future.done():
-                garbage.count_objects(0)
+                inspect()
         assert len(future.result()) == 20_000
     finally:
         sys.setswitchinterval(interval_s)
