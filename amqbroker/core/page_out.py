@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final, final
 
-from mypy_extensions import i64
+from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
@@ -117,10 +117,24 @@ def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
             break
     if remaining.bytes > 0 and can_write:
         memory.lines_to_evict = remaining.estimates(memory.segment_messages_min)
-        if memory.lines_to_evict or _candidates(broker):
+        if memory.lines_to_evict or next(_candidates(broker), None) is not None:
             memory.is_evicting_unacked = True
             return before - memory.bytes + remaining.bytes
     return before - memory.bytes
+
+
+@final
+@mypyc_attr(acyclic=True)
+class LineTotals:
+    """The number and the size of some entries of a line."""
+
+    __slots__ = ("bytes", "count", "unacked_count")
+
+    def __init__(self, unacked_count: i64) -> None:
+        self.count: i64 = 0
+        self.bytes: i64 = 0
+        # The number of all unacknowledged messages of the line's queue.
+        self.unacked_count: i64 = unacked_count
 
 
 @final
@@ -130,29 +144,30 @@ class RemainingEntries:
     def __init__(self) -> None:
         self.bytes: i64 = 0
         self.count = 0
-        self._counts: dict[Line, int] = {}
-        self._sizes: dict[Line, int] = {}
+        self._by_line: dict[int, LineTotals] = {}
 
     def add(self, entries: list[QueueEntry]) -> None:
         self.count += len(entries)
-        start = 0
-        size: i64 = 0
-        for end, entry in enumerate(entries, 1):
-            size += entry.message.cost
-            if end == len(entries) or entries[end].line is not entry.line:
-                self._counts[entry.line] = self._counts.get(entry.line, 0) + end - start
-                self._sizes[entry.line] = self._sizes.get(entry.line, 0) + size
-                self.bytes += size + (end - start) * ENTRY_OVERHEAD_BYTES
-                start, size = end, 0
+        line_id: i64 = -1
+        totals: LineTotals | None = None
+        for entry in entries:
+            if entry.queue_id != line_id:
+                line_id = entry.queue_id
+                totals = self._by_line.get(line_id)
+            if totals is None:
+                totals = self._by_line[line_id] = LineTotals(entry.line.queue.unacked_count)
+            totals.count += 1
+            totals.bytes += entry.message.cost
+            self.bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
 
     def estimates(self, count_min: int) -> dict[int, int]:
         """Estimate the number of held entries by line id, omitting lines that have too little for
         a segment. The scan may have ended early, so its count is only a lower bound.
         """
         return {
-            int(line.id): max(count, int(line.queue.unacked_count))
-            for line, count in self._counts.items()
-            if count >= count_min or self._sizes[line] >= SEGMENT_BYTES_MIN
+            line_id: max(totals.count, totals.unacked_count)
+            for line_id, totals in self._by_line.items()
+            if totals.count >= count_min or totals.bytes >= SEGMENT_BYTES_MIN
         }
 
 
@@ -167,7 +182,7 @@ def page_out_unacked(broker: Broker) -> None:
         is_too_little = _evict_stored_messages(broker, excess, True) < excess
         # That scan ends early, so it may have found only messages that cannot be paged out.
         has_progressed = _page_out_next_lines(broker) or _page_out_oldest(
-            broker, _candidates(broker)
+            broker, dict(_candidates(broker))
         )
         is_batch_full = memory.unacked_writing_bytes - writing_bytes >= _batch_bytes(memory)
         # New deliveries must not prolong the round if other messages take the rest of the memory.
@@ -177,13 +192,12 @@ def page_out_unacked(broker: Broker) -> None:
         _end_round(broker, memory.excess_bytes(), True)
 
 
-def _candidates(broker: Broker) -> dict[int, int]:
-    """Return the lines that may have held messages to page out, in the form of `lines_to_evict`.
+def _candidates(broker: Broker) -> Iterator[tuple[int, int]]:
+    """Yield the lines that may have held messages to page out, as items of `lines_to_evict`.
 
     This uses the queues' counters, which avoids scanning queues too small for a segment.
     """
     memory = broker.memory
-    found: dict[int, int] = {}
     for queue in broker.all_queues():
         has_waiting = _may_have_waiting_messages(queue)
         if queue.unacked_count == 0 and not has_waiting:
@@ -192,8 +206,7 @@ def _candidates(broker: Broker) -> dict[int, int]:
         for line in queue.lines():
             has_segments = line.backlog is not None and bool(line.backlog.segments)
             if is_long or has_segments or line.unacked_bytes >= SEGMENT_BYTES_MIN:
-                found[line.id] = queue.unacked_count
-    return found
+                yield line.id, queue.unacked_count
 
 
 def _may_have_waiting_messages(queue: Queue) -> bool:

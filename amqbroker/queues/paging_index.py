@@ -19,26 +19,45 @@ NO_TAG: Final = 1 << 62
 
 @final
 class PagingIndex:
-    """What paging has learned about a list. It is valid as long as the list only grows.
+    """What paging has learned about a list that grows at its end and shrinks at its front.
 
     If the list `has_holes`, it holds only those of its entries that are `outstanding`.
     """
 
-    __slots__ = ("_first_loaded_position", "_has_holes", "_lowest_by_slice", "entries")
+    __slots__ = (
+        "_first_loaded_position",
+        "_has_holes",
+        "_lowest_by_slice",
+        "_removed_count",
+        "entries",
+    )
 
     def __init__(self, entries: list[QueueEntry], has_holes: bool) -> None:
         self.entries = entries
         self._has_holes = has_holes
         # All entries before this position are paged out or settled.
         self._first_loaded_position: i64 = 0
-        # For each full slice that has been examined, the result of `_lowest_loaded_indexes`.
-        # Settling or paging out an entry leaves it valid as a lower bound.
+        self._removed_count: i64 = 0
+        # The result of `_lowest_loaded_indexes` for each full slice that has been examined, by
+        # `_slice_number`. Settling or paging out an entry leaves it valid as a lower bound.
         self._lowest_by_slice: dict[int, dict[int, int]] = {}
 
     def remove_prefix(self, count: i64) -> None:
         """Note that the first `count` entries have been deleted from the list."""
         self._first_loaded_position = max(self._first_loaded_position - count, 0)
-        self._lowest_by_slice = {}
+        for number in range(self._slice_number(0), self._slice_number(count)):
+            self._lowest_by_slice.pop(number, None)
+        self._removed_count += count
+
+    def examine_appended(self, count: i64) -> None:
+        """Examine the slices that the last `count` entries have filled, so that a later paging pass
+        need not examine the whole list at once.
+        """
+        size: i64 = len(self.entries)
+        end = self._slice_end(size - count)
+        while end <= size:
+            self._examine(end)
+            end += SLICE_SIZE
 
     def slices(
         self, start: i64, cutoffs: dict[int, int], ordered_from_tag: i64 = NO_TAG
@@ -48,10 +67,8 @@ class PagingIndex:
         From `ordered_from_tag` on, the entries must belong to one line and be in index order.
         """
         entries = self.entries
-        position = max(self._first_loaded_position, start)
         size: i64 = len(entries)
-        while position < size and not self._is_loaded(entries[position]):
-            position += 1
+        position = self._skip_unloaded(max(self._first_loaded_position, start))
         self._first_loaded_position = position
         short_size: i64 = FIRST_SLICE_SIZE
         while position < size:
@@ -59,7 +76,7 @@ class PagingIndex:
             is_ordered = first.delivery_tag >= ordered_from_tag
             if is_ordered and first.index >= cutoffs.get(first.queue_id, INDEX_MAX):
                 return
-            end: i64 = (position // SLICE_SIZE + 1) * SLICE_SIZE
+            end = self._slice_end(position)
             is_short = is_ordered and short_size < SLICE_SIZE
             if is_short:
                 end = position + short_size
@@ -67,6 +84,26 @@ class PagingIndex:
             if is_short or end > size or self._is_slice_needed(end, cutoffs):
                 yield [each for each in entries[position:end] if self._holds(each)]
             position = end
+
+    def _slice_number(self, position: i64) -> int:
+        return (position + self._removed_count) // SLICE_SIZE
+
+    def _slice_end(self, position: i64) -> i64:
+        return position + SLICE_SIZE - (position + self._removed_count) % SLICE_SIZE
+
+    def _skip_unloaded(self, position: i64) -> i64:
+        """Return the first position from `position` on that has a held in-memory entry."""
+        entries = self.entries
+        size: i64 = len(entries)
+        while position < size:
+            end = min(self._slice_end(position), size)
+            if self._lowest_by_slice.get(self._slice_number(position)) == {}:
+                position = end
+            while position < end:
+                if self._is_loaded(entries[position]):
+                    return position
+                position += 1
+        return position
 
     def _holds(self, entry: QueueEntry) -> bool:
         return entry.outstanding or not self._has_holes
@@ -76,12 +113,20 @@ class PagingIndex:
 
     def _is_slice_needed(self, end: i64, cutoffs: dict[int, int]) -> bool:
         """Return whether the full slice before `end` has an in-memory entry below its cutoff."""
-        lowest = self._lowest_by_slice.get(end)
+        lowest = self._lowest_by_slice.get(self._slice_number(end - 1))
         if lowest is not None and not _is_any_below(lowest, cutoffs):
             return False
+        last = self.entries[end - 1]
+        if self._is_loaded(last) and last.index < cutoffs.get(last.queue_id, INDEX_MAX):
+            return True
+        return _is_any_below(self._examine(end), cutoffs)
+
+    def _examine(self, end: i64) -> dict[int, int]:
+        """Record and return the lowest loaded indexes of the full slice before `end`."""
         start = max(end - SLICE_SIZE, self._first_loaded_position)
-        lowest = self._lowest_by_slice[end] = self._lowest_loaded_indexes(self.entries[start:end])
-        return _is_any_below(lowest, cutoffs)
+        lowest = self._lowest_loaded_indexes(self.entries[start:end])
+        self._lowest_by_slice[self._slice_number(end - 1)] = lowest
+        return lowest
 
     def _lowest_loaded_indexes(self, entries: list[QueueEntry]) -> dict[int, int]:
         """Return the lowest index of the held in-memory entries, by line id."""

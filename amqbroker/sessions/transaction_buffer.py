@@ -70,6 +70,8 @@ class BufferedSettlement:
         if entries and self.entries and entries[0].delivery_tag < self.entries[-1].delivery_tag:
             self._is_sorted = False
         self.entries.extend(entries)
+        if len(self.entries) >= SLICE_SIZE:
+            self._current_index().examine_appended(len(entries))
 
     def sort(self) -> None:
         """Put the deliveries in the order of their tags."""
@@ -97,10 +99,13 @@ class BufferedSettlement:
 
     def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
         """Return the deliveries as `Holder.paging_slices` describes."""
+        return self._current_index().slices(0, cutoffs)
+
+    def _current_index(self) -> PagingIndex:
         index = self._paging_index
         if index is None or index.entries is not self.entries:
             index = self._paging_index = PagingIndex(self.entries, has_holes=False)
-        return index.slices(0, cutoffs)
+        return index
 
 
 @final
