@@ -35,7 +35,7 @@ class Batch:
         file_number: i64,
         chunks: list[bytes],
         starts_file: bool,
-        snapshot: bytes | None,
+        snapshot: list[bytes] | None,
         deletable: list[int],
     ) -> None:
         self.position: i64 = 0

@@ -245,7 +245,8 @@ class JournalFiles:
             self._synced_size = self._file_size
         if batch.starts_file:
             self._sync_directory()
-        uncopied = None if batch.snapshot is None else self._write_snapshot(batch.snapshot)
+        snapshot = batch.snapshot
+        uncopied = None if snapshot is None else self._write_snapshot(b"".join(snapshot))
         if batch.deletable_files:
             try:
                 self._delete_journal_files(batch)

@@ -528,7 +528,7 @@ class Journal:
         keeps_files = self._must_create_file or (in_flight.is_relief and outbox.has_unwritten())
         number = self._file.number - (1 if self._must_create_file else 0)
         deletable = [] if keeps_files else self._take_deletable_files(in_flight)
-        snapshot: bytes | None = None
+        snapshot: list[bytes] | None = None
         is_repair = self.health.needs_snapshot and not (keeps_files or in_flight.is_relief)
         if is_repair or (deletable and deletable[-1] >= self._first_uncovered_file):
             snapshot = encode_snapshot(self, self._writer.sequence, in_flight)

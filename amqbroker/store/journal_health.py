@@ -13,6 +13,7 @@ from mypy_extensions import i64
 from amqbroker.store.batch import Batch
 from amqbroker.store.checksum import crc32
 from amqbroker.store.local_records import LOCAL_KIND
+from amqbroker.store.records import total_size
 
 
 @final
@@ -51,7 +52,7 @@ class JournalHealth:
         """Account for a batch that has been written."""
         if batch.snapshot is not None:
             self.snapshot_sequence = batch.sequence
-            self.snapshot_size = len(batch.snapshot)
+            self.snapshot_size = total_size(batch.snapshot)
             self.has_both_snapshots = not batch.lacks_snapshot_copy
             if batch.file_number > self.last_suspect_file:
                 self.needs_snapshot = False

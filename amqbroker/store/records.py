@@ -80,7 +80,7 @@ BLOCK_BYTES: Final = 256 * 1024
 # Size at which an atomic block is closed. One more message body must still fit in the block's
 # 31-bit length field.
 ATOMIC_BLOCK_BYTES: Final = 1024 * 1024 * 1024
-# Bodies of at least this size are written as separate chunks, to avoid copying them.
+# Bodies and definitions of at least this size are separate chunks, to avoid copying them.
 LARGE_BODY_BYTES: Final = 64 * 1024
 # Limit on ranges per record, so that a record always fits in a block.
 RANGES_PER_RECORD_MAX: Final = 8192
@@ -306,9 +306,7 @@ class BlockWriter:
         if len(body) < LARGE_BODY_BYTES:
             writer.write(body)
         else:
-            self._close_part()
-            self._parts.append(body)
-            self._part_bytes += len(body)
+            self._add_uncopied(body)
 
     def same_message(self, entry: Entry) -> None:
         """Add a SAME record, which puts the preceding message into another queue."""
@@ -351,7 +349,10 @@ class BlockWriter:
         write_i32_be(writer, i32(len(key)))
         write_i32_be(writer, i32(len(value)))
         writer.write(key)
-        writer.write(value)
+        if len(value) < LARGE_BODY_BYTES:
+            writer.write(value)
+        else:
+            self._add_uncopied(value)
 
     def undefine(self, key: bytes) -> None:
         """Add a record that deletes a definition."""
@@ -401,6 +402,11 @@ class BlockWriter:
         if len(self._records) + self._part_bytes >= self._block_bytes:
             self._close_block()
         self._records.append(kind)
+
+    def _add_uncopied(self, data: bytes) -> None:
+        self._close_part()
+        self._parts.append(data)
+        self._part_bytes += len(data)
 
     def _close_part(self) -> None:
         part = self._records.getvalue()

@@ -13,6 +13,8 @@ from amqbroker.store.records import BlockWriter
 
 # Approximate limit on the bytes that compaction rewrites in one normal batch.
 REWRITE_BYTES: Final = 4 * 1024 * 1024
+# An entry of another queue than the previous one takes as long to rewrite as this many bytes.
+QUEUE_CHANGE_BYTES: Final = 2048
 # Limit on the bytes rewritten in one batch while the disk is full.
 RELIEF_BYTES: Final = 256 * 1024
 
@@ -26,6 +28,7 @@ def encode(
 ) -> None:
     """Rewrite one batch's worth of entries to file `number`, and remove them from `entries`."""
     size: i64 = 0
+    queue_id: i64 = -1
     done = 0
     for entry in entries:
         done += 1
@@ -35,6 +38,9 @@ def encode(
         log = logs.get(entry.queue_id)
         if log is not None and entry.file in log.live:
             size += _write(writer, entry, number, in_flight)
+            if entry.queue_id != queue_id:
+                queue_id = entry.queue_id
+                size += QUEUE_CHANGE_BYTES
             if size > REWRITE_BYTES:
                 break
     del entries[:done]

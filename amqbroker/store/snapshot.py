@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from amqbroker.store.journal import Journal
 
 
-def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -> bytes:
-    """Encode a snapshot that covers all journal blocks up to `sequence`, the end of `in_flight`."""
+def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -> list[bytes]:
+    """Return the chunks of a snapshot of all blocks up to `sequence`, the end of `in_flight`."""
     header = journal.format.header(SNAPSHOT_MAGIC, sequence)
     writer = BlockWriter(0)
     writer.begin(header_crc(header), file_cipher(journal.format.keyring, snapshot_label(sequence)))
@@ -45,7 +45,7 @@ def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -
     for key, value in journal.definitions.items():
         writer.define(key, newer.get(key, value))
     writer.end()
-    return b"".join([header, *writer.take()])
+    return [header, *writer.take()]
 
 
 def _encode_segments(writer: BlockWriter, segments: list[Segment]) -> None:

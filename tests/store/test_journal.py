@@ -325,7 +325,7 @@ def test_a_snapshot_contains_the_definitions_and_the_next_ids() -> None:
     batch = write(journal)
     assert batch.deletable_files == [1]
     assert batch.sync  # the snapshot covers this batch
-    recovered = recover_from_bytes(batch.snapshot, [])
+    recovered = recover_from_bytes(b"".join(batch.snapshot), [])
     assert recovered.definitions == {b"kept": b"1"}
     assert recovered.next_index == {5: 1}
     assert recovered.next_queue_id == 6
@@ -354,7 +354,7 @@ def test_a_queue_id_is_not_reused_after_its_files_are_deleted() -> None:
     write(journal)
     log.close()
     journal.undefine(b"queue 7")
-    assert recover_from_bytes(write(journal).snapshot, []).next_queue_id == 8
+    assert recover_from_bytes(b"".join(write(journal).snapshot), []).next_queue_id == 8
 
 
 def test_a_snapshot_is_written_only_to_delete_files_not_yet_covered() -> None:

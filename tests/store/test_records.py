@@ -69,6 +69,7 @@ records = st.one_of(
     st.tuples(st.just("redelivered"), numbers, st.lists(pairs, min_size=1, max_size=4)),
     st.tuples(st.just("deliveries"), numbers, st.lists(pairs, min_size=1, max_size=4)),
     st.tuples(st.just("define"), st.binary(max_size=50), st.binary(max_size=50)),
+    st.tuples(st.just("define"), st.binary(max_size=50), st.just(bytes(LARGE_BODY_BYTES))),
     st.tuples(st.just("undefine"), st.binary(max_size=50)),
     st.tuples(st.just("stopped")),
     st.tuples(st.just("next index"), numbers, numbers),
@@ -164,6 +165,12 @@ def test_a_large_body_is_not_copied() -> None:
     writer = new_writer()
     writer.message(Entry(message, 1, 0))
     assert any(chunk is message.body for chunk in writer.take())
+
+
+def test_a_large_definition_is_not_copied():
+    writer, value = new_writer(), bytes(LARGE_BODY_BYTES)
+    writer.define(b"key", value)
+    assert any(chunk is value for chunk in writer.take())
 
 
 def test_many_messages_fill_blocks_of_bounded_size() -> None:

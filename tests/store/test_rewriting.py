@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from amqbroker.message import IN_SEGMENT, PENDING, SETTLED, WRITTEN, Entry
 from amqbroker.store import rewriting
 from amqbroker.store.in_flight import InFlightBatch
@@ -48,6 +50,20 @@ def test_only_live_entries_in_older_journal_files_are_rewritten() -> None:
     assert [(each.entry.index, each.file, each.entry.file) for each in taken.rewritten_entries] == [
         (0, 1, 2)
     ]
+
+
+@pytest.mark.parametrize(("queue_count", "fits"), [(1, True), (2, False)])
+def test_one_batch_rewrites_fewer_entries_if_their_queues_alternate(queue_count, fits):
+    taken, writer = InFlightBatch(False, 0, 0, 0), BlockWriter(0)
+    writer.begin(0)
+    count = rewriting.REWRITE_BYTES // rewriting.QUEUE_CHANGE_BYTES + 1
+    entries = [entry(index, 1) for index in range(count)]
+    for each in entries:
+        each.queue_id += each.index % queue_count
+    found = {number: QueueLog(Journal(), number, 0, {1: count}) for number in (1, 2)}
+    rewriting.encode(writer, entries, found, 2, taken)
+    assert (len(taken.rewritten_entries) == count) is fits
+    assert len(taken.rewritten_entries) + len(entries) == count
 
 
 def test_one_batch_rewrites_at_most_four_mebibytes() -> None:

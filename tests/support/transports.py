@@ -163,7 +163,7 @@ class MemoryDisk:
             self.files[batch.file_number] = bytearray()
         self.files[batch.file_number] += b"".join(batch.chunks)
         if batch.snapshot is not None:
-            self.snapshot = batch.snapshot
+            self.snapshot = b"".join(batch.snapshot)
         for old in batch.deletable_files:
             del self.files[old]
         for name in batch.unlinks:
