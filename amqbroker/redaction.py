@@ -8,13 +8,14 @@ from typing import Final
 HIDDEN: Final = "***"
 SECRET_FIELDS: Final = ("password", "password_hash", "key_password", "secret")
 
-# Matches the password in a URL. The match extends to the last @, because passwords are not always
-# percent-encoded.
-_URL_PASSWORD: Final = re.compile(r"""(://[^\s:@/"']*:)[^\s"']*@""")
+# Matches a URL from its scheme to the colon before a password, and the rest of it. Requiring an @
+# here would make the search quadratic.
+_URL_LOGIN: Final = re.compile(r"""(://[^\s:@/"']*:)([^\s"']*)""")
 # Matches `"password": "..."` in JSON and `&password=...` in a URL. It does not match a setting's
 # path such as `cluster.secret: `, because the text after that is an error message.
 _NAMED_SECRET: Final = re.compile(
-    r"""(?:(?<!\.)|(?!\w+: ))((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
+    r"(?:(?<!\.)|(?!(?:password(?:_hash)?|secret): ))"
+    r"""((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
 # These match the same two passwords in a string that is a single AMQP URI. The end of the URI is
 # known, so the passwords may contain quotes and spaces.
@@ -46,4 +47,10 @@ def without_secrets(value: object) -> object:
 
 def text_without_secrets(text: str) -> str:
     """Redact the secrets in a string that may contain URLs or JSON."""
-    return _NAMED_SECRET.sub(rf"\1{HIDDEN}", _URL_PASSWORD.sub(rf"\1{HIDDEN}@", text))
+    return _NAMED_SECRET.sub(rf"\1{HIDDEN}", _URL_LOGIN.sub(_hide_url_password, text))
+
+
+def _hide_url_password(match: re.Match[str]) -> str:
+    # The password extends to the last @, because passwords are not always percent-encoded.
+    _, mark, host = match[2].rpartition("@")
+    return f"{match[1]}{HIDDEN}@{host}" if mark else match[0]

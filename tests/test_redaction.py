@@ -27,6 +27,13 @@ def test_passwords_in_uris_and_json_are_redacted(text: str, shown: str | None) -
     assert hidden == shown or (shown is None and "***" in hidden)
 
 
+@pytest.mark.parametrize("unit", ["a", "://:", ".password"])
+def test_a_very_long_word_is_redacted_in_one_pass(unit):
+    """A quadratic search would exceed the test's time limit by hours."""
+    word = unit * (2_000_000 // len(unit))
+    assert text_without_secrets(f"{word} password=s3cret") == f"{word} password=***"
+
+
 def test_redaction_preserves_the_structure_of_a_value() -> None:
     value = {"password": "a", "password_hash": None, "n": 1, "l": [{"u": "amqp://a:b@c"}, True]}
     assert without_secrets(value) == {
