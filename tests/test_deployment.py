@@ -10,6 +10,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pika
+import pytest
 import yaml
 from click.testing import CliRunner
 
@@ -17,6 +18,7 @@ from amqbroker import cli, testing
 from amqbroker.admin.commands import maintenance
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
+from tests.support.cluster.replicas import QUORUM
 from tests.support.documents import blocks
 from tests.support.polling import wait_until
 from tests.support.ports import free_port
@@ -113,6 +115,30 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
         nodes.stop(0)
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[1])) as connection:
             assert len(connection.channel().basic_get("orders")[2]) == 3_000_000
+
+
+@pytest.mark.parametrize("is_revived", [False, True])
+def test_a_drain_reports_that_it_could_not_hand_over_a_queue(monkeypatch, is_revived):
+    monkeypatch.setattr(maintenance, "HANDOVER_TIMEOUT_S", 15.0 if is_revived else 0.3)
+    with testing.cluster(2) as nodes, ThreadPoolExecutor(1) as pool:
+        leader, mirror = (str(settings["data_dir"]) for settings in nodes._settings)
+
+        def ask(node, command):
+            with ControlClient(Path(node), 15) as control:
+                return control.ask(command, {})
+
+        ask(mirror, "drain")
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
+            connection.channel().queue_declare("q", durable=True, arguments=QUORUM)
+        if is_revived:
+            drain = pool.submit(ask, leader, "drain")
+            wait_until(lambda: ask(leader, "status")["result"]["under_maintenance"], "it drains")
+            ask(leader, "revive")
+            assert drain.result()["error"]["text"] == "the drain was cancelled by revive"
+        else:
+            done = CliRunner().invoke(cli.main, ["ctl", "--data-dir", leader, "drain"])
+            assert done.exit_code == 0
+            assert "no other node could take over 1 of this node's replicated queues" in done.stderr
 
 
 def test_the_kubernetes_manifest_sets_zookeeper_credentials():

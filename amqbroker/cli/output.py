@@ -86,6 +86,12 @@ def _store_json(context: click.Context, _option: click.Parameter, value: bool) -
         context.meta[_FORMAT_KEY] = "json"
 
 
+def print_warnings(lines: object) -> None:
+    """Print a list of warnings on standard error."""
+    for line in lines if isinstance(lines, list) else []:
+        click.echo(f"amqbroker: {printable(str(line))}", err=True)
+
+
 def print_info(text: str) -> None:
     """Print an informational message, unless --quiet was given.
 

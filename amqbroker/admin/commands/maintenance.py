@@ -81,15 +81,28 @@ class MaintenanceCommands:
         await self.suspend_listeners()
         set_draining(self._runner, self._admin, is_draining=True)
         await self._wait_for_replicas()
-        if not self._admin.under_maintenance:
-            raise ManagementError(FAILED, "the drain was cancelled by revive")
+        self._check_not_revived()
         await _hand_over_leadership(self._runner, self._admin, HANDOVER_TIMEOUT_S)
+        self._check_not_revived()
         self._runner.administer(flush_all)
         broker = self._runner.node.broker
         open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
         self._runner.administer(lambda _: broker.cleanup.close_connections(open_ids, CLOSE_REASON))
         await wait_for_cleanup(self._runner)
-        return {"connections": len(open_ids)}
+        result: Result = {"connections": len(open_ids)}
+        gateway = broker.cluster
+        if isinstance(gateway, ClusterGateway) and (count := len(gateway.queue_leaders.queues)):
+            warning = (
+                f"no other node could take over {count} of this node's replicated queues: "
+                "`amqbroker ctl cluster_status` shows which nodes are down or draining"
+            )
+            logger.warning(warning)
+            result["warnings"] = [warning]
+        return result
+
+    def _check_not_revived(self) -> None:
+        if not self._admin.under_maintenance:
+            raise ManagementError(FAILED, "the drain was cancelled by revive")
 
     async def _wait_for_replicas(self) -> None:
         """Wait for lagging replicas on other nodes to catch up, so that they can take over."""
@@ -153,7 +166,7 @@ async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
     if not (is_impaired or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
         gateway.is_draining = True
         with anyio.move_on_after(STOP_HANDOVERS_S_MAX):
-            while _may_find_successor(gateway):
+            while gateway.is_draining and _may_find_successor(gateway):
                 try:
                     await _hand_over_leadership(runner, admin, SUCCESSOR_CHECK_S)
                 except ManagementError:
@@ -183,7 +196,7 @@ async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: 
             # before the next one. A node that has nothing to hand over needs no controller.
             with suppress(ManagementError):
                 await admin.commands.run("rebalance", {"only_draining": True})
-        while leaders.has_in_sync_mirrors():
+        while gateway.is_draining and leaders.has_in_sync_mirrors():
             if not has_progressed:
                 await admin.commands.run("rebalance", {"only_draining": True})
             await anyio.sleep(HANDOVER_POLL_S)

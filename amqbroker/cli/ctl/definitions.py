@@ -20,7 +20,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, standard_input
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost
-from amqbroker.cli.output import print_info, printable, wants_json
+from amqbroker.cli.output import print_info, print_warnings, printable, wants_json
 
 if TYPE_CHECKING:
     from amqbroker.management.definitions.rollback import Version
@@ -166,12 +166,6 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
     print_warnings(result.get("notes"))
     print_info(f"imported: {_format_counts(counts) or 'nothing new'}")
     print_warnings(result.get("losses"))
-
-
-def print_warnings(lines: object) -> None:
-    """Print a list of warnings on standard error."""
-    for line in lines if isinstance(lines, list) else []:
-        click.echo(f"amqbroker: {printable(str(line))}", err=True)
 
 
 def _format_counts(counts: dict[str, int]) -> str:

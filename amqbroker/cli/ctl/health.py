@@ -29,7 +29,7 @@ from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import LIST_COMMANDS
 from amqbroker.cli.failed_start import FailedStartDetector
 from amqbroker.cli.health import is_reachable, request_healthy
-from amqbroker.cli.output import Row, print_info, print_rows, wants_json
+from amqbroker.cli.output import Row, print_info, print_rows, print_warnings, wants_json
 from amqbroker.redaction import without_secrets
 
 # The default timeout when waiting for startup or shutdown.
@@ -168,8 +168,9 @@ def _maintenance_command(name: str, help_text: str, success: str) -> None:
 
     @ctl_command(name, help=help_text)
     def command() -> None:
-        request(name)
+        result = request(name)
         print_info(success)
+        print_warnings(result.get("warnings"))
 
 
 _maintenance_command(

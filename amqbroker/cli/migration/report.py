@@ -7,11 +7,10 @@ from typing import final
 
 from amqbroker.cli.client import EXIT_SOFTWARE
 from amqbroker.cli.common import fail, format_count
-from amqbroker.cli.ctl.definitions import print_warnings
 from amqbroker.cli.migration.plan import name_some
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey
-from amqbroker.cli.output import escape_controls, print_rows
+from amqbroker.cli.output import escape_controls, print_rows, print_warnings
 
 
 @final

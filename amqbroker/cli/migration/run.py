@@ -12,7 +12,6 @@ from typing import Final, final
 from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
-from amqbroker.cli.ctl.definitions import print_warnings
 from amqbroker.cli.migration.definitions import select_definitions, with_actual_queues
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
 from amqbroker.cli.migration.links import Links
@@ -25,7 +24,7 @@ from amqbroker.cli.migration.rabbitmq import RabbitMQ
 from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, PROBES, Record
 from amqbroker.cli.migration.report import Report
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
-from amqbroker.cli.output import is_quiet, print_rows
+from amqbroker.cli.output import is_quiet, print_rows, print_warnings
 
 POLL_S: Final = 0.25
 # Listing queues is expensive for a large broker, so the pause between two listings is this many
