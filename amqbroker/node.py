@@ -169,6 +169,9 @@ class Node:
     def client_received(self, connection_id: int, data: bytes, now: float) -> None:
         """Process bytes read from a connection."""
         self._broker.now = now
+        if self._gateway is not None:
+            # The process may have been frozen since the last turn.
+            self._update_cut_off()
         self._broker.clients[connection_id].receive(data)
 
     def client_input_ended(self, connection_id: int, now: float) -> bool:
@@ -415,6 +418,7 @@ class Node:
             self._wake_waiters()
         elif broker.turn.pending_watermarks.count > 0:
             broker.turn.pending_watermarks.advance()
+        self._update_cut_off()
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
         if self._link_definitions_version != broker.link_definitions_version:
@@ -424,14 +428,13 @@ class Node:
         if self.has_links:
             self.relay.run_turn()
             self.has_links = self.relay.is_active
-        if broker.deferred_publishers and not broker.must_publishers_wait():
+        if broker.deferred_publishers and not broker.must_defer_publishers():
             broker.deferred_jobs.extend(broker.deferred_publishers)
             broker.deferred_publishers = []
         if broker.deferred_jobs:
             self._run_deferred()
         if broker.dead_letters.has_work():
             broker.dead_letters.route_discarded()
-        broker.turn.is_cut_off = self._is_cut_off()
         if broker.turn.scheduled_queues and not (broker.turn.is_cut_off or self.holds_deliveries):
             self._serve_queues()
         broker.turn.work = 0
@@ -696,6 +699,9 @@ class Node:
         """Return whether the I/O layer must stop reading from this connection for now."""
         client = self._broker.clients.get(connection_id)
         return self._is_cut_off() or (client is not None and client.must_pause())
+
+    def _update_cut_off(self) -> None:
+        self._broker.turn.is_cut_off = self._is_cut_off()
 
     def _is_cut_off(self) -> bool:
         """Return whether this node is cut off from the cluster. Its clients must then wait, because

@@ -106,6 +106,9 @@ class Cluster:
         self._messages_sent_at = 0.0
         self._is_flush_requested = False
         self._has_unprocessed_packets = False
+        # The peers that have reconnected while this node was cut off, and whose first packet has
+        # not been processed. Its register may show that this node has been removed.
+        self.peers_with_unread_news: set[str] = set()
         # Whether the last turn had no budget left for the unprocessed packets.
         self._has_skipped_packets = False
 
@@ -232,6 +235,7 @@ class Cluster:
         if connection is None:
             return
         connection.is_socket_full = True
+        self.peers_with_unread_news.discard(member_id)
         self.nodes.lost_connections.append(connection)
         self.election.connection_lost(member_id)
         self.commits.connection_lost(member_id)
@@ -263,6 +267,8 @@ class Cluster:
             self.connection_closed(member_id, now)
             return
         connection.last_received_at = now
+        if not connection.handshake_done and self.election.is_cut_off(now):
+            self.peers_with_unread_news.add(member_id)
         if member_id not in self._refusal_reasons:
             # Ignore traffic from a refused member for failure detection, so that the member times
             # out and is removed.
@@ -345,6 +351,8 @@ class Cluster:
             if not is_done:
                 self._postpone_rest(connection, packet, index)
                 return
+        if self.peers_with_unread_news:
+            self.peers_with_unread_news.discard(connection.id)
         # Process acknowledgements last. A single packet can both acknowledge changes and report
         # that the mirror ignored them, and the report must be handled first.
         connection.record_acks(packet)

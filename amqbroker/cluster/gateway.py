@@ -208,7 +208,9 @@ class ClusterGateway(ClusterApi):
 
     def is_cut_off(self) -> bool:
         """Return whether clients must wait because this node's definitions may be out of date."""
-        return not self.nodes.is_ready or self.nodes.election.is_cut_off(self._broker.now)
+        if not self.nodes.is_ready or self.cluster.peers_with_unread_news:
+            return True
+        return self.nodes.election.is_cut_off(self._broker.now)
 
     def only_mirrors(self) -> bool:
         """Return whether this node has no clients, and leads neither the cluster nor a replicated

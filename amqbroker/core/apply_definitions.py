@@ -61,7 +61,7 @@ def apply_definition(
     if value is not None and reader.kind != definitions.BINDING_KIND:
         table = dict(decode_table(value, 0))
     if reader.kind == definitions.USER_KIND:
-        _apply_user(broker, reader.name(), table)
+        _apply_user(broker, reader.name(), table, from_snapshot)
     elif reader.kind == definitions.VHOST_KIND:
         name = reader.name()
         if table is not None and _keep_intents(broker, name, table):
@@ -116,7 +116,7 @@ def _apply_parameter(vhost: VirtualHost, key: tuple[str, str], table: Table | No
     return new is not old
 
 
-def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
+def _apply_user(broker: Broker, name: str, table: Table | None, from_snapshot: bool) -> None:
     """Create, update or delete a user. Updates are in place, because connections hold the
     `User`.
     """
@@ -125,6 +125,10 @@ def _apply_user(broker: Broker, name: str, table: Table | None) -> None:
         uninstall_user(broker, name, "is deleted")
         return
     decoded: User = read_user(broker, name, table)
+    if user is not None and from_snapshot and user.password_hash != decoded.password_hash:
+        # A snapshot does not show whether the user has been deleted and created again.
+        uninstall_user(broker, name, "may have been replaced")
+        user = None
     if user is None:
         install_user(broker, decoded)
     else:

@@ -286,6 +286,10 @@ class Broker:
             return False
         return self.is_disk_behind() or self.turn.discarded_count > NODE_UNROUTED_MAX
 
+    def must_defer_publishers(self) -> bool:
+        """Return whether the jobs in `deferred_publishers` must keep waiting."""
+        return self.turn.is_cut_off or self.must_publishers_wait()
+
     def create_queue(
         self,
         vhost: VirtualHost,

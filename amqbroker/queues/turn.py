@@ -102,8 +102,8 @@ class Turn:
         self.free_queue = free_queue if free_queue is not None else _leave_to_collector
         # The monotonic time of the last input, in seconds.
         self.now = 0.0
-        # Whether this node is cut off from the cluster. Deliveries are then suspended, because
-        # other nodes may have taken over its queues.
+        # Whether this node is cut off from the cluster. Deliveries and publishes then wait, because
+        # other nodes may have taken over its queues or changed the bindings.
         self.is_cut_off = False
         self.scheduled_queues: list[Queue] = []
         # A counter that increases whenever a queue delivers, used to serve queues fairly.

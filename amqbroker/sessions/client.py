@@ -311,8 +311,8 @@ class Client(TimerTarget):
         """Execute commands in order until the turn's work budget is used up.
 
         Execution also stops while a password or a permission is being checked, and at a publish
-        during an alarm. Unexecuted commands are put at the front of the pending list, because they
-        were received before the commands that are already in the list.
+        during an alarm or on a node that is cut off. Unexecuted commands are put at the front of
+        the pending list, because they were received before the commands that are already in it.
         """
         turn = self.broker.turn
         work_max = turn.work if self.awaits_peer() else turn.connection_work_limit()
@@ -400,6 +400,8 @@ class Client(TimerTarget):
                     if not self.broker.journal.broken:
                         raise TurnExhausted
                 self.has_published = True
+                if self.broker.turn.is_cut_off and not self.proxy_for:
+                    raise TurnExhausted
                 if self.broker.has_publish_limits and self._is_over_limit(command):
                     ensure_read_ahead(self)
                     raise TurnExhausted

@@ -87,7 +87,7 @@ class PendingCommands(Work):
             return
         broker = client.broker
         must_wait = (
-            client.has_published and not client.is_closing() and broker.must_publishers_wait()
+            client.has_published and not client.is_closing() and broker.must_defer_publishers()
         )
         # Do not wait for the disk while an atomic commit has suspended journal writes. That commit
         # may be among the pending commands, so waiting could deadlock.

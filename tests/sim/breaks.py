@@ -14,6 +14,7 @@ from amqbroker.cluster.replication import leader, mirror, placement, publish_num
 from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
 from amqbroker.core import dead_lettering, pending_letters
+from amqbroker.node import Node
 from amqbroker.queues import deduplication, groups, limits, rate_limits, replica
 from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
@@ -167,6 +168,16 @@ def _stale_stream(patch):
 
     patch(mirror.MirroredQueues, "note_pending_term", lambda self, queue_id, term: None)
     patch(mirror.MirroredQueues, "_follow", follow_anybody)
+
+
+def _publish_when_cut_off(patch):
+    """A node that has been frozen routes publishes by its outdated definitions."""
+
+    def receive(self, connection_id, data, now):
+        self.broker.now = now
+        self.broker.clients[connection_id].receive(data)
+
+    patch(Node, "client_received", receive)
 
 
 def _index_reuse(patch):
@@ -518,6 +529,7 @@ BREAKS = {
     "forget-closed-queues": _forget_closed_queues,
     "auto-delete-in-snapshot": _auto_delete_in_snapshot,
     "forget-recent-origins": _forget_recent_origins,
+    "publish-when-cut-off": _publish_when_cut_off,
     "fan-out-confirms-early": _fan_out_confirms_early,
     "fan-out-settles-early": _fan_out_settles_early,
     **UNIQUE_BREAKS,
@@ -535,6 +547,7 @@ PARTS = {
     "return-unmarked": "administrators",
     "promise-uncommitted": "frozen",
     "lose-a-turn": "frozen",
+    "publish-when-cut-off": "frozen",
     "forget-settings": "changed-queues",
     "expire-anywhere": "changed-queues",
     "keep-ids": "republishing",

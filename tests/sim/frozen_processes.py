@@ -1,7 +1,8 @@
 """A node freezes until the cluster has removed it, while its clients keep sending.
 
 On resuming, it reads the buffered client data and the closure of its peer connections in a single
-turn. It may be killed before it learns about the new leaders of its queues.
+turn. It may be killed before it learns about the new leaders of its queues. With half of
+the seeds, a client also publishes to a queue that has been declared during the freeze.
 """
 
 from pamqp.commands import Basic, Channel, Confirm, Queue
@@ -36,7 +37,7 @@ class Client:
             part.run.published[body] = queue
             self.waiting[number] = body
             self.peer.channel(PUBLISHES).publish(body, key=queue, properties=PERSISTENT)
-        doomed = max(part.declared - part.doomed, default="")
+        doomed = max(part.declared - part.doomed - part.kept, default="")
         part.doomed.add(doomed)
         self.ask_for_queues(f"declared-{part.count}", doomed)
 
@@ -48,6 +49,14 @@ class Client:
         self.peer.send(DECLARES, frame)
         if deleted:
             self.peer.send(DELETES, Queue.Delete(queue=deleted))
+
+    def publish_to_declared(self, other):
+        """Publish to the queue that another client has declared, if it has got its reply."""
+        other.hear()
+        if other.declared in self.part.declared:
+            body = self.waiting[1] = f"frozen late {other.declared}".encode()
+            self.part.late_publishes[body] = other.declared
+            self.peer.channel(PUBLISHES).publish(body, key=other.declared, properties=PERSISTENT)
 
     def hear(self):
         """Record the confirms and replies that have arrived."""
@@ -62,7 +71,7 @@ class Client:
                     if number == item.delivery_tag or item.multiple:
                         body = self.waiting.pop(number)
                         if isinstance(item, Basic.Ack):
-                            self.part.run.confirmed.add(body)
+                            self.part.record_confirm(body)
 
 
 class FrozenProcesses(Part):
@@ -75,6 +84,17 @@ class FrozenProcesses(Part):
         # The queues with an acknowledged declaration, an acknowledged deletion, and a requested
         # deletion.
         self.declared, self.deleted, self.doomed = set(), set(), set()
+        self.has_late_publishes = run.seed % 4 in (1, 2)
+        # The queue of each message that was sent to a frozen node which did not know that queue.
+        self.late_publishes, self.late_confirms = {}, []
+        # The queues that no client may delete.
+        self.kept = set()
+
+    def record_confirm(self, body):
+        if body in self.late_publishes:
+            self.late_confirms.append(body)
+        else:
+            self.run.confirmed.add(body)
 
     def clients(self):
         return [self]
@@ -102,6 +122,10 @@ class FrozenProcesses(Part):
         own, twin = Client(self, node), Client(self, node)
         other = Client(self, self.random.choice(cluster.up()))
         self.asking += [own, twin, other]
+        if self.has_late_publishes:
+            late = Client(self, node)
+            declarer = Client(self, next((each for each in cluster.up() if each is not node), node))
+            self.asking += [late, declarer]
         cluster.advance(1.0)
         cluster.is_busy = True
         if self.random.random() < 0.5:
@@ -110,20 +134,27 @@ class FrozenProcesses(Part):
                 cluster.step()
         cluster.is_busy = False
         cluster.hung = {node.name}
+        if self.has_late_publishes:
+            declarer.ask_for_queues(f"late-{self.count}", "")
+            self.kept.add(declarer.declared)
         cluster.advance(self.random.choice((1.0, 4.0, 11.0)))
         cluster.is_busy, cluster.is_well = True, False
+        if self.has_late_publishes:
+            late.publish_to_declared(declarer)
         own.ask()
         # These requests repeat the first client's, so they change nothing.
         twin.ask_for_queues(own.declared, own.deleted)
-        cluster.wake()
+        cluster.wake(at_once=self.has_late_publishes)
         if self.random.random() < 0.5:
             cluster.cuts = {frozenset((node.name, each)) for each in cluster.nodes}
 
     def check(self, channel):
-        """Check that every acknowledged declaration and deletion is still in effect."""
+        """Check that every acknowledged declaration, deletion and late publish is in effect."""
         if any(part.loses for part in self.run.parts):
             return
         for name in sorted(self.declared - self.doomed):
             assert channel.queue_exists(name), f"{name} was declared, and is gone"
         for name in sorted(self.deleted):
             assert not channel.queue_exists(name), f"{name} was deleted, and is there"
+        for body in self.late_confirms:
+            assert body in channel.get_bodies(self.late_publishes[body]), f"{body} is lost"

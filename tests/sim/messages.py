@@ -333,6 +333,7 @@ class Run:
         has_graves=False,
         parts=(),
     ):
+        self.seed = seed
         self.cluster = SlowCluster(seed, "abcd"[: 2 + seed % 3])
         self.published, self.confirmed, self.acked, self.seen = {}, set(), set(), set()
         # Whether q0 dead-letters to q1, and how often each message was rejected.

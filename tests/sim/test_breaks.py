@@ -35,6 +35,7 @@ SEEDS = {
     "return-unmarked": 347,
     "promise-uncommitted": 356,
     "lose-a-turn": 355,
+    "publish-when-cut-off": 1,
     "forget-settings": 319,
     "expire-anywhere": 306,
     "hand-over-early": 59,

@@ -264,11 +264,17 @@ class NodeBroker(Broker):
         while self._turn():
             pass
 
-    def hear_clients(self) -> bool:
-        """Pass pending client input to the node, and return whether there was any."""
+    def hear_clients(self, *, at_once=False) -> bool:
+        """Pass pending client input to the node, and return whether there was any.
+
+        With `at_once`, one client's input pauses no other, as in one iteration of an event loop.
+        """
         busy = False
+        ready = [each for each in self._connections if at_once and not self.node.must_pause(each)]
         for connection_id, transport in list(self._connections.items()):
-            if transport.unread and not self.node.must_pause(connection_id):
+            if not transport.unread:
+                continue
+            if connection_id in ready or not self.node.must_pause(connection_id):
                 data, transport.unread = transport.unread, b""
                 self.node.client_received(connection_id, data, self.now)
                 busy = True

@@ -241,18 +241,18 @@ class MemoryCluster(Broker):
         finally:
             self.is_busy = False
 
-    def wake(self):
+    def wake(self, *, at_once=False):
         """Resume the paused nodes.
 
         Each node reads its clients' input and the register before it notices any closed peer
-        connections.
+        connections. `at_once` is passed to `hear_clients`.
         """
         hung, self.hung = self.hung, set()
         for name in sorted(hung):
             node = self.nodes[name]
             if node.is_up:
                 node.now = self.now
-                node.hear_clients()
+                node.hear_clients(at_once=at_once)
                 self._ask_register(node.node.cluster)
 
     def turn(self):
