@@ -545,8 +545,6 @@ PARTS = {
     "push-out-early": "small-disks",
     "confirm-few-copies": "administrators",
     "return-unmarked": "administrators",
-    "promise-uncommitted": "frozen",
-    "lose-a-turn": "frozen",
     "publish-when-cut-off": "frozen",
     "forget-settings": "changed-queues",
     "expire-anywhere": "changed-queues",

@@ -228,6 +228,41 @@ def a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight(_seed=0):
     assert ch.get_bodies("q") == [b"1"], "duplicated"
 
 
+def has_received(ch, kind):
+    return any(isinstance(item, kind) for _, item in ch.peer.waiting())
+
+
+def a_leader_loses_its_mirror_in_the_turn_of_a_publish(_seed=0):
+    """Leader `b` reads a publish, and notices in the same turn that it is cut off."""
+    cluster = mirrored("bc")
+    ch = channel(cluster, "b")
+    ch.confirm()
+    cluster.is_busy = True
+    publish(ch, b"1")
+    cluster.nodes["b"].hear_clients()
+    cluster.cuts = {frozenset("ab"), frozenset("bc"), frozenset("bd")}
+    cluster.is_busy = False
+    cluster.advance(0.5)
+    is_confirmed = has_received(ch, commands.Basic.Ack)
+    cluster.nodes["b"].stop()
+    cluster.advance(10.0)
+    found = channel(cluster, "a").get_bodies("q")
+    assert found == [b"1"] or not is_confirmed, "confirmed and lost"
+
+
+def a_deposed_controller_reads_a_declaration(_seed=0):
+    """Controller `a` resumes after a freeze, and reads a declaration before the register."""
+    cluster = MemoryCluster()
+    ch = channel(cluster, "a")
+    cluster.hung = {"a"}
+    cluster.advance(6.0)
+    ch.peer.send(ch.number, commands.Queue.Declare(queue="q", durable=True))
+    cluster.wake()
+    cluster.advance(6.0)
+    is_declared = has_received(ch, commands.Queue.DeclareOk)
+    assert channel(cluster, "b").queue_exists("q") or not is_declared, "declared and gone"
+
+
 # Each break (breaks.py), with the scripted run that detects it.
 SCRIPTED = {
     "leader-counts-late": a_leader_dies_before_it_learns_the_in_sync_set,
@@ -239,4 +274,6 @@ SCRIPTED = {
     "plan-outlives": a_queue_is_deleted_during_a_leader_change,
     "take-gaps": a_new_leader_starts_between_two_publishes,
     "forget-recent-origins": a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight,
+    "lose-a-turn": a_leader_loses_its_mirror_in_the_turn_of_a_publish,
+    "promise-uncommitted": a_deposed_controller_reads_a_declaration,
 }

@@ -5,7 +5,6 @@ import pytest
 from tests.sim import mixed
 
 
-# Each of these seeds once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
 def test_a_resumed_node_confirms_only_data_that_other_nodes_have(seed):
     mixed.play("frozen", seed)
