@@ -65,7 +65,8 @@ def _end_round(broker: Broker, excess: i64, can_write: bool) -> None:
     if excess > 0:
         held = LazyHeldIndexes(broker, broker.holders())
         is_unfinished = broker.memory.page_out_heads(broker.all_lines(), excess, held, can_write)
-    broker.memory.end_paging_round(is_unfinished)
+    queue_count = sum([len(vhost.queues) for vhost in broker.vhosts.values()])
+    broker.memory.end_paging_round(is_unfinished, queue_count)
 
 
 def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:

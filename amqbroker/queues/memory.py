@@ -73,6 +73,9 @@ HEADROOM_DIVISOR: Final = 4
 # If nothing can be paged out, the next attempt waits until usage has grown by 1/128 of the memory
 # limit.
 PAGING_RETRY_DIVISOR: Final = 128
+# A round of paging visits every queue. The next one therefore also waits for this much growth per
+# full hundred of queues.
+PAGING_RETRY_BYTES_PER_100_QUEUES: Final = 25 * 1024
 # The maximum size of a segment read.
 READ_BYTES: Final = 256 * 1024
 # A line starts its next read when its buffered messages fall below this size.
@@ -312,15 +315,17 @@ class Memory:
             total += freed
         return False
 
-    def end_paging_round(self, is_unfinished: bool = False) -> None:
+    def end_paging_round(self, is_unfinished: bool = False, queue_count: i64 = 0) -> None:
         """End a round of paging. If the round found nothing to page out, postpone the next round
         until memory usage has grown.
         """
         resident = self._resident_bytes()
         is_paging = is_unfinished or bool(self.spilling_lines) or self.is_evicting_unacked
-        self._retry_above_bytes = (
-            0 if is_paging else resident + self.bytes_max // PAGING_RETRY_DIVISOR
+        growth = max(
+            self.bytes_max // PAGING_RETRY_DIVISOR,
+            queue_count // 100 * PAGING_RETRY_BYTES_PER_100_QUEUES,
         )
+        self._retry_above_bytes = 0 if is_paging else resident + growth
 
     def write_spills(self) -> None:
         """Page out the tails that `spill` scheduled, as far as the next journal batch's budget

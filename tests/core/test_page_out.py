@@ -423,6 +423,20 @@ def test_the_search_for_unacked_messages_stops_after_a_few_batches(node, ch, mon
     assert memory.evicted_unacked_count == COUNT
 
 
+@needs_interpreted
+def test_paging_rounds_that_find_nothing_are_rare_with_many_queues(node, ch):
+    names = [str(number) for number in range(300)]
+    for name in names:
+        ch.declare_queue(name)
+        ch.consume(name)
+    node.broker.memory.bytes_max = 0
+    with patch("amqbroker.node.reduce_memory", side_effect=reduce_memory) as rounds:
+        for name in names:
+            ch.publish(BODY, key=name)
+            ch.expect_delivery()
+    assert 0 < rounds.call_count < 10
+
+
 def hold_in_many_queues(ch, queue_count, body):
     """Give a consumer 100 messages from each of several queues."""
     for name in map(str, range(queue_count)):
