@@ -8,8 +8,8 @@ from typing import Final
 HIDDEN: Final = "***"
 SECRET_FIELDS: Final = ("password", "password_hash", "key_password", "secret")
 
-# Matches a URL from its scheme to the colon before a password, and the rest of it. Requiring an @
-# here would make the search quadratic.
+# Matches `://user:` and the remainder of a URL. `_hide_url_password` looks for the @, because
+# requiring it in the pattern would cause quadratic backtracking.
 _URL_LOGIN: Final = re.compile(r"""(://[^\s:@/"']*:)([^\s"']*)""")
 # Matches `"password": "..."` in JSON and `&password=...` in a URL. It does not match a setting's
 # path such as `cluster.secret: `, because the text after that is an error message.

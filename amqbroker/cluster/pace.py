@@ -79,7 +79,7 @@ class Pace:
         self.postpone()
 
     def request_rest(self) -> None:
-        """Account for work that cannot be divided and is far above the budget."""
+        """Exhaust the budget, so that a rest follows this turn."""
         self.spend(REST_THRESHOLD_FACTOR * self.steps_per_turn)
         self.postpone()
 

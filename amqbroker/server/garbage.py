@@ -31,7 +31,7 @@ SURVIVORS_MAX: Final = 10_000
 BUSY_S_PER_COLLECTION: Final = 0.04
 SLOW_COLLECTION_S: Final = 0.002
 # A young object of this size, such as a list of 65,536 entries, is frozen without a collection. It
-# may be growing so fast that the next collection would come too late.
+# could grow to a million entries before the next collection, which would traverse them all.
 LARGE_OBJECT_BYTES: Final = 512 * 1024
 # The minimum interval after a collection that froze nothing, as a multiple of its duration. This
 # limits the cost of examining the same survivors repeatedly.
@@ -75,8 +75,9 @@ class Collector:
         gc.callbacks.append(freeze_survivors)
 
     def limit_young_objects(self, busy_s: float) -> bool:
-        """Collect if the youngest generation has grown unnoticed, or a collection is due. Freeze
-        instead if it has a large object.
+        """Run a collection if one is due or there are too many young objects.
+
+        If a young object is large, freeze all objects instead.
 
         `busy_s` is the event loop's total busy time. Return whether to call again after
         `COUNT_INTERVAL_S`.
@@ -135,7 +136,7 @@ class Collector:
 
 
 def count_unfrozen_objects() -> int:
-    """Return the number of objects in all generations.
+    """Return the number of tracked objects that are not frozen.
 
     A thread fails if a list refers to the tuple that it is building. No bytecode may therefore run
     while the list of objects exists, because the interpreter could switch threads there.
@@ -146,7 +147,8 @@ def count_unfrozen_objects() -> int:
 def young_object_sizes() -> list[int]:
     """Return the size of each object in the youngest generation.
 
-    As in `count_unfrozen_objects`, no bytecode may run, and so no collection with its callbacks.
+    The collector is disabled meanwhile, because its callbacks run bytecode. See
+    `count_unfrozen_objects` for why that is unsafe.
     """
     gc.disable()
     try:

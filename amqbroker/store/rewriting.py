@@ -13,7 +13,7 @@ from amqbroker.store.records import BlockWriter
 
 # Approximate limit on the bytes that compaction rewrites in one normal batch.
 REWRITE_BYTES: Final = 4 * 1024 * 1024
-# An entry of another queue than the previous one takes as long to rewrite as this many bytes.
+# The cost, in bytes, that is charged whenever consecutive entries belong to different queues.
 QUEUE_CHANGE_BYTES: Final = 2048
 # Limit on the bytes rewritten in one batch while the disk is full.
 RELIEF_BYTES: Final = 256 * 1024

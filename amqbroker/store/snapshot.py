@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 def encode_snapshot(journal: Journal, sequence: i64, in_flight: InFlightBatch) -> list[bytes]:
-    """Return the chunks of a snapshot of all blocks up to `sequence`, the end of `in_flight`."""
+    """Encode a snapshot that covers all journal blocks up to `sequence`, the end of `in_flight`.
+
+    Return it as a list of chunks, which the writer joins.
+    """
     header = journal.format.header(SNAPSHOT_MAGIC, sequence)
     writer = BlockWriter(0)
     writer.begin(header_crc(header), file_cipher(journal.format.keyring, snapshot_label(sequence)))
