@@ -15,7 +15,14 @@ from tests.support.messages import PERSISTENT
 
 def restore(cluster, lost="abc", backed_up="abc", renewing="d"):
     """Lose all disks, start `d`, `e` and `f` from backups, and restore the register."""
-    disks = [copy.deepcopy(cluster.nodes[name]._disk) for name in backed_up]
+    restore_from(cluster, [backup(cluster, name) for name in backed_up], lost, renewing)
+
+
+def backup(cluster, node):
+    return copy.deepcopy(cluster.nodes[node]._disk)
+
+
+def restore_from(cluster, disks, lost="abc", renewing="d"):
     for node in lost:
         cluster.nodes[node].stop()
     cluster.register = None
@@ -49,6 +56,19 @@ def test_a_cluster_that_is_restored_from_backups_has_all_queues_and_messages(ren
     for name in ("mirrored", "on-b", "on-c"):
         assert ch.get_bodies(name) == [b"m"], name
     assert in_sync(cluster, "d", "mirrored") == "def"
+
+
+@pytest.mark.parametrize("newer_data", ["messages", "queues"])
+@pytest.mark.parametrize(("renewing", "setting_aside"), [("d", "ef"), ("e", "f"), ("f", "")])
+def test_restored_nodes_set_aside_what_the_renewing_node_lacks(newer_data, renewing, setting_aside):
+    cluster = MemoryCluster(front="a")
+    disks = []
+    for node in "abc":
+        published(cluster, "a", "q" if newer_data == "messages" else f"before-{node}", **QUORUM)
+        disks.append(backup(cluster, node))
+    restore_from(cluster, disks, renewing=renewing)
+    assert set(cluster.register.members) == set("def")
+    assert [node for node in "def" if cluster.nodes[node].set_aside_reasons] == list(setting_aside)
 
 
 def test_restoring_one_backup_loses_only_other_nodes_unreplicated_queues():

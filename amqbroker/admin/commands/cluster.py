@@ -215,7 +215,8 @@ class ClusterCommands:
         if not self._coordination.renew():
             raise ManagementError(
                 "refused",
-                "there is nothing to renew: this node considers the coordinator's data valid",
+                "there is nothing to renew: this node considers the coordinator's data valid. To "
+                "restore a whole cluster from backups, first delete its data in ZooKeeper",
             )
         self._runner.end_turn()
         return {}

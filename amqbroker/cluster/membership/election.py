@@ -24,7 +24,6 @@ from typing import Final, final
 from amqbroker.cluster.membership.in_sync import InSyncSet
 from amqbroker.cluster.membership.register import (
     RESTORE_EPOCH_SKIP,
-    TAKEOVER_EPOCH_SKIP,
     Member,
     Register,
 )
@@ -371,9 +370,12 @@ class Election:
             self.own_member.id, self.own_member.with_number(register.next_member_number)
         )
         proposal = register.next(members, self.own_member.id, self.incarnation)
-        proposal.skip_epochs(TAKEOVER_EPOCH_SKIP if self.is_cut_off(now) else RESTORE_EPOCH_SKIP)
+        if self.is_cut_off(now):
+            proposal.force_recovery(self.witnesses.own_version)
+        else:
+            proposal.skip_epochs(RESTORE_EPOCH_SKIP)
+            proposal.last_left = []
         proposal.version = 1
-        proposal.last_left = []
         self.last_verdict, self.knows_all_offsets = ELECT, False
         if is_from_backup:
             proposal.absent_members = {

@@ -85,7 +85,7 @@ class Replacements:
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
         replicas = _unique([by_lost_node.get(node, node) for node in placement.replicas])
         leader = by_lost_node.get(placement.leader, placement.leader)
-        return Placement(
+        updated = Placement(
             placement.version + 1,
             placement.term,
             leader,
@@ -96,6 +96,8 @@ class Replacements:
             placement.peak_in_sync,
             offsets,
         )
+        updated.recoveries = placement.recoveries
+        return updated
 
 
 def has_replica(nodes: Nodes, placement: Placement) -> bool:
