@@ -28,7 +28,7 @@ BINDING_BYTES: Final = 900
 ROUTE_BYTES: Final = 400
 # The memory that a channel uses to track one unacknowledged delivery, excluding the message.
 UNACKED_BYTES: Final = 10
-CONNECTIONS_PER_STEP: Final = 2048
+CONNECTIONS_PER_STEP: Final = 512
 
 
 @final

@@ -12,6 +12,7 @@ from amqbroker.history.rows import ZERO_LEVEL, Level, Numbers, RowBuffer, key_of
 from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, samples
 from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.queue_map import QueueMap, QueueSet
 from amqbroker.queues.states import oldest_ready_s
 from amqbroker.traffic import History
 
@@ -36,7 +37,7 @@ class ChartRecorder:
         self._broker = broker
         self.totals = RowBuffer(source, start_s)
         self.queues = RowBuffer(source, start_s)
-        self._active: dict[Queue, None] = {}
+        self._active: QueueSet = QueueMap()
         # The numbers of each queue at the last reading, if the queue has ever been used.
         self._readings: dict[Queue, Numbers] = {}
         # The ready and unacknowledged messages, and the counts at the last reading, by vhost.
@@ -59,7 +60,7 @@ class ChartRecorder:
                         self._forget(queue)
                     yield None
             yield None
-        active, self._active = self._active, {}
+        active, self._active = self._active, QueueMap()
         for queue in chain(active, self._broker.turn.census.queues_to_sample()):
             if not (queue.deleted or queue.is_delay_queue):
                 self._read_queue(queue, now_s)

@@ -71,7 +71,7 @@ class Findings:
                 if node not in placement.in_sync:
                     watched.file(queue, vhost, kinds.BEHIND, node, 0)
         if depends_on_time(queue, problems):
-            watched.pending[queue] = None
+            watched.pending.put(queue, None)
 
     def _problems_of(self, queue: Queue) -> list[Problem]:
         problems = problems_of(self._broker, queue)

@@ -29,6 +29,7 @@ from amqbroker.queues.figures import (
     remote_figures_of,
 )
 from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.queue_map import QueueMap, QueueSet
 from amqbroker.queues.state_names import READY, STATES
 from amqbroker.queues.states import has_only_ready_messages, oldest_arrival
 from amqbroker.queues.watch_lists import WatchLists
@@ -69,31 +70,31 @@ NO_SHARE: Final = Share([], [])
 class Census:
     """The totals of a node's queues, and the sets of queues that monitoring needs.
 
-    The sets are dicts, for a deterministic order. They contain no deleted queues. `non_empty`,
-    `consumed` and `active` contain only queues that this node serves, and no internal delay queues.
+    The sets contain no deleted queues. `non_empty`, `consumed` and `active` contain only queues
+    that this node serves, and no internal delay queues.
     """
 
     def __init__(self) -> None:
         # The changed queues, with the share that they still have in the totals.
-        self._changed: dict[Queue, Share] = {}
+        self._changed: QueueMap[Share] = QueueMap()
         # The counted queues that need another statistics sample.
-        self._unsampled: dict[Queue, None] = {}
+        self._unsampled: QueueSet = QueueMap()
         # The totals by virtual host and leader.
         self._totals: dict[QueueHost, dict[str, list[int]]] = {}
         self._latest_share = NO_SHARE
         # For each state, the arrival time of each queue's oldest message in that state.
-        self._arrivals: dict[str, dict[Queue, float]] = {state: {} for state in STATES}
+        self._arrivals: dict[str, QueueMap[float]] = {state: QueueMap() for state in STATES}
         # The queues that had messages in any state, and consumers, when they were last counted.
-        self.non_empty: dict[Queue, None] = {}
-        self.consumed: dict[Queue, None] = {}
+        self.non_empty: QueueSet = QueueMap()
+        self.consumed: QueueSet = QueueMap()
         # The queues whose latest statistics sample differs from the one before.
-        self.active: dict[Queue, None] = {}
+        self.active: QueueSet = QueueMap()
         self.watch_lists = WatchLists()
         self.categories = Categories()
         # The remaining attributes are always up to date.
-        self.with_several_lines: dict[Queue, None] = {}
-        self.streams: dict[Queue, None] = {}
-        self.deduplicating: dict[Queue, None] = {}
+        self.with_several_lines: QueueSet = QueueMap()
+        self.streams: QueueSet = QueueMap()
+        self.deduplicating: QueueSet = QueueMap()
         # The memory of all queues, excluding their messages.
         self.queue_bytes: i64 = 0
 
@@ -105,28 +106,28 @@ class Census:
     def add(self, queue: Queue) -> None:
         """Include a queue that has been added to its virtual host."""
         assert not self._includes(queue), queue.name
-        self._changed[queue] = NO_SHARE
+        self._changed.put(queue, NO_SHARE)
         self.queue_bytes += line_bytes(queue) * len(queue.lines())
         if queue.stream is not None:
-            self.streams[queue] = None
+            self.streams.put(queue, None)
         if len(queue.lines()) > 1:
-            self.with_several_lines[queue] = None
+            self.with_several_lines.put(queue, None)
         self.rules_changed(queue)
 
     def remove(self, queue: Queue) -> None:
         """Forget a deleted queue."""
-        if not self._includes(queue):
-            return
         self.touch(queue)
-        share = self._changed.pop(queue)
+        share = self._changed.get(queue)
+        if share is None:
+            return
         share.add_to_totals(-1)
         self.categories.remove(queue, share.category)
         self.watch_lists.forget(queue)
         self.queue_bytes -= line_bytes(queue) * len(queue.lines())
-        self.with_several_lines.pop(queue, None)
+        self.with_several_lines.discard(queue)
         self._forget_messages(queue)
-        for each in (self._unsampled, self.consumed, self.active, self.streams, self.deduplicating):
-            each.pop(queue, None)
+        for each in (self._changed, self.consumed, self.active, self.streams, self.deduplicating):
+            each.discard(queue)
 
     def forget_vhosts_except(self, vhosts: list[QueueHost]) -> None:
         """Drop the totals of deleted virtual hosts."""
@@ -136,7 +137,7 @@ class Census:
         """Account for the memory of a new line."""
         if self._includes(queue):
             self.queue_bytes += line_bytes(queue)
-            self.with_several_lines[queue] = None
+            self.with_several_lines.put(queue, None)
             self.touch(queue)
 
     def rules_changed(self, queue: Queue) -> None:
@@ -150,7 +151,8 @@ class Census:
         share = queue.share
         if share is not None:
             queue.share = None
-            self._changed[queue] = share
+            self._unsampled.discard(queue)
+            self._changed.put(queue, share)
 
     # Counting.
 
@@ -168,11 +170,11 @@ class Census:
             before.add_to_totals(-1)
             share.add_to_totals(1)
         if queue.is_scheduled or queue.stream is not None or not has_only_ready_messages(queue):
-            self._changed[queue] = share
+            self._changed.put(queue, share)
         else:
-            del self._changed[queue]
+            self._changed.discard(queue)
             queue.share = share
-            self._unsampled[queue] = None
+            self._unsampled.put(queue, None)
 
     def _count(self, queue: Queue, before: Share) -> Share:
         """Return the queue's current share, and update the sets that it belongs to."""
@@ -185,7 +187,7 @@ class Census:
             self._forget_messages(queue)
         _set_membership(self.consumed, queue, not is_remote and len(queue.consumers.all) > 0)
         if is_remote:
-            self.active.pop(queue, None)
+            self.active.discard(queue)
         category = self.categories.update(queue, before.category)
         if category is not self._latest_share.category or figures != self._latest_share.figures:
             # Unused queues have equal figures, and so need no memory for them.
@@ -202,27 +204,26 @@ class Census:
         return by_leader[leader]
 
     def _note_messages(self, queue: Queue) -> None:
-        self.non_empty[queue] = None
+        self.non_empty.put(queue, None)
         has_other_states = not has_only_ready_messages(queue)
         for state, arrivals in self._arrivals.items():
             arrived_at = oldest_arrival(queue, state) if has_other_states or state == READY else inf
             if arrived_at != inf:
-                arrivals[queue] = arrived_at
-            elif queue in arrivals:
-                del arrivals[queue]
+                arrivals.put(queue, arrived_at)
+            else:
+                arrivals.discard(queue)
 
     def _forget_messages(self, queue: Queue) -> None:
         if queue in self.non_empty:
-            del self.non_empty[queue]
+            self.non_empty.discard(queue)
             for arrivals in self._arrivals.values():
-                arrivals.pop(queue, None)
+                arrivals.discard(queue)
 
     # Statistics samples.
 
     def queues_to_sample(self) -> list[Queue]:
         """Return the queues whose next statistics sample may differ from their latest."""
-        unsampled = self._unsampled
-        return [*unsampled, *[queue for queue in self._changed if queue not in unsampled]]
+        return [*self._unsampled, *self._changed]
 
     def sampled(self, queue: Queue, is_active: bool, needs_another: bool) -> None:
         """Recount a queue after its statistics sample, which may have altered its ages.
@@ -233,20 +234,25 @@ class Census:
         self.recount(queue)
         _set_membership(self.active, queue, is_active and not queue.is_delay_queue)
         # The next sample takes an active queue out of `active`.
-        _set_membership(self._unsampled, queue, is_active or needs_another)
+        if not (is_active or needs_another):
+            self._unsampled.discard(queue)
 
     # Queries.
 
     def category_of(self, queue: Queue) -> Category | None:
         """Return the category that has the queue's name, or None if it has not been counted."""
-        share = queue.share
-        return (self._changed.get(queue, NO_SHARE) if share is None else share).category
+        return (queue.share or self._changed.get(queue) or NO_SHARE).category
 
     def queues_with_consumers(self) -> list[Queue]:
         """Return the served queues that have consumers now. This needs no recount."""
         candidates = [queue for queue in self.consumed if queue.share is not None]
         candidates.extend(self._changed)
         return [each for each in candidates if each.consumers.all and each.role != REMOTE_LEADER]
+
+    def queues_with_extra_memory(self) -> list[Queue]:
+        """Return the queues that may use more memory than one empty line."""
+        others = dict.fromkeys([*self.streams, *self.with_several_lines])
+        return [*self.non_empty, *[queue for queue in others if queue not in self.non_empty]]
 
     def totals(self, vhosts: list[QueueHost], leader: str | None = THIS_NODE) -> dict[str, int]:
         """Return the totals of the queues with this leader, or with any if `leader` is None."""
@@ -291,8 +297,8 @@ def _may_have_problem(queue: Queue, figures: list[int]) -> bool:
     )
 
 
-def _set_membership(queues: dict[Queue, None], queue: Queue, is_member: bool) -> None:
+def _set_membership(queues: QueueSet, queue: Queue, is_member: bool) -> None:
     if is_member:
-        queues[queue] = None
+        queues.put(queue, None)
     else:
-        queues.pop(queue, None)
+        queues.discard(queue)

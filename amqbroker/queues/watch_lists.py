@@ -10,6 +10,8 @@ from heapq import nlargest
 from itertools import islice
 from typing import TYPE_CHECKING, Final, final
 
+from amqbroker.queues.queue_map import QueueMap, QueueSet
+
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
@@ -68,36 +70,36 @@ class WatchLists:
     """The watch lists of a node. They contain no deleted queues, and none of them is empty."""
 
     def __init__(self) -> None:
-        self.pending: dict[Queue, None] = {}
+        self.pending: QueueSet = QueueMap()
         self.lists: dict[tuple[str, str, str], WatchList] = {}
-        self._lists_by_queue: dict[Queue, list[WatchList]] = {}
+        self._lists_by_queue: QueueMap[list[WatchList]] = QueueMap()
 
     def changed(self, queue: Queue, may_have_problem: bool) -> None:
         """Make a queue pending, or else forget its problems."""
         if may_have_problem:
-            self.pending[queue] = None
+            self.pending.put(queue, None)
         else:
             self.forget(queue)
 
     def variants_of(self, queue: Queue) -> list[str]:
         """Return the variants of the problems under which a queue is filed."""
-        return [each.variant for each in self._lists_by_queue.get(queue, [])]
+        return [each.variant for each in self._lists_by_queue.get(queue) or []]
 
     def file(self, queue: Queue, vhost: str, kind: str, variant: str, count: int) -> None:
         """Add a queue to the list of a problem."""
         key = (vhost, kind, variant)
         if key not in self.lists:
             self.lists[key] = WatchList(vhost, kind, variant)
-        if queue not in self._lists_by_queue:
-            self._lists_by_queue[queue] = []
         self.lists[key].add(queue, count)
-        self._lists_by_queue[queue].append(self.lists[key])
+        self._lists_by_queue.put(queue, [*(self._lists_by_queue.get(queue) or []), self.lists[key]])
 
     def forget(self, queue: Queue) -> None:
         """Remove a queue from all lists, and from the pending queues."""
-        self.pending.pop(queue, None)
-        if queue in self._lists_by_queue:
-            for each in self._lists_by_queue.pop(queue):
+        self.pending.discard(queue)
+        lists = self._lists_by_queue.get(queue)
+        if lists is not None:
+            self._lists_by_queue.discard(queue)
+            for each in lists:
                 each.remove(queue)
                 if each.size == 0:
                     del self.lists[(each.vhost, each.kind, each.variant)]

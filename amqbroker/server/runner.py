@@ -293,7 +293,8 @@ class Runner:
         del self.connections[connection_id]
         self.forget_pause(connection_id)
         client = self.node.broker.clients[connection_id]
-        self._disconnects.charge(max(len(client.channels), TLS_COST if client.tls else 1) - 1)
+        teardown_cost = sum([1 + len(each.consumers) for each in client.channels.values()])
+        self._disconnects.charge(max(teardown_cost, TLS_COST if client.tls else 1) - 1)
         self.node.client_lost(connection_id, reason, self.now, unread)
         if not self.connections:
             self._all_closed.set()

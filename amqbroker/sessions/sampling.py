@@ -23,7 +23,7 @@ from amqbroker.sessions.held_slices import unacknowledged_slices
 from amqbroker.traffic import SAMPLE_INTERVAL_S, SAMPLES_DEFAULT, SAMPLES_MAX, SAMPLES_MIN, Traffic
 
 # The number of queues, clients or message holders sampled in one step.
-OBJECTS_PER_STEP: Final = 500
+OBJECTS_PER_STEP: Final = 128
 # A step also ends after this many unacknowledged messages.
 ENTRIES_PER_STEP: Final = 8_000
 # The limit on the number of samples kept across all objects.

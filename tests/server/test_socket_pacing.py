@@ -107,6 +107,29 @@ def test_clients_that_wait_for_their_cleanup_get_no_requeued_messages():
     assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
 
 
+def test_fewer_clients_are_cleaned_up_per_iteration_if_they_have_many_consumers():
+    node = MemoryNode()
+    channels = [node.channel() for _ in range(8)]
+    channels[0].declare_queue("q")
+    for ch in channels:
+        for _ in range(CALLS_PER_ROUND // 2):
+            ch.send(Basic.Consume(queue="q", nowait=True))
+
+    async def test():
+        runner = Runner(node.node, lambda *_: None, read_nothing, lambda *_: None, lambda: node.now)
+        for far in await attach(node, runner, channels):
+            far.close()
+        closed_per_iteration = []
+        async with asyncio.timeout(10):
+            while before := len(runner.connections):
+                await asyncio.sleep(0)
+                closed_per_iteration.append(before - len(runner.connections))
+        runner.halt()
+        assert max(closed_per_iteration) == 2
+
+    asyncio.run(test())
+
+
 def test_output_for_many_clients_is_written_in_several_iterations():
     node = MemoryNode()
     channels = [node.channel() for _ in range(COUNT)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
@@ -26,14 +26,14 @@ SINCE: Final = 5
 COLUMNS: Final = ("vhost", "name", "value")
 # For each supported column, the set of the census outside which the column's value is 0, or for
 # `memory` that of one empty line.
-CANDIDATES_BY_COLUMN: Final[dict[str, Callable[[Census], dict[Queue, None]]]] = {
+CANDIDATES_BY_COLUMN: Final[dict[str, Callable[[Census], Iterable[Queue]]]] = {
     **dict.fromkeys(
         ("messages", "messages_ready", "message_bytes", "oldest_message_s"), attrgetter("non_empty")
     ),
     **dict.fromkeys(COUNT_COLUMN_BY_STATE.values(), attrgetter("non_empty")),
     **dict.fromkeys(("publish_rate", "deliver_rate", "ack_rate"), attrgetter("active")),
     "consumers": attrgetter("consumed"),
-    "memory": lambda census: {**census.non_empty, **census.streams, **census.with_several_lines},
+    "memory": Census.queues_with_extra_memory,
 }
 # The number of queues to rank before yielding to the event loop.
 QUEUES_PER_SLICE: Final = 1000

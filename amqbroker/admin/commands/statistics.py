@@ -27,6 +27,7 @@ from amqbroker.management.statistics import (
     samples,
 )
 from amqbroker.queues.discard import REASONS
+from amqbroker.server.pauses import BACKGROUND
 from amqbroker.server.runner import Runner
 from amqbroker.sessions.sampling import (
     MINUTE_SAMPLES_MAX,
@@ -71,10 +72,16 @@ class Statistics:
         """Take one sample per interval until cancelled."""
         while True:
             sampling = SamplingPass(self._runner.node.broker)
-            while sampling.step():
+            while self._run_step(sampling):
                 await anyio.lowlevel.checkpoint()
             self._on_sampled()
             await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
+
+    def _run_step(self, sampling: SamplingPass) -> bool:
+        """Run a step as part of a turn, because only busy turns prompt a garbage collection."""
+        self._runner.pauses.switch_to(BACKGROUND)
+        self._runner.end_turn()
+        return sampling.step()
 
     async def list_nodes(
         self,

@@ -7,6 +7,7 @@ import pytest
 
 from amqbroker.admin.commands import statistics
 from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.server.pauses import Pauses
 from amqbroker.traffic import SAMPLE_INTERVAL_S
 from tests.support.node import MemoryNode
 
@@ -36,6 +37,10 @@ class Runner:
 
     def __init__(self, node):
         self.node = node
+        self.pauses = Pauses(str)
+
+    def end_turn(self):
+        """Do nothing, because the node has no clients."""
 
 
 def test_early_timers_do_not_sample_an_interval_twice(monkeypatch):
