@@ -250,7 +250,7 @@ class Census:
         return [each for each in candidates if each.consumers.all and each.role != REMOTE_LEADER]
 
     def queues_with_extra_memory(self) -> list[Queue]:
-        """Return the queues that may use more memory than one empty line."""
+        """Return the non-empty queues, the streams and the queues with several lines."""
         others = dict.fromkeys([*self.streams, *self.with_several_lines])
         return [*self.non_empty, *[queue for queue in others if queue not in self.non_empty]]
 

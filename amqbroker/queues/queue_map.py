@@ -1,7 +1,7 @@
-"""A dictionary keyed by queues that grows without a long pause.
+"""A sharded dictionary with queues as keys.
 
-A dict grows by copying itself, which takes up to 20 ms at 100,000 entries. Dicts that hold the same
-queues all do so in the same turn. A `QueueMap` has a small dict for each range of queue ids.
+Python resizes a dict in one step, which pauses the event loop if the dict is large. Dicts with the
+same keys are also resized in the same turn. A `QueueMap` has one shard per range of queue ids.
 """
 
 from __future__ import annotations

@@ -78,7 +78,10 @@ class Statistics:
             await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
 
     def _run_step(self, sampling: SamplingPass) -> bool:
-        """Run a step as part of a turn, because only busy turns prompt a garbage collection."""
+        """Run one sampling step, and return whether more remain.
+
+        The step is accounted as a turn, because long turns trigger the collection of young objects.
+        """
         self._runner.pauses.switch_to(BACKGROUND)
         self._runner.end_turn()
         return sampling.step()

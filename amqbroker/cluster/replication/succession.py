@@ -7,8 +7,8 @@ replicas that left last. Nothing was confirmed after they left. The first rule t
 1. A trusted in-sync replica leads (replica_states.py).
 2. Two sources have reported. At most one has a faulty disk, so the newest undamaged replica has
    every confirmed message. A damaged replica counts as a report. One report is enough if the disks
-   of all other sources are gone. If only backups have reported, a newer one may still be restored,
-   and then sets its messages aside.
+   of all other sources are gone. If only restored nodes have reported, the choice is a forced
+   recovery, so that a node restored later from a newer backup sets its messages aside.
    Eligible replicas do not replace an in-sync one that is merely down: they would deliver again
    what it has delivered since they left.
 3. One undamaged in-sync replica has reported, and no other source returns in time. It leads, and a
@@ -136,7 +136,7 @@ class Succession:
         return Successors(undamaged, True) if self._has_timed_out(queue) else None
 
     def _may_have_newer_backup(self, sources: list[str], reports: dict[str, ReplicaState]) -> bool:
-        """Return whether all reports come from backups, and a lost source may still be restored."""
+        """Return whether only restored nodes have reported and another source's disk is lost."""
         election = self._nodes.election
         are_backups = all(election.former_ids_of(node) for node in reports)
         return are_backups and any(election.is_lost(node) for node in sources)
