@@ -10,6 +10,7 @@ The main kinds of run:
     attempts      a worker retries jobs while leaders crash and connections break (jobs.py)
     broken-links  like messages, but only peer connections fail (broken_links.py)
     local-clients like messages, with classic queues and clients on the leader (local_clients.py)
+    restores      like messages, with restores from backups of different ages (operators.py)
     mixed         like messages, plus several of the parts listed in mixed.py; each part can
                   also be run alone, by name
     features      queues with random options under overlapping failures (features/); the kinds
@@ -55,6 +56,7 @@ from tests.sim import (
     members,
     messages,
     mixed,
+    operators,
     paced,
     returning_clients,
 )
@@ -73,6 +75,7 @@ RUNS = {
     "broken-links": broken_links.play,
     "local-clients": local_clients.play,
     "one-by-one": returning_clients.one_by_one,
+    "restores": operators.play_restores,
 }
 RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}

@@ -20,7 +20,7 @@ from amqbroker.queues.idle_timeout import IdleTimeout
 from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions import fan_out, transactions
-from tests.sim import fan_outs, local_clients, members, messages, mixed
+from tests.sim import fan_outs, local_clients, members, messages, mixed, operators
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.features import runs
 from tests.sim.features import runs as feature_runs
@@ -238,6 +238,17 @@ def _terms_again(patch):
         self.was_takeover_forced = False
 
     patch(log.DefinitionLog, "begin_epoch", count_on)
+
+
+def _renewal_discards(patch):
+    """A cluster that is renewed from a backup does not record that other backups may be newer."""
+    restore_register = election.Election.restore_register
+
+    def restore(self, now):
+        restore_register(self, now)
+        self.proposal.recoveries.pop(self.proposal.epoch, None)
+
+    patch(election.Election, "restore_register", restore)
 
 
 def _any_answer(patch):
@@ -500,6 +511,7 @@ BREAKS = {
     "index-reuse": _index_reuse,
     "disk-by-name": _disk_by_name,
     "terms-again": _terms_again,
+    "renewal-discards": _renewal_discards,
     "any-answer": _any_answer,
     "plan-outlives": _plan_outlives,
     "take-gaps": _take_gaps,
@@ -586,6 +598,8 @@ def find(name, seeds):
         play = members.play
     elif name == "hand-over-early":
         play = messages.hand_over
+    elif name == "renewal-discards":
+        play = operators.play_restores
     elif name == "omit-unsettled":
         play = local_clients.play
     elif name.startswith("rate-"):

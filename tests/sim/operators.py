@@ -131,6 +131,22 @@ def has_definitions(node):
     return not node.node.cluster.commits.log.newest_version.is_same(NONE)
 
 
+def is_renewing(node):
+    proposal = node.node.cluster.election.proposal
+    return proposal is not None and proposal.version == 1
+
+
+def definitions_version(node):
+    version = node.node.cluster.commits.log.newest_version
+    return version.epoch, version.number
+
+
+def has_newer_queues(node, other):
+    """Return whether `node` has queues that were declared after the definitions of `other`."""
+    extra = node.node.broker.queues_by_id.keys() - other.node.broker.queues_by_id.keys()
+    return bool(extra) and definitions_version(node) > definitions_version(other)
+
+
 class Operators(Part):
     """The recovery procedures of one run. A fault starts a procedure, and `step` continues it."""
 
@@ -141,6 +157,9 @@ class Operators(Part):
         # The node that is about to be forced to take over.
         self.alone = None
         self.backups = {}
+        self.is_restoring = False
+        # The restored nodes whose backups have queues that the renewed cluster lacks.
+        self.must_set_aside = []
 
     def clients(self):
         return [*self.owners, self]
@@ -175,6 +194,7 @@ class Operators(Part):
     def lose(self):
         """Record that all data confirmed so far may be lost."""
         self.has_given_up = True
+        self.must_set_aside = []
         self.run.confirmed.clear()
         for owner in self.owners:
             owner.forget()
@@ -220,6 +240,7 @@ class Operators(Part):
             cluster.hung.discard(each.name)
             del cluster.nodes[each.name]
         cluster.wires.clear()
+        self.is_restoring = True
         self.lose()
 
     def step(self):
@@ -273,29 +294,41 @@ class Operators(Part):
             self.taken = True
 
     def renew(self):
-        """Start all nodes, and restore the register from the node with the newest definitions."""
+        """Start all nodes, and restore the register from the newest node or from any backup."""
         cluster = self.cluster
         nodes = [each for each in cluster.nodes.values() if each not in cluster.gone]
         for each in nodes:
             if not each.is_up:
                 cluster.begin(each)
-        if cluster.hung or cluster.cuts:
+        if cluster.hung or cluster.cuts or any(map(is_renewing, nodes)):
             return
-        clusters = [each.node.cluster for each in nodes if each.node.cluster.election.cluster_id]
-        newest = max(
-            clusters,
-            key=lambda each: (
-                each.commits.log.newest_version.epoch,
-                each.commits.log.newest_version.number,
-            ),
+        nodes = [each for each in nodes if each.node.cluster.election.cluster_id]
+        chosen = (
+            self.random.choice(nodes) if self.is_restoring else max(nodes, key=definitions_version)
         )
         # `ctl renew_cluster` has the same precondition.
-        if newest.commits.has_stored_all_definitions():
-            newest.election.restore_register(cluster.now)
+        if chosen.node.cluster.commits.has_stored_all_definitions():
+            if self.is_restoring:
+                self.must_set_aside = [each for each in nodes if has_newer_queues(each, chosen)]
+            self.is_restoring = False
+            chosen.node.cluster.election.restore_register(cluster.now)
 
     def check(self, channel):
         for owner in self.owners:
             owner.check(channel)
+        for node in self.must_set_aside:
+            if node in self.cluster.up():
+                assert node.set_aside_reasons, f"{node.name} discarded newer queues without a copy"
         for node in self.cluster.up():
             lacking = len(node.node.broker.cluster.queue_leaders.under_replicated_queues)
             assert lacking == 0, f"{lacking} queues of {node.name} lack copies"
+
+
+def play_restores(seed):
+    """Run with frequent backups and restores, and few other faults. Return the confirm count."""
+    run = messages.Run(seed, parts=[Operators])
+    [part] = run.parts
+    run.faults, run.weights = [part.back_up, part.restore, run.stop, run.start], [12, 1, 1, 3]
+    run.fault_rate = 0.02
+    run.play()
+    return len(run.confirmed)

@@ -23,6 +23,7 @@ SEEDS = {
     "index-reuse": 69,
     "disk-by-name": 208,
     "terms-again": 0,
+    "renewal-discards": 2,
     "any-answer": 0,
     "plan-outlives": 0,
     "take-gaps": 0,

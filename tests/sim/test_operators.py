@@ -2,10 +2,14 @@
 
 import pytest
 
-from tests.sim import mixed
+from tests.sim import mixed, operators
 
 
 # These seeds cover each recovery procedure, and most once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
 def test_recovery_procedures_lose_only_data_that_the_surviving_nodes_lack(seed):
     mixed.play("operators", seed)
+
+
+def test_a_restore_from_any_backup_sets_newer_queues_aside():
+    assert operators.play_restores(2)
