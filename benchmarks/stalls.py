@@ -328,7 +328,8 @@ def partitions(run: Run, count: int) -> None:
     run.measure("publish with distinct keys", lambda: send(client, keyed))
     run.measure("delete the partitions", lambda: client.call(Exchange.Delete(0, "p")))
     send(client, [Exchange.Declare(0, "x", durable=True, nowait=True)])
-    send(client, (Exchange.Bind(0, "x", "amq.direct", f"k{i}", True) for i in range(count)))
+    binds = (Exchange.Bind(0, "x", "amq.direct", f"k{i}", True) for i in range(count))
+    run.measure("bind an exchange", lambda: send(client, binds))
     run.measure("delete a bound exchange", lambda: client.call(Exchange.Delete(0, "x")))
 
 
