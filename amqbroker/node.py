@@ -41,7 +41,7 @@ from amqbroker.queues.carry_over import store_carry_over
 from amqbroker.queues.clock_history import TOLERANCE_MS
 from amqbroker.queues.damage import report_repaired_journal
 from amqbroker.queues.expiry import handle_clock_jump
-from amqbroker.queues.gets import complete_gets
+from amqbroker.queues.gets import deliver_with_gets
 from amqbroker.queues.memory import FileRead, ReadRequest
 from amqbroker.queues.paging import messages_read
 from amqbroker.queues.queue import last_served
@@ -497,9 +497,8 @@ class Node:
         turn.work = 0
         done = 0
         for queue in queues:
-            if queue.consumers.waiting_gets:
-                complete_gets(queue)
-            if queue.deliver() and not queue.deleted:
+            has_work = deliver_with_gets(queue) if queue.consumers.waiting_gets else queue.deliver()
+            if has_work and not queue.deleted:
                 queue.wake()
             if broker.dead_letters.blocked_letters:
                 broker.dead_letters.check_capacity(queue)

@@ -82,7 +82,22 @@ def _claim(queue: Queue, entry: QueueEntry, is_administrator: bool) -> bool:
     return is_deliverable and queue.start_delivery(entry, will_wait=False)
 
 
-def complete_gets(queue: Queue) -> None:
+def deliver_with_gets(queue: Queue) -> bool:
+    """Run the scheduled delivery pass of a queue with waiting get requests. Return whether work
+    remains for the next turn.
+    """
+    _complete_gets(queue)
+    if queue.deliver():
+        return True
+    pruner = queue.pruner
+    if queue.consumers.awaited_requeues == 0 and (pruner is None or not pruner.is_stalled()):
+        # Nothing else will wake the queue, although the pass may have made the head known. A
+        # request that still needs work wakes the queue itself.
+        _complete_gets(queue)
+    return False
+
+
+def _complete_gets(queue: Queue) -> None:
     """Complete each waiting get request that can now be answered, with a message or as
     empty.
     """

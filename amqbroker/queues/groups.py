@@ -282,8 +282,8 @@ class MessageGroups(WaitingMessages):
         return True
 
     def find_next(self) -> bool:
-        """Bring the next deliverable message to the head for a get request. Return False if that
-        needs more than one turn.
+        """Bring the next deliverable message to the head for a get request. If that needs another
+        turn, wake the queue and return False.
         """
         budget: i64 = BLOCK_BATCH_SIZE
         while budget > 0 and self._queue.catch_up():
@@ -291,6 +291,7 @@ class MessageGroups(WaitingMessages):
             if work == 0:
                 return True
             budget -= work
+        self._queue.wake()
         return False
 
     def release_oldest(self) -> None:

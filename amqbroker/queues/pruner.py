@@ -53,6 +53,10 @@ class Pruner(TimerTarget):
         unrouted = queue.turn.discarded_count + postponed
         return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
 
+    def is_stalled(self) -> bool:
+        """Return whether drops are due, but must wait for dead-letter routing."""
+        return self.is_overdue and self.drop_budget() == 0
+
     def has_surplus(self) -> bool:
         """Return whether messages must be dropped before the next delivery."""
         return self.surplus_count > 0 or self.surplus_bytes > 0

@@ -495,8 +495,7 @@ class Queue:
         if self.is_suspended and self.retries is not None:
             self.retries.update_suspension()
         has_more_work = self._run_delivery_pass()
-        pruner = self.pruner
-        if pruner is not None and pruner.is_overdue and pruner.drop_budget() == 0:
+        if self.pruner is not None and self.pruner.is_stalled():
             # The queue is woken again when dead-letter routing has caught up, or draining ends.
             if not self.is_draining_dead_letters():
                 self.turn.stalled_queues[self.id] = self

@@ -49,7 +49,10 @@ def open_channel(run):
 
 
 def _sometimes_paced(step):
-    """Make a step requeue one message per turn about half of the time, in the interpreted build."""
+    """Run about half of the steps with minimal budgets, in the interpreted build.
+
+    A turn then requeues one message, and a get blocks one message at a time.
+    """
 
     @wraps(step)
     def paced(run):
@@ -58,7 +61,10 @@ def _sometimes_paced(step):
             return
         turn = run.node.node.broker.turn
         work_max, turn.work_max = turn.work_max, CONNECTION_SHARE_DIVISOR
-        with patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1):
+        with (
+            patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1),
+            patch("amqbroker.queues.groups.BLOCK_BATCH_SIZE", 1),
+        ):
             step(run)
         turn.work_max = work_max
 
@@ -349,6 +355,7 @@ def _expected_for(queue, answer):
     return expected
 
 
+@_sometimes_paced
 def get(run):
     """Get some messages, one by one."""
     channel, queue = _channel_and_queue(run)

@@ -72,9 +72,11 @@ def test_expiry_drops_a_bounded_number_of_messages_per_turn(node: MemoryNode, ch
     assert queue.ready_count() == 0
 
 
-def test_a_get_waits_until_all_expired_messages_are_dropped(node: MemoryNode, ch: Channel) -> None:
-    ch.declare_queue("q")
-    ch.fill("q", *[b"old"] * (DROPS_PER_TURN + 5), properties=lives(100))
+@pytest.mark.parametrize("passes", range(1, 9))
+@pytest.mark.parametrize("arguments", [{}, {"x-dead-letter-exchange": "amq.fanout"}])
+def test_a_get_waits_until_all_expired_messages_are_dropped(node, ch, passes, arguments):
+    ch.declare_queue("q", arguments=arguments)
+    ch.fill("q", *[b"old"] * (passes * DROPS_PER_TURN + 5), properties=lives(100))
     ch.fill("q", b"new")
     node.now += 1.0
     node.paused = True

@@ -633,6 +633,19 @@ def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(node, ch):
     assert len(blocked(node)) == BLOCK_BATCH_SIZE
 
 
+@pytest.mark.parametrize("batches", range(1, 5))
+def test_a_get_is_answered_after_blocking_messages_for_several_turns(node, ch, batches):
+    declare(ch)
+    publish(ch, b"a1")
+    queue = node.queue("q")
+    message = queue.line.ready.head().message
+    ch.must_get("q")
+    for _ in range(batches * BLOCK_BATCH_SIZE + 10):
+        queue.enqueue(message)
+    publish(ch, b"b1")
+    assert ch.must_get("q").body == b"b1"
+
+
 def test_the_group_limit_still_applies_after_the_queues_group_state_is_reset(node, ch):
     declare(ch)
     publish(ch, b"a1", b"a2")
