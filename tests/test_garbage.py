@@ -2,6 +2,7 @@
 
 import gc
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 from pamqp.commands import Basic, Exchange, Tx
@@ -9,7 +10,9 @@ from pamqp.commands import Basic, Exchange, Tx
 from amqbroker.core.cleanup import RECHECK_INTERVAL_S
 from amqbroker.management.parameters import clear_parameter, set_parameter
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.disposal import BATCH_PAUSE_S
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT
+from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 
@@ -119,6 +122,26 @@ def test_a_closed_connection_is_freed_with_all_that_it_had(node, garbage, ending
     del peer, ch, other
     assert garbage() == {}
     assert [live_count(name) for name in names] == before
+
+
+def test_the_auto_delete_queues_of_a_closed_channel_are_freed_in_many_turns(node, ch, garbage):
+    ch.declare_queue("warms up")
+    ch.delete_queue("warms up")
+    count = 4 * QUEUES_UPDATED_AT_ONCE
+    for number in range(count):
+        ch.declare_queue(f"q{number}", auto_delete=True)
+        ch.consume(f"q{number}")
+    node.broker.turn.work_max = node.broker.turn.disposal.references_per_batch = count
+    counts = [live_count("Queue")]
+    node.paused = True
+    node.lose(node.core_client(ch.peer).id)
+    while node.node.has_work() or node.broker.turn.disposal.unused:
+        node.now += BATCH_PAUSE_S
+        node.node.fire_timers(node.now)
+        node.node.end_turn(node.now)
+        counts.append(live_count("Queue"))
+    assert counts[0] - counts[-1] == count
+    assert max(before - after for before, after in pairwise(counts)) < count // 2
 
 
 def test_a_cancelled_consumer_is_freed_while_its_channel_stays_open(node, ch, garbage):

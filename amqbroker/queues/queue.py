@@ -486,9 +486,6 @@ class Queue:
         """Deliver messages and apply the rules. Return whether work remains for the next turn."""
         self.is_scheduled = False
         if self.consumers.awaited_requeues > 0:
-            # Sort incrementally, to avoid one long pause when the requeue ends.
-            for line in self.lines():
-                line.ready.sort_requeued()
             return False
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.resume()

@@ -1,9 +1,8 @@
 """The ready list: the messages of one line that wait for a consumer, in index order.
 
 New messages are appended at the tail and taken from the head. A requeued message regains its
-original position. Requeued entries are kept in a separate list, sorted by descending index and
-served from its end. They are first collected in an unsorted list, so that many individual requeues
-need only one sort.
+original position. Requeued entries are kept in a separate sorted collection, so that requeuing one
+takes logarithmic time in any order.
 
 While consumers keep up, all other entries are in a single list. Once the middle of a long queue has
 been written to disk, the list is `is_paged` and has these parts, until everything on disk has been
@@ -28,12 +27,9 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, PENDING, Entry, index_of
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.sorted_entries import SortedEntries
 
 COMPACT_MIN: Final = 512
-# Up to this many requeued entries are inserted one by one. More are sorted and merged.
-INSERTS_MAX: Final = 64
-# Requeued entries are sorted once this many have accumulated, even if none is needed yet.
-UNSORTED_MAX: Final = 4096
 
 
 @final
@@ -48,7 +44,6 @@ class ReadyList:
         "_requeued_bytes",
         "_tail",
         "_tail_bytes",
-        "_unsorted_requeued",
         "body_bytes",
         "count",
         "first_disk_index",
@@ -60,8 +55,7 @@ class ReadyList:
         self._entries: list[QueueEntry | None] = []
         self._tail = self._entries
         self._head: i64 = 0
-        self._requeued: list[QueueEntry] = []
-        self._unsorted_requeued: list[QueueEntry] = []
+        self._requeued = SortedEntries()
         self._requeued_bytes: i64 = 0
         # The memory used by the messages at the front and the tail of the list. While nothing is
         # paged out, only the sum of the two fields is meaningful.
@@ -104,10 +98,9 @@ class ReadyList:
         """
         self.count -= 1
         head = self._head
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        if self._requeued and self._requeued_is_first():
-            requeued = self._requeued.pop()
+        requeued = self._requeued_head() if self._requeued.count > 0 else None
+        if requeued is not None:
+            self._requeued.remove(requeued)
             self.body_bytes -= len(requeued.message.body)
             self._requeued_bytes -= requeued.message.cost
             return requeued
@@ -139,10 +132,9 @@ class ReadyList:
         """Return the first entry without removing it. The list must not be empty, and the entry
         must be in memory.
         """
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        if self._requeued and self._requeued_is_first():
-            return self._requeued[-1]
+        requeued = self._requeued_head() if self._requeued.count > 0 else None
+        if requeued is not None:
+            return requeued
         entry = self._entries[self._head]
         assert entry is not None, self._head
         return entry
@@ -151,17 +143,17 @@ class ReadyList:
         """Return whether `take` can proceed without a disk read."""
         if not self.is_paged or self._head < len(self._entries):
             return True
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        return bool(self._requeued) and self._requeued[-1].index < self.first_disk_index
+        requeued = self._requeued.first()
+        return requeued is not None and requeued.index < self.first_disk_index
 
-    def _requeued_is_first(self) -> bool:
-        """Return whether the next entry to deliver is a requeued one."""
-        if self._head == len(self._entries):
-            return True
+    def _requeued_head(self) -> QueueEntry | None:
+        """Return the next entry to deliver if it is a requeued one."""
+        requeued = self._requeued.first()
+        if requeued is None or self._head == len(self._entries):
+            return requeued
         entry = self._entries[self._head]
         assert entry is not None, self._head
-        return self._requeued[-1].index < entry.index
+        return requeued if requeued.index < entry.index else None
 
     def put_back(self, entries: list[QueueEntry]) -> None:
         """Requeue entries that were taken earlier. They may be given in any order."""
@@ -169,9 +161,7 @@ class ReadyList:
         for entry in entries:
             self.body_bytes += len(entry.message.body)
             self._requeued_bytes += entry.message.cost
-        self._unsorted_requeued.extend(entries)
-        if len(self._unsorted_requeued) >= UNSORTED_MAX:
-            self.sort_requeued()
+            self._requeued.add(entry)
 
     def remove(self, entry: QueueEntry) -> None:
         """Remove an entry from any part of the list."""
@@ -206,11 +196,10 @@ class ReadyList:
 
     def take_by_index(self, index: i64) -> QueueEntry | None:
         """Remove and return the entry with this index, if it is requeued or at the front."""
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        offset = self._insertion_point(index)
-        if offset < len(self._requeued) and self._requeued[offset].index == index:
-            picked = self._requeued.pop(offset)
+        requeued = self._requeued_between(index, index + 1, 1)
+        if requeued:
+            picked = requeued[0]
+            self._requeued.remove(picked)
             self._requeued_bytes -= picked.message.cost
         else:
             position = _find_position(self._entries, self._head, index)
@@ -226,43 +215,12 @@ class ReadyList:
         self.body_bytes -= len(picked.message.body)
         return picked
 
-    def sort_requeued(self) -> None:
-        """Merge the newly requeued entries into the sorted list."""
-        unsorted = self._unsorted_requeued
-        self._unsorted_requeued = []
-        if len(unsorted) <= INSERTS_MAX:
-            for entry in unsorted:
-                self._requeued.insert(self._insertion_point(entry.index), entry)
-        else:
-            unsorted.sort(key=index_of, reverse=True)
-            self._merge_requeued(unsorted)
-
-    def _merge_requeued(self, added: list[QueueEntry]) -> None:
-        """Merge sorted entries in place, visiting only the requeued entries that they overlap."""
-        requeued = self._requeued
-        target = self._insertion_point(added[0].index)
-        requeued[target:target] = added
-        source: i64 = target + len(added)
-        size: i64 = len(requeued)
-        for entry in added:
-            while source < size and requeued[source].index > entry.index:
-                requeued[target] = requeued[source]
-                source += 1
-                target += 1
-            requeued[target] = entry
-            target += 1
-
-    def _insertion_point(self, index: i64) -> i64:
-        """Return the insertion point for this index among the requeued entries."""
-        low: i64 = 0
-        high: i64 = len(self._requeued)
-        while low < high:
-            middle: i64 = (low + high) // 2
-            if self._requeued[middle].index > index:
-                low = middle + 1
-            else:
-                high = middle
-        return low
+    def _requeued_between(self, start: i64, end: i64, count_max: i64) -> list[QueueEntry]:
+        """Return up to `count_max` requeued entries from index `start` to before `end`."""
+        first = self._requeued.first()
+        if first is None:
+            return []
+        return self._requeued.between(first.queue_id, start, end, count_max)
 
     # Paging.
 
@@ -315,8 +273,7 @@ class ReadyList:
 
     def head_memory_bytes(self) -> i64:
         """Return the memory used by read-ahead and requeued messages."""
-        count: i64 = len(self._requeued) + len(self._unsorted_requeued)
-        cost = self._requeued_bytes + count * ENTRY_OVERHEAD_BYTES
+        cost = self._requeued_bytes + self._requeued.count * ENTRY_OVERHEAD_BYTES
         return cost + self.front_cost() if self.is_paged else cost
 
     def cut_head(self, requeued_cost_max: i64) -> list[Entry]:
@@ -325,21 +282,17 @@ class ReadyList:
 
         `count` still includes these entries. The caller must then call `keep` or `load`.
         """
-        if self._unsorted_requeued:
-            self.sort_requeued()
         if not self.is_paged:
             self._split_front_and_tail(0)
-        if self._requeued:
-            self._move_tail_to_requeued(self._requeued[0].index)
+        if (newest := self._requeued.last()) is not None:
+            self._move_tail_to_requeued(newest.index)
         taken: list[Entry] = []
         cost: i64 = 0
-        for requeued in self._requeued:
-            if cost >= requeued_cost_max:
-                break
+        while cost < requeued_cost_max and self._requeued.count > 0:
+            requeued = self._requeued.pop_last()
             taken.append(requeued)
             cost += requeued.message.cost + ENTRY_OVERHEAD_BYTES
             self._requeued_bytes -= requeued.message.cost
-        del self._requeued[: len(taken)]
         taken.reverse()
         taken.extend([cast("Entry", entry) for entry in self._entries[self._head :]])
         if cost > 0:
@@ -375,7 +328,7 @@ class ReadyList:
         self._move_tail_to_requeued(last)
         for entry in self._entries[self._head :]:
             assert entry is not None
-            self._unsorted_requeued.append(entry)
+            self._requeued.add(entry)
         self._requeued_bytes += self._front_bytes
         self._front_bytes = 0
         self._entries = []
@@ -396,13 +349,11 @@ class ReadyList:
             assert entry is not None
             if entry.index > index:
                 break
-            self._requeued.append(entry)
+            self._requeued.add(entry)
             self._requeued_bytes += entry.message.cost
             self._tail_bytes -= entry.message.cost
             offset += 1
-        if offset > 0:
-            del self._tail[:offset]
-            self._requeued.sort(key=index_of, reverse=True)
+        del self._tail[:offset]
 
     def boundary_indexes(self, low: i64, high: i64) -> list[int]:
         """Return the indexes of the requeued entries from `low` to `high`, and of the first entries
@@ -410,9 +361,7 @@ class ReadyList:
 
         These are the in-memory indexes that a new segment of older messages must not span.
         """
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        requeued = self._requeued[self._insertion_point(high) : self._insertion_point(low - 1)]
+        requeued = self._requeued_between(low, high + 1, self._requeued.count)
         indexes: list[int] = [entry.index for entry in requeued]
         if self._head < len(self._entries):
             entry = self._entries[self._head]
@@ -481,8 +430,7 @@ class ReadyList:
         self._entries = []
         self._tail = self._entries
         self._head = 0
-        self._requeued = []
-        self._unsorted_requeued = []
+        self._requeued = SortedEntries()
         self._requeued_bytes = 0
         self._front_bytes = 0
         self._tail_bytes = 0
@@ -498,13 +446,7 @@ class ReadyList:
         The result includes every in-memory entry among the first `count` messages, and may include
         later entries.
         """
-        entries: list[QueueEntry] = []
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        if count < i64(len(self._requeued)):
-            entries.extend(self._requeued[len(self._requeued) - count :])
-        else:
-            entries.extend(self._requeued)
+        entries = self._requeued.first_n(count)
         entries.extend(_first_entries(self._entries, self._head, count))
         if self.is_paged:
             entries.extend(_first_entries(self._tail, 0, count))
@@ -514,10 +456,8 @@ class ReadyList:
     def lowest_index(self, default: i64) -> i64:
         """Return the lowest index in memory or on disk, or `default` if that is lower."""
         lowest = min(default, self.first_disk_index) if self.on_disk_count > 0 else default
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        if self._requeued:
-            lowest = min(lowest, self._requeued[-1].index)
+        if (requeued := self._requeued.first()) is not None:
+            lowest = min(lowest, requeued.index)
         for entry in _first_entries(self._entries, self._head, 1):
             lowest = min(lowest, entry.index)
         for entry in _first_entries(self._tail, 0, 1 if self.is_paged else 0):
@@ -529,11 +469,7 @@ class ReadyList:
 
         The result has a sorted list of up to `count_max` entries for each part of the ready list.
         """
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        stop = self._insertion_point(start - 1)
-        requeued = self._requeued[max(self._insertion_point(end - 1), stop - count_max) : stop]
-        requeued.reverse()
+        requeued = self._requeued_between(start, end, count_max)
         parts = [requeued, _entries_between(self._entries, self._head, start, end, count_max)]
         if self.is_paged:
             parts.append(_entries_between(self._tail, 0, start, end, count_max))
@@ -541,9 +477,7 @@ class ReadyList:
 
     def entries(self) -> list[QueueEntry]:
         """Return all entries that are in memory, in index order, without removing them."""
-        if self._unsorted_requeued:
-            self.sort_requeued()
-        entries = self._requeued[::-1]
+        entries = self._requeued.entries()
         for entry in self._entries[self._head :]:
             if entry is not None:
                 entries.append(entry)
@@ -551,7 +485,7 @@ class ReadyList:
             for entry in self._tail:
                 if entry is not None:
                     entries.append(entry)
-        if self._requeued:
+        if self._requeued.count > 0:
             # Requeued entries may be interleaved with those read from disk.
             entries.sort(key=index_of)
         return entries

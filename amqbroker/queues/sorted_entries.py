@@ -1,4 +1,4 @@
-"""A sorted list of entries, for the messages of a queue that are not in its ready list.
+"""A sorted list of entries, for the messages of a queue that are requeued, delayed or blocked.
 
 It is a list of short chunks, so that adding, finding and removing an entry take logarithmic time
 wherever the entry is, and an entry costs only one pointer.
@@ -94,6 +94,18 @@ class SortedEntries:
     def first(self) -> QueueEntry | None:
         """Return the first entry, or None if the list is empty."""
         return self._chunks[0][0] if self._chunks else None
+
+    def last(self) -> QueueEntry | None:
+        """Return the last entry, or None if the list is empty."""
+        return self._chunks[-1][-1] if self._chunks else None
+
+    def pop_last(self) -> QueueEntry:
+        """Remove and return the last entry. The list must not be empty."""
+        entry = self._chunks[-1].pop()
+        if not self._chunks[-1]:
+            self._unmark(self._chunks.pop())
+        self.count -= 1
+        return entry
 
     def first_from(self, line_id: i64, index: i64) -> QueueEntry | None:
         """Return the first entry at or after this line id and index. The list must be in delivery

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.consumers import REFERENCES_PER_CONSUMER
 from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
 from amqbroker.sessions.transactions import apply_commit
 
@@ -31,11 +32,11 @@ class RequeueJob(Work):
     are not yet durable across the cluster, the deliveries that it would have settled are requeued
     too. Before that, it updates `left_queues`, which have each lost a consumer of the channel.
 
-    If the job takes several turns, a queue that serves one consumer at a time waits for it. Newer
-    messages would otherwise reach the next consumer before the requeued ones.
+    If the job takes several turns, its queues deliver nothing meanwhile. Newer messages would
+    otherwise reach a consumer before the requeued ones.
 
     Several jobs take turns in small batches. The messages of channels that shared a queue then
-    return roughly in index order, which is far cheaper than interleaving one channel after another.
+    return roughly in index order, which is cheaper than interleaving one channel after another.
     """
 
     def __init__(
@@ -74,6 +75,10 @@ class RequeueJob(Work):
         if id(channel) not in broker.closing_channels:
             broker.closing_channels[id(channel)] = channel
             self._hold_back_queues()
+            # The consumers refer to deleted queues, which would all be freed when the job ends.
+            consumers, self._consumers = self._consumers, []
+            references = len(consumers) * REFERENCES_PER_CONSUMER
+            broker.turn.disposal.add(consumers, references, broker.turn.now)
 
     def _requeue_some(self, work_max: int) -> None:
         channel = self._channel
@@ -105,11 +110,9 @@ class RequeueJob(Work):
 
     def _hold_back_queues(self) -> None:
         for queue in self._source_queues():
-            consumers = queue.consumers
-            is_ordered = consumers.is_single_active or not consumers.all
-            if is_ordered and not queue.type.has_independent_consumers:
-                consumers.awaited_requeues += 1
-                self._waiting.append((queue, consumers))
+            if not queue.type.has_independent_consumers:
+                queue.consumers.awaited_requeues += 1
+                self._waiting.append((queue, queue.consumers))
 
     def _resume_queues(self) -> None:
         for queue, consumers in self._waiting:

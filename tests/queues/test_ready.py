@@ -8,7 +8,8 @@ import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.ready import COMPACT_MIN, UNSORTED_MAX, ReadyList
+from amqbroker.queues.ready import COMPACT_MIN, ReadyList
+from amqbroker.queues.sorted_entries import CHUNK_MAX
 from tests.support.factories import make_entry, make_queue
 
 STEPS = (
@@ -214,10 +215,10 @@ def test_a_requeue_in_many_batches_restores_the_order(is_shuffled: bool) -> None
     assert [ready.take() for _ in entries] == entries
 
 
-def test_requeued_entries_do_not_accumulate_for_one_long_sort():
+def test_a_requeue_in_random_order_moves_only_a_chunk_of_entries():
     queue, ready = make_queue(), ReadyList()
-    entries = [make_entry(queue, index) for index in range(3 * UNSORTED_MAX)]
-    for offset in range(7):
-        ready.put_back(entries[offset::7])
-        assert len(ready._unsorted_requeued) < UNSORTED_MAX
+    entries = [make_entry(queue, index) for index in range(10 * CHUNK_MAX)]
+    for entry in random.Random(1).sample(entries, len(entries)):
+        ready.put_back([entry])
+    assert max(map(len, ready._requeued.chunks())) <= CHUNK_MAX
     assert [ready.take() for _ in entries] == entries

@@ -401,12 +401,27 @@ def test_channels_that_shared_a_queue_requeue_roughly_in_index_order(node, ch):
     node.lose(node.core_client(workers).id)
     while queue.unacked_count > 0:
         node.node.end_turn(node.now)
-        # Only the last turn may leave entries for a later sort.
-        assert not queue.line.ready._unsorted_requeued or queue.unacked_count == 0
         indexes = [entry.index for entry in queue.line.ready.entries()]
         # The first channels are requeued before the others have closed.
         assert sum(index >= len(indexes) for index in indexes) <= 3 * SETTLE_BATCH_SIZE
     assert indexes == list(range(channel_count * 2 * SETTLE_BATCH_SIZE))
+
+
+def test_a_new_message_does_not_reach_another_consumer_before_a_long_requeue(node, ch):
+    bodies = [b"%d" % number for number in range(4 * SETTLE_BATCH_SIZE)]
+    ch.declare_queue("q")
+    ch.fill("q", *bodies)
+    worker, other = node.channel(), node.channel()
+    worker.consume("q")
+    other.consume("q", no_ack=True)
+    node.broker.turn.work_max = SETTLE_BATCH_SIZE
+    node.paused = True
+    node.lose(node.core_client(worker.peer).id)
+    node.queue("q").publish(make_message(b"new"), 0, 0)
+    node.paused = False
+    node.run()
+    expected = [*bodies, b"new"]
+    assert [other.expect_delivery().body for _ in expected] == expected
 
 
 @pytest.mark.parametrize("is_single_active", [True, False])
