@@ -98,8 +98,9 @@ def consume(channel: Channel, frame: Frame) -> None:
     )
     if queue.stream is not None and not stream_consumers.position(queue.stream, consumer, method):
         return
-    # Let the existing consumers take earlier messages before the new consumer is added.
-    queue.catch_up()
+    if not queue.type.has_independent_consumers:
+        # Let the existing consumers take earlier messages before the new consumer is added.
+        queue.catch_up()
     channel.consumers[tag] = consumer
     queue.consumers.had_consumer = True
     if not method.nowait:
@@ -185,9 +186,10 @@ def cancel(channel: Channel, frame: Frame) -> None:
         del channel.consumers[tag]
         queue = consumer.queue
         # Deliver messages that were published before the cancel.
-        queue.catch_up()
-        if queue.stream is not None:
-            queue.stream.cursors.let_finish(consumer)
+        if queue.stream is None:
+            queue.catch_up()
+        else:
+            queue.stream.prepare_cancel(consumer)
         consumer.leave()
         queue.wake()
         is_stalled = queue.id in channel.stalled_queues

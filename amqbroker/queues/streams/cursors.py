@@ -80,7 +80,7 @@ class Cursor:
         consumer, reader = self.consumer, self.reader
         repeats_until: i64 = 0 if self._bookmark is None else self._bookmark.repeats_until
         count: i64 = 0
-        while count < count_max and self.is_active and (reader.offset < end or self._requeued):
+        while count < count_max and self.is_active and self.has_messages(end):
             if not consumer.can_take():
                 consumer.queue.consumers.block(consumer)
                 break
@@ -97,6 +97,10 @@ class Cursor:
             count += 1
         self.progress.next_offset = reader.offset
         return count
+
+    def has_messages(self, end: i64) -> bool:
+        """Return whether any message below offset `end` remains to be examined."""
+        return self.reader.offset < end or len(self._requeued) > 0
 
     def requeue(self, offset: i64) -> None:
         """Deliver a message again, if the consumer has a name."""
@@ -256,9 +260,14 @@ class Cursors:
         for cursor in self._by_consumer.values():
             cursor.close_readers()
 
-    def has_any(self) -> bool:
-        """Return whether the stream has consumers on this node."""
-        return bool(self._by_consumer)
+    def count(self) -> i64:
+        """Return the number of the stream's consumers on this node."""
+        return len(self._by_consumer)
+
+    def has_reached(self, consumer: Consumer, end: i64) -> bool:
+        """Return whether a consumer is active, and has received all its messages below `end`."""
+        cursor = self._by_consumer.get(consumer)
+        return cursor is not None and cursor.is_active and not cursor.has_messages(end)
 
     def lowest_offset(self, start: i64, end: i64) -> i64:
         """Return the lowest position of an active cursor between two offsets, or else `end`."""

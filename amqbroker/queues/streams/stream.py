@@ -58,6 +58,8 @@ SLEEP_MAX_S: Final = 60.0
 # How far beyond the end a new name may start. A larger offset is a mistake, such as a Unix time
 # sent as a number, and storing it would silence the name.
 NAME_LEAD_MAX: Final = 1000
+# A delivery pass visits every cursor. This many visits cost about as much as one delivery.
+CURSORS_PER_WORK_UNIT: Final = 16
 
 
 def mark_directory(turn: Turn, journal: Journal) -> None:
@@ -255,7 +257,7 @@ class Stream(TimerTarget):
     def write_segment(self, queue_log: QueueLog, entries: list[Entry], is_direct: bool) -> None:
         """Write consecutive entries to a segment, before the replica releases their messages."""
         self.storage.write_segment(queue_log, entries, is_direct)
-        if is_direct and self.cursors.has_any():
+        if is_direct and self.cursors.count() > 0:
             self.storage.recent.add(entries)
 
     def _follow_clock_back(self, arrival_ms: i64) -> None:
@@ -366,6 +368,12 @@ class Stream(TimerTarget):
             self._schedule_upkeep()
         self.cursors.add(consumer, progress)
 
+    def prepare_cancel(self, consumer: Consumer) -> None:
+        """Deliver what a cancelled consumer can still take, and let it settle its deliveries."""
+        if not (consumer.blocked or self.cursors.has_reached(consumer, self._visible_end())):
+            self._queue.catch_up()
+        self.cursors.let_finish(consumer)
+
     def settle(self, entry: QueueEntry) -> None:
         """Handle an acknowledged or rejected delivery."""
         progress = None if entry.consumer is None else entry.consumer.progress
@@ -407,7 +415,7 @@ class Stream(TimerTarget):
         if recent.messages:
             recent.drop_before(self.cursors.lowest_offset(recent.first_offset, end))
         self._share_buffers(count < MESSAGES_PER_TURN)
-        queue.turn.add_work(1 + count)
+        queue.turn.add_work(1 + count + self.cursors.count() // CURSORS_PER_WORK_UNIT)
         queue.is_delivering = False
         self._schedule_upkeep()
         return count >= MESSAGES_PER_TURN

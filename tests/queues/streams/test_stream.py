@@ -11,6 +11,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN
 from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
 from amqbroker.queues.settings import Settings
+from amqbroker.queues.streams.stream import CURSORS_PER_WORK_UNIT
 from amqbroker.queues.streams.subscription import Subscription, check_subscription
 from amqbroker.store.directory import open_directory
 from amqbroker.store.features import STREAMS
@@ -260,3 +261,27 @@ def test_a_crash_at_any_disk_call_reuses_no_offset_and_skips_no_message(size_lim
             resumed = Reader(run.node.channel(), arguments=BILLING).numbers()
             assert set(reader.numbers()) <= run.acknowledged | set(resumed)
     assert call > 20
+
+
+@pytest.mark.parametrize("stored", [0, 2])
+def test_starting_and_cancelling_a_consumer_does_not_visit_the_other_consumers(node, stored):
+    ch = declare(node.channel())
+    publish(ch, range(stored))
+    ch.qos(1)
+
+    def consume(tag):
+        return Basic.Consume(0, "s", tag, nowait=True, arguments={OFFSET: "first"})
+
+    def work_of(method):
+        node.paused = True
+        ch.send(method)
+        node.broker.turn.work = 0
+        node.hand_over()
+        work, node.paused = node.broker.turn.work, False
+        node.run()
+        return work
+
+    for number in range(20 * CURSORS_PER_WORK_UNIT):
+        ch.send(consume(f"c{number}"))
+    assert 0 < work_of(consume("new")) < 20
+    assert 0 < work_of(Basic.Cancel("c0")) < 20
