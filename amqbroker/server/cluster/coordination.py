@@ -212,7 +212,8 @@ class Coordination:
             self._report_error(
                 f"{reason}. Was ZooKeeper emptied or restored, or is cluster.zookeeper.hosts "
                 "wrong? If it is the right ZooKeeper, run `amqbroker ctl renew_cluster` on the "
-                "node that stopped last: this rewrites the member list"
+                "node that stopped last, or after a restore on the one with the newest backup: "
+                "this rewrites the member list"
             )
         return self._is_renewing
 
