@@ -30,6 +30,7 @@ from amqbroker.api.samples import (
     vhost_totals,
 )
 from amqbroker.auth.users import INTERNAL
+from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.definitions.export import user_item
 from amqbroker.management.parameters import VHOST_LIMITS, link_author, parameter_as_seen_by
 from amqbroker.management.statistics import CHANNEL_COUNTERS
@@ -48,35 +49,40 @@ def _created_or_no_content(is_new: bool) -> Response:
 async def _visible_vhost_items(api: Api, request: Request) -> list[Item]:
     wanted = request.path_param("vhost")
     nodes = await api.rows("list_nodes")
-    found = []
-    for row in await api.rows("list_vhosts", columns=[]):
-        name = str(row["name"])
-        if (wanted and name != wanted) or not access.may_see(request.user, name):
-            continue
-        vhost = api.broker.vhosts[name]
-        item: Item = {
-            "name": name,
+
+    def item(name: str) -> Item | None:
+        vhost = api.broker.vhosts.get(name)
+        is_shown = wanted in ("", name) and access.may_see(request.user, name)
+        return _vhost_item(vhost, nodes, request) if vhost is not None and is_shown else None
+
+    rows = await api.rows("list_vhosts", columns=[])
+    return await api.pacer.collect(item(str(row["name"])) for row in rows)
+
+
+def _vhost_item(vhost: VirtualHost, nodes: list[Item], request: Request) -> Item:
+    name = vhost.name
+    item: Item = {
+        "name": name,
+        "description": vhost.description,
+        "tags": list(vhost.tags),
+        "default_queue_type": vhost.default_queue_type,
+        "metadata": {
             "description": vhost.description,
             "tags": list(vhost.tags),
             "default_queue_type": vhost.default_queue_type,
-            "metadata": {
-                "description": vhost.description,
-                "tags": list(vhost.tags),
-                "default_queue_type": vhost.default_queue_type,
-            },
-            "tracing": vhost.is_traced,
-            "cluster_state": {str(node["name"]): "running" for node in nodes},
-        }
-        parts = [node["facts"]["vhosts"].get(name) for node in nodes]
-        series = sum_series([part for part in parts if part])
-        if series:
-            totals = vhost_totals((node["facts"] for node in nodes), [name])
-            item.update(add_message_totals(queue_length_stats(series, request), totals))
-            counts = stats(series, CHANNEL_COUNTERS, request)
-            if any(value for value in counts.values() if isinstance(value, int)):
-                item["message_stats"] = counts
-        found.append(item)
-    return found
+        },
+        "tracing": vhost.is_traced,
+        "cluster_state": {str(node["name"]): "running" for node in nodes},
+    }
+    parts = [node["facts"]["vhosts"].get(name) for node in nodes]
+    series = sum_series([part for part in parts if part])
+    if series:
+        totals = vhost_totals((node["facts"] for node in nodes), [name])
+        item.update(add_message_totals(queue_length_stats(series, request), totals))
+        counts = stats(series, CHANNEL_COUNTERS, request)
+        if any(value for value in counts.values() if isinstance(value, int)):
+            item["message_stats"] = counts
+    return item
 
 
 async def vhosts(api: Api, request: Request) -> Response:
@@ -86,7 +92,10 @@ async def vhosts(api: Api, request: Request) -> Response:
 
 async def vhost(api: Api, request: Request) -> Response:
     """Return one virtual host."""
-    return Response(select_columns((await _visible_vhost_items(api, request))[0], request))
+    items = await _visible_vhost_items(api, request)
+    if not items:
+        raise not_found()
+    return Response(select_columns(items[0], request))
 
 
 async def put_vhost(api: Api, request: Request) -> Response:

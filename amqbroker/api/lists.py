@@ -146,7 +146,7 @@ async def sort_and_paginate(
 ) -> list[T] | Item:
     """Return the sorted items, or the requested page of them with the pagination counts."""
     page = requested_page(request)
-    all_entries = await pace.collect(entries)
+    all_entries = await pace.collect_response(entries)
     total_count = len(all_entries)
     found = await pace.collect(
         None if each.sort_key is FILTERED_OUT_KEY else each for each in _drain(all_entries)

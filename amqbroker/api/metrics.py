@@ -53,6 +53,8 @@ from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
 ROWS_PER_STEP: Final = 100
+# Beyond this many chunks, each with one metric of a batch, a response is large.
+SMALL_CHUNKS_MAX: Final = 500
 # The number of formatted values that are cached. Most samples have one of a few values.
 VALUE_TEXTS_MAX: Final = 1024
 PREFIX: Final = "rabbitmq_"
@@ -253,7 +255,7 @@ class Metrics:
 
     async def _group_by_metric(self, samples: Iterator[bytes], specs: MetricSpecs) -> list[bytes]:
         """Collect rendered chunks and group them by metric, as the text format requires."""
-        texts = await self._api.pacer.collect(samples)
+        texts = await self._api.pacer.collect_response(samples, SMALL_CHUNKS_MAX)
         count = len(specs)
         return [text for index in range(count) for text in texts[index::count]]
 

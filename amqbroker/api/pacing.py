@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable
+from itertools import chain, islice
 from typing import Final, TypeVar, final
+
+from amqbroker.api.large_responses import claim_slot
 
 # The length of a time slice. Replying to an AMQP client takes up to three event-loop iterations, so
 # the reply may be delayed by up to three slices.
 SLICE_S: Final = 0.0005
+# A list with more items than this is a large response.
+SMALL_LIST_ITEMS_MAX: Final = 2_000
 
 T = TypeVar("T")
 
@@ -41,3 +46,17 @@ class Pacer:
                     return found
                 # Yield while holding the lock, so that no other slice runs in this iteration.
                 await asyncio.sleep(0)
+
+    async def collect_response(
+        self, items: Iterable[T | None], small_max: int = SMALL_LIST_ITEMS_MAX
+    ) -> list[T]:
+        """Like `collect`, for the items of a response. Beyond `small_max` of them, the response is
+        large, and must wait for the slot (large_responses.py).
+        """
+        remaining = iter(items)
+        found = await self.collect(islice(remaining, small_max))
+        following = list(islice(remaining, 1))
+        if following:
+            await claim_slot()
+            found += await self.collect(chain(following, remaining))
+        return found

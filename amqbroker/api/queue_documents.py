@@ -97,7 +97,7 @@ async def all_queues(api: Api, request: Request, columns: Sequence[str]) -> list
     """Return the encoded objects of all visible queues, sorted by virtual host and name."""
     encoder = QueueEncoder(columns)
     rows = await api.iter_visible_lists("list_queues", request, columns=encoder.columns)
-    await api.pacer.collect(map(encoder.add, rows))
+    await api.pacer.collect_response(map(encoder.add, rows))
     found: list[Raw] = []
     for _, by_name in sorted(encoder.encoded.items()):
         await api.pacer.collect(_move_in_order(by_name, found))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final, final
@@ -26,6 +27,7 @@ from amqbroker.api.authorization import run_authorized
 from amqbroker.api.bodies import read_body
 from amqbroker.api.forms import authorization_from_form
 from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
+from amqbroker.api.large_responses import ResponseSlot
 from amqbroker.api.lists import free_items
 from amqbroker.api.metrics import Metrics
 from amqbroker.api.pacing import Pacer
@@ -42,7 +44,8 @@ from amqbroker.server.runner import Runner
 CONCURRENT_REQUESTS_MAX: Final = 16
 # The limit on long-polling requests, which do not count towards the concurrency limit.
 LONG_POLLS_MAX: Final = 256
-# The timeout for a client that stops reading a response or is idle between requests.
+# The timeout for a client that stops reading a response or is idle between requests. While a large
+# response is waiting, it also limits the total time for reading another.
 IDLE_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 64 * 1024
 # The number of items of a list that are encoded together.
@@ -85,6 +88,7 @@ class HttpServer:
         self._request_slots: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
         )
+        self._large_response = ResponseSlot()
         self._long_poll_count = 0
         self._handler_tasks: set[asyncio.Task[Response | DeferredResponse]] = set()
         config = runner.node.broker.config
@@ -97,7 +101,7 @@ class HttpServer:
         takes_tokens = not is_metrics and self._api.broker.authenticators.accepts_tokens()
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
-            with self._connections.mark_busy(request):
+            with self._connections.mark_busy(request), self._large_response.request():
                 probe = PROBES.get(request.path.rstrip("/"))
                 return await (self._handle_probe(request, probe) if probe else respond(request))
 
@@ -289,9 +293,12 @@ class HttpServer:
             return web.Response(status=status, headers=headers, body=b"".join(chunks))
         response = web.StreamResponse(status=status, headers=headers)
         response.content_length = size
+        deadline = time.monotonic() + IDLE_TIMEOUT_S
         try:
             await response.prepare(request)
             for chunk in _coalesce(chunks):
+                if self._large_response.waiting_count > 0 and time.monotonic() > deadline:
+                    raise TimeoutError
                 async with asyncio.timeout(IDLE_TIMEOUT_S):
                     await response.write(chunk)
                 # write() does not yield to the event loop if the client keeps up.

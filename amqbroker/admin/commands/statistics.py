@@ -6,6 +6,7 @@ import os
 import resource
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Annotated, Final, final
 
 import anyio
@@ -16,6 +17,7 @@ from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
+from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
 from amqbroker.management.ledgers import node_totals
 from amqbroker.management.state_columns import TOTALS
@@ -52,6 +54,8 @@ NODE_SERIES: Final = {
 }
 # Added to each sleep, because a timer that fired early would sample the same interval twice.
 TIMER_MARGIN_S: Final = 0.01
+# The number of virtual hosts to visit before yielding to the event loop.
+VHOSTS_PER_SLICE: Final = 250
 
 
 @final
@@ -100,7 +104,6 @@ class Statistics:
         objects = _count_objects(broker)
         await anyio.lowlevel.checkpoint()
         files = _count_open_files()
-        sampled = set(vhosts)
         first = max(self._first_sample, broker.history.first_known())
         samples = min(samples, int(broker.turn.sample_number) - first)
         minutes = min(minutes, max(1, self._sampled_minutes()))
@@ -130,17 +133,12 @@ class Statistics:
             **objects,
             **{name: status[name] for name in TOTALS},
             **await self._reachability(),
-            "vhost_totals": _vhost_totals(broker),
+            "vhost_totals": await _by_vhost(broker, partial(_vhost_totals, broker)),
             "logins": {name: list(counts) for name, counts in broker.churn.logins.items()},
             "churn": dict(zip(CHURN_COUNTERS, broker.churn.counters(), strict=True)),
             "series": _recent_series(broker.history, broker, samples, NODE_SERIES),
             "minutes": _per_minute_series(broker, minutes) if minutes else {},
-            "vhosts": {
-                name: _recent_series(
-                    vhost.traffic.history, broker, samples if name in sampled else 0
-                )
-                for name, vhost in broker.vhosts.items()
-            },
+            "vhosts": await _by_vhost(broker, partial(_vhost_series, broker, samples, set(vhosts))),
         }
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
 
@@ -192,13 +190,25 @@ def _per_minute_series(broker: Broker, count: int) -> Result:
     return found
 
 
-def _vhost_totals(broker: Broker) -> Result:
-    """Return the numbers of blocked, delayed and dead-lettering messages of each virtual host."""
+async def _by_vhost(broker: Broker, describe: Callable[[VirtualHost], object]) -> Result:
+    """Describe each virtual host, regularly yielding to the event loop."""
     found: Result = {}
-    for vhost in broker.vhosts.values():
-        totals = broker.turn.census.totals([vhost])
-        found[vhost.name] = {name: totals[name] for name in TOTALS}
+    for name, vhost in list(broker.vhosts.items()):
+        found[name] = describe(vhost)
+        if len(found) % VHOSTS_PER_SLICE == 0:
+            await anyio.lowlevel.checkpoint()
     return found
+
+
+def _vhost_series(broker: Broker, samples: int, sampled: set[str], vhost: VirtualHost) -> object:
+    """Return a virtual host's counters, with recent samples if it is in `sampled`."""
+    return _recent_series(vhost.traffic.history, broker, samples if vhost.name in sampled else 0)
+
+
+def _vhost_totals(broker: Broker, vhost: VirtualHost) -> Result:
+    """Return a virtual host's numbers of blocked, delayed and dead-lettering messages."""
+    totals = broker.turn.census.totals([vhost])
+    return {name: totals[name] for name in TOTALS}
 
 
 def _count_objects(broker: Broker) -> Result:
