@@ -53,7 +53,7 @@ from amqbroker.traffic import BUCKET_BOUNDS_S
 
 # The number of queues, channels or connections whose metrics are rendered in one batch.
 ROWS_PER_STEP: Final = 100
-# Beyond this many chunks, each with one metric of a batch, a response is large.
+# A response with more chunks than this is large. A chunk holds one metric for one batch of rows.
 SMALL_CHUNKS_MAX: Final = 500
 # The number of formatted values that are cached. Most samples have one of a few values.
 VALUE_TEXTS_MAX: Final = 1024

@@ -50,8 +50,8 @@ class Pacer:
     async def collect_response(
         self, items: Iterable[T | None], small_max: int = SMALL_LIST_ITEMS_MAX
     ) -> list[T]:
-        """Like `collect`, for the items of a response. Beyond `small_max` of them, the response is
-        large, and must wait for the slot (large_responses.py).
+        """Like `collect`, but wait for the large-response slot (large_responses.py) if there are
+        more than `small_max` items.
         """
         remaining = iter(items)
         found = await self.collect(islice(remaining, small_max))

@@ -44,8 +44,8 @@ from amqbroker.server.runner import Runner
 CONCURRENT_REQUESTS_MAX: Final = 16
 # The limit on long-polling requests, which do not count towards the concurrency limit.
 LONG_POLLS_MAX: Final = 256
-# The timeout for a client that stops reading a response or is idle between requests. While a large
-# response is waiting, it also limits the total time for reading another.
+# The timeout for a client that stops reading a response or is idle between requests. It is also the
+# deadline for reading a whole response, if another request is waiting for the large-response slot.
 IDLE_TIMEOUT_S: Final = 30.0
 CHUNK_BYTES: Final = 64 * 1024
 # The number of items of a list that are encoded together.

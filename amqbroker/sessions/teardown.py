@@ -75,7 +75,7 @@ class RequeueJob(Work):
         if id(channel) not in broker.closing_channels:
             broker.closing_channels[id(channel)] = channel
             self._hold_back_queues()
-            # The consumers refer to deleted queues, which would all be freed when the job ends.
+            # Release the consumers now, or their deleted queues would all be freed in one turn.
             consumers, self._consumers = self._consumers, []
             references = len(consumers) * REFERENCES_PER_CONSUMER
             broker.turn.disposal.add(consumers, references, broker.turn.now)

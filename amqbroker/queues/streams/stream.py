@@ -369,7 +369,7 @@ class Stream(TimerTarget):
         self.cursors.add(consumer, progress)
 
     def prepare_cancel(self, consumer: Consumer) -> None:
-        """Deliver what a cancelled consumer can still take, and let it settle its deliveries."""
+        """Flush a consumer's pending deliveries. It keeps its name until it has settled them."""
         if not (consumer.blocked or self.cursors.has_reached(consumer, self._visible_end())):
             self._queue.catch_up()
         self.cursors.let_finish(consumer)
