@@ -2,6 +2,8 @@
 
 The parser creates a `Message`, each queue creates an `Entry` for it, and the store writes both.
 These objects exist for every message in memory, so they hold only raw bytes and native integers.
+
+The module also defines the AMQP field values that have no Python equivalent.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ ON_REMOTE_NODE: Final = -3
 IN_STREAM: Final = -4
 
 # In a cluster, the low 40 bits of an index count the messages within a leader's term, and the
-# higher bits hold the term (queues/replica.py).
+# higher bits hold the term (queues/replication/replica.py).
 TERM_BITS: Final = 40
 
 # Per-object memory overhead, measured on CPython 3.11 with compiled classes.
@@ -138,3 +140,29 @@ class Entry:
 def index_of(entry: Entry) -> int:
     """Return the entry's index, for use as a sort key."""
     return entry.index
+
+
+@final
+class LateTimestamp:
+    """A timestamp beyond the range of `datetime` (the year 9999), in seconds since the epoch.
+
+    Clients that use milliseconds send such values. It is deliberately not an `int`, so that it
+    cannot be mistaken for an integer field.
+    """
+
+    __slots__ = ("seconds",)
+
+    def __init__(self, seconds: int) -> None:
+        self.seconds = seconds
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, LateTimestamp) and self.seconds == other.seconds
+
+    def __hash__(self) -> int:
+        return hash(self.seconds)
+
+    def __repr__(self) -> str:
+        return f"LateTimestamp({self.seconds})"
+
+    def __str__(self) -> str:
+        return str(self.seconds)

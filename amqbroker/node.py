@@ -16,7 +16,6 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import MECHANISMS, offered_mechanisms
@@ -25,33 +24,34 @@ from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity, join
 from amqbroker.config import Config
-from amqbroker.core import full_disk
-from amqbroker.core.apply_config import apply_changes, apply_config
 from amqbroker.core.broker import Broker
-from amqbroker.core.compaction import Compaction
-from amqbroker.core.deletions import finish_deletions
-from amqbroker.core.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
-from amqbroker.core.page_out import page_out_unacked, reduce_memory
-from amqbroker.core.recovery import restore
-from amqbroker.core.startup_damage import record_startup_damage
-from amqbroker.core.verification import VerificationRead, Verifier
+from amqbroker.core.definitions.apply_config import apply_changes, apply_config
+from amqbroker.core.recovery.restore import restore
+from amqbroker.core.recovery.startup_damage import record_startup_damage
+from amqbroker.core.recovery.verification import VerificationRead, Verifier
+from amqbroker.core.resources import full_disk
+from amqbroker.core.resources.compaction import Compaction
+from amqbroker.core.resources.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
+from amqbroker.core.resources.page_out import page_out_unacked, reduce_memory
+from amqbroker.core.topology.deletions import finish_deletions
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
-from amqbroker.queues.carry_over import store_carry_over
-from amqbroker.queues.clock_history import TOLERANCE_MS
-from amqbroker.queues.damage import report_repaired_journal
-from amqbroker.queues.expiry import handle_clock_jump
-from amqbroker.queues.gets import deliver_with_gets
-from amqbroker.queues.memory import FileRead, ReadRequest
-from amqbroker.queues.paging import messages_read
-from amqbroker.queues.queue import last_served
-from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR
-from amqbroker.queues.waiting import WaitingMessages
-from amqbroker.sessions import connection_methods, read_ahead
-from amqbroker.sessions.blocking import AlarmNotifier
+from amqbroker.queues.clock import TOLERANCE_MS
+from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR
+from amqbroker.queues.limits.ttl import handle_clock_jump
+from amqbroker.queues.paging.damage import report_repaired_journal
+from amqbroker.queues.paging.memory import FileRead, ReadRequest
+from amqbroker.queues.paging.page_in import messages_read
+from amqbroker.queues.queue import deliver_with_gets, last_served
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.saved_state import store_carry_over
+from amqbroker.runtime import log
+from amqbroker.sessions import connection_methods
 from amqbroker.sessions.client import CLOSING, DONE, Client
-from amqbroker.store.journal import RELIEF_POSITION, Batch, Journal
-from amqbroker.store.recovery import Recovered
+from amqbroker.sessions.flow import read_ahead
+from amqbroker.sessions.flow.blocking import AlarmNotifier
+from amqbroker.store.journal.journal import RELIEF_POSITION, Batch, Journal
+from amqbroker.store.recovery.replay import Recovered
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.engine import Relay
 from amqbroker.wire.handshake import Offer, server_properties

@@ -1,7 +1,8 @@
 """Release numbers, and the first release that supports each option and limit.
 
 A cluster can mix releases (core/older_nodes.py), and a data directory outlives the release that
-wrote it (queues/settings.py). Both cases need to know which features an older release ignores.
+wrote it (queues/rules/settings.py). Both cases need to know which features an older release
+ignores.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ STREAMS_RELEASE: Final = 4
 WITNESS_RELEASE: Final = 5
 # The first release that saves the progress of links (transfer/relay/progress.py).
 LINK_PROGRESS_RELEASE: Final = 5
-# The first release that finishes interrupted deletions (core/deletions.py).
+# The first release that finishes interrupted deletions (core/topology/deletions.py).
 DELETION_INTENTS_RELEASE: Final = 5
 PUBLISH_LIMITS: Final = ("max-publish-rate", "max-publish-byte-rate")
 # Maps each feature to the first release that supports it. Queue arguments appear without their `x-`

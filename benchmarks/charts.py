@@ -28,7 +28,7 @@ from amqbroker.history.files import list_files
 from amqbroker.history.service import HistoryService
 from amqbroker.history.store import QUEUES
 from amqbroker.message import Message
-from amqbroker.sessions.sampling import SamplingPass
+from amqbroker.sessions.monitoring.sampling import SamplingPass
 from amqbroker.testing import broker
 from amqbroker.wire.properties import encode_header
 from tests.support.history import MANAGEMENT, service_of, threads_of

@@ -13,11 +13,11 @@ import json
 import time
 
 from amqbroker.message import Entry, Message
-from amqbroker.store import journal as journal_module
-from amqbroker.store.journal import Journal
-from amqbroker.store.queue_log import QueueLog
-from amqbroker.store.records import JOURNAL_MAGIC, file_header
-from amqbroker.store.recovery import recover_from_bytes
+from amqbroker.store.format.records import JOURNAL_MAGIC, file_header
+from amqbroker.store.journal import journal as journal_module
+from amqbroker.store.journal.journal import Journal
+from amqbroker.store.journal.queue_log import QueueLog
+from amqbroker.store.recovery.replay import recover_from_bytes
 
 HEADER = bytes(14)
 ADDRESS = b"\x00\x05queue"

@@ -10,7 +10,7 @@ memory, and measures again. Messages are also measured at half their number, and
 three ways: consumed, purged, and deleted with their queues.
 
 With only one type of object in the broker, the growth in resident memory divided by their number is
-the cost per object. amqbroker/core/memory_usage.py holds these costs.
+the cost per object. amqbroker/core/resources/memory_usage.py holds these costs.
 """
 
 from __future__ import annotations

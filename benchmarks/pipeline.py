@@ -35,9 +35,9 @@ import amqbroker
 from amqbroker import build
 from amqbroker.config import Config
 from amqbroker.node import Node, PeerInfo
-from amqbroker.server.garbage import Collector
+from amqbroker.server.loop.garbage import Collector
 from amqbroker.server.startup import keep_freed_memory
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.parser import Parser
 from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, method, publish
 

@@ -15,7 +15,7 @@ from typing import Final
 from pamqp.base import Frame
 from pamqp.common import FieldTable, FieldValue
 
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 from amqbroker.wire import methods
 from amqbroker.wire.methods import encode_method
 from amqbroker.wire.properties import FLAGS, encode_header

@@ -22,7 +22,7 @@ from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management import parameters, policies
 from amqbroker.message import Message
 from amqbroker.node import Node
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.status import RUNNING
 from amqbroker.transfer.relay.window import MESSAGE_CHANNEL

@@ -18,9 +18,9 @@ from amqbroker.auth.passwords import verify
 from amqbroker.config import Config
 from amqbroker.message import Message
 from amqbroker.node import Node, PeerInfo
-from amqbroker.store.journal import Journal
-from amqbroker.store.records import JOURNAL_MAGIC, file_header
-from amqbroker.store.recovery import recover_from_bytes
+from amqbroker.store.format.records import JOURNAL_MAGIC, file_header
+from amqbroker.store.journal.journal import Journal
+from amqbroker.store.recovery.replay import recover_from_bytes
 from amqbroker.wire import properties
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import encode_method

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from amqbroker import option_values
+from amqbroker import queue_options
 from amqbroker import queue_options as table
 from amqbroker.queue_options import Option
 
@@ -121,16 +121,16 @@ def _policy_key(option: Option) -> str:
     return _name(option.name, option.policy_types)
 
 
-def _values(values: option_values.AllowedValues) -> str:
+def _values(values: queue_options.AllowedValues) -> str:
     if values.choices:
         return ", ".join(f"`{choice}`" for choice in values.choices)
     if values.accepts_list:
         return f"{values.kind} or list of strings"
-    if values.kind != option_values.INTEGER:
+    if values.kind != queue_options.INTEGER:
         return values.kind
     if values.maximum is None:
         return f"{values.minimum} or more"
-    if values.maximum == option_values.TIME_MS_MAX:
+    if values.maximum == queue_options.TIME_MS_MAX:
         return f"{values.minimum} ms to 10 years"
     return f"{values.minimum} to {values.maximum}"
 

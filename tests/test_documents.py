@@ -82,7 +82,7 @@ def test_every_python_block_compiles(document: Path) -> None:
 
 def test_every_test_file_matches_a_module_or_is_listed_in_tests_md() -> None:
     page = (ROOT / "docs" / "internals" / "TESTS.md").read_text()
-    named = set(re.findall(r"`((?:\w+/)?test_\w+\.py)`", page))
+    named = set(re.findall(r"`((?:\w+/)*test_\w+\.py)`", page))
     folders = re.findall(r"all of `(\w+)/`", page)
     tests = ROOT / "tests"
     files = {file.relative_to(tests).as_posix() for file in tests.rglob("test_*.py")}

@@ -7,11 +7,11 @@ from itertools import pairwise
 import pytest
 from pamqp.commands import Basic, Exchange, Tx
 
-from amqbroker.core.cleanup import RECHECK_INTERVAL_S
+from amqbroker.core.topology.cleanup import RECHECK_INTERVAL_S
 from amqbroker.management.parameters import clear_parameter, set_parameter
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.disposal import BATCH_PAUSE_S
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT
+from amqbroker.runtime.disposal import BATCH_PAUSE_S
 from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode

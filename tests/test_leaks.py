@@ -6,9 +6,9 @@ from collections import Counter, deque
 import pytest
 from pamqp.commands import Basic, Exchange, Tx
 
-from amqbroker.core.cleanup import RECHECK_INTERVAL_S
-from amqbroker.sessions.sampling import SamplingPass
-from amqbroker.timers import Timer
+from amqbroker.core.topology.cleanup import RECHECK_INTERVAL_S
+from amqbroker.runtime.timers import Timer
+from amqbroker.sessions.monitoring.sampling import SamplingPass
 from tests.support.cluster.access import channel
 from tests.support.messages import PERSISTENT
 

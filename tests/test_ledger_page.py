@@ -5,14 +5,18 @@ import re
 from functools import cache
 from pathlib import Path
 
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "amqbroker"
 # The packages that can reach a message. The others only report counts.
 SEARCHED = ("cluster", "core", "queues", "sessions", "transfer", "node.py")
 # The ledger itself, which handles reasons but removes nothing.
-BOOKKEEPING = ("queues/ledger.py", "queues/drops.py", "queues/traces/recorder.py")
+BOOKKEEPING = (
+    "queues/statistics/ledger.py",
+    "queues/statistics/drops.py",
+    "queues/traces/recorder.py",
+)
 # The calls that delete a message from memory or from the store without taking a reason.
 DELETES = re.compile(
     r"(line|self)\.release\((entry|_paged_out_entry)|log\.(settle|settle_ranges|close)\("

@@ -1,11 +1,14 @@
-"""The initial state and the size of messages and queue entries."""
+"""The initial state and the size of messages and queue entries.
+
+Timestamps outside the range of `datetime` have their own value type.
+"""
 
 from __future__ import annotations
 
 import pytest
 
 from amqbroker import message
-from amqbroker.message import IMMEDIATE, MANDATORY, Entry, Message
+from amqbroker.message import IMMEDIATE, MANDATORY, Entry, LateTimestamp, Message
 
 
 def _message() -> Message:
@@ -48,3 +51,12 @@ def test_messages_and_entries_have_no_instance_dict(kind: type) -> None:
     assert not hasattr(instance, "__dict__")
     with pytest.raises(AttributeError):
         instance.unheard_of = 1
+
+
+def test_a_late_timestamp_compares_by_value_but_not_with_integers() -> None:
+    late = LateTimestamp(1_700_000_000_000)
+    assert late == LateTimestamp(1_700_000_000_000)
+    assert late != LateTimestamp(1_700_000_000_001)
+    assert late != 1_700_000_000_000
+    assert len({late, LateTimestamp(1_700_000_000_000)}) == 1
+    assert str(late) == "1700000000000"

@@ -13,7 +13,7 @@ from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.config import Config, Store
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.queue import OUTPACED_BACKLOG_MIN, Queue
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode, items
 from tests.support.peer import PROTOCOL_HEADER, Channel

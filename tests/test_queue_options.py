@@ -3,9 +3,9 @@
 import pytest
 
 from amqbroker import queue_options as table
-from amqbroker.queues.backoff import read_backoff
-from amqbroker.queues.policies import effective_value
+from amqbroker.queues.rules.policies import effective_value
 from amqbroker.queues.types import CLASSIC_TYPE
+from amqbroker.queues.waiting.backoff import read_backoff
 from tests.queue_options_page import PAGE, render
 
 

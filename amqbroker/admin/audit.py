@@ -13,9 +13,9 @@ from contextvars import ContextVar
 from typing import Final
 
 from amqbroker.auth.users import ADMINISTRATOR
-from amqbroker.core.audit import MANAGEMENT, POLICYMAKER, Actor, Event
+from amqbroker.core.events.audit import MANAGEMENT, POLICYMAKER, Actor, Event
 from amqbroker.management.errors import BAD_ARGUMENT, NO_SUCH_USER, NOT_FOUND
-from amqbroker.redaction import HIDDEN, without_secrets
+from amqbroker.text.redaction import HIDDEN, without_secrets
 
 # The user on whose behalf the current task runs commands. Without one, nothing is recorded.
 ACTOR: Final[ContextVar[Actor | None]] = ContextVar("actor", default=None)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from amqbroker.core.deletion_jobs import may_delete
+from amqbroker.core.topology.deletion_jobs import may_delete
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 
 async def wait_for_cleanup(runner: Runner) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amqbroker.management.session import Session
-from amqbroker.server.runner import Runner, check_journal
+from amqbroker.server.loop.runner import Runner, check_journal
 
 NACK_ERROR_TEXT: Final = (
     "a queue did not confirm the message: it is full, or its nodes are unreachable. If a node "

@@ -47,7 +47,7 @@ from amqbroker.admin.address import CONTROL_VERSION, socket_address
 from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.large_json import parse_json
 from amqbroker.admin.registry import Commands, Result, Rows, next_rows
-from amqbroker.core.audit import Actor
+from amqbroker.core.events.audit import Actor
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.store.disk import SOCKET_NAME
 

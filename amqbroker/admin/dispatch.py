@@ -43,9 +43,9 @@ from amqbroker.management.errors import (
     ManagementError,
     retryable_refusal,
 )
-from amqbroker.management.listing import QUEUES
+from amqbroker.management.listings.listing import QUEUES
 from amqbroker.releases import release_of
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 # A command or argument added in this minor release or later is forwarded to a queue's leader only
 # after checking that the leader's version supports it.

@@ -9,7 +9,7 @@ import anyio.lowlevel
 from amqbroker.admin.recount import current_census
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
-from amqbroker.management.findings import Findings
+from amqbroker.management.findings.report import Findings
 
 # The number of queues to judge before yielding to the event loop.
 QUEUES_PER_SLICE: Final = 100

@@ -13,9 +13,9 @@ from typing import Final, final
 from amqbroker.admin.commands.lists import name_filter
 from amqbroker.admin.registry import Arguments, Rows
 from amqbroker.core.broker import Broker
-from amqbroker.management.down_queues import DOWN
-from amqbroker.management.listing import QUEUES
-from amqbroker.management.queue_item import QueueItem
+from amqbroker.management.listings.down_queues import DOWN
+from amqbroker.management.listings.listing import QUEUES
+from amqbroker.management.listings.queue_item import QueueItem
 from amqbroker.queues.queue import Queue
 
 REQUIRED_COLUMNS: Final = ("vhost", "name", "state")

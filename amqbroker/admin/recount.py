@@ -7,7 +7,7 @@ from typing import Final
 import anyio.lowlevel
 
 from amqbroker.core.broker import Broker
-from amqbroker.queues.census import Census
+from amqbroker.queues.statistics.totals import Census
 
 # The number of queues to count before yielding to the event loop.
 QUEUES_PER_SLICE: Final = 250

@@ -24,12 +24,12 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
 
 from amqbroker.admin import audit
-from amqbroker.core.audit import Actor, Event
+from amqbroker.core.events.audit import Actor, Event
 from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 
 if TYPE_CHECKING:
-    from amqbroker.management.listing import ListingSpec
+    from amqbroker.management.listings.listing import ListingSpec
 
 # The longest time for which a command may block the event loop.
 SLICE_S: Final = 0.001

@@ -15,8 +15,8 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.walk import AWAIT_WRITE, Request, Search
 from amqbroker.management.values import field_value_error
 from amqbroker.queues.queue import Queue
-from amqbroker.server.runner import Runner
-from amqbroker.store.backlog import SegmentSlice
+from amqbroker.server.loop.runner import Runner
+from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.transfer.selection import Selection
 
 # The longest wait for a segment to be written.

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final, final
 
 from amqbroker.admin.registry import FAILED, Commands, Result, Rows
-from amqbroker.api.access import may_view_contents
+from amqbroker.api.auth.access import may_view_contents
 from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
 from amqbroker.api.pacing import Pacer
 from amqbroker.core.broker import Broker
@@ -23,7 +23,7 @@ from amqbroker.management.errors import (
     ManagementError,
     leader_changed_error,
 )
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 # The command error codes that map to 404.
 NOT_FOUND_CODES: Final = (NOT_FOUND, NO_SUCH_USER)

@@ -17,10 +17,10 @@ import anyio.to_thread
 
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
-from amqbroker.server.connection import address_of
-from amqbroker.server.listeners import socket_error_reason
-from amqbroker.server.runner import Runner
-from amqbroker.server.tls import TlsError, make_https_context
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.connection import address_of
+from amqbroker.server.sockets.listeners import socket_error_reason
+from amqbroker.server.tls.certificates import TlsError, make_https_context
 
 if TYPE_CHECKING:
     from amqbroker.api.server import HttpServer

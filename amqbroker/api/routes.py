@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, final
 
-from amqbroker.api import (
-    access,
+from amqbroker.api.api import Api
+from amqbroker.api.auth import access
+from amqbroker.api.auth.access import MANAGEMENT, MONITORING, POLICYMAKER
+from amqbroker.api.handlers import (
     administration,
     attention,
     connections,
@@ -24,8 +26,7 @@ from amqbroker.api import (
     streams,
     topology,
 )
-from amqbroker.api.access import MANAGEMENT, MONITORING, POLICYMAKER
-from amqbroker.api.api import Api
+from amqbroker.api.handlers.queue_options import queue_options
 from amqbroker.api.http import (
     GET,
     DeferredResponse,
@@ -34,7 +35,6 @@ from amqbroker.api.http import (
     not_authorised,
     not_found,
 )
-from amqbroker.api.queue_options import queue_options
 from amqbroker.auth.users import ADMINISTRATOR
 
 Handler = Callable[[Api, Request], Awaitable[Response | DeferredResponse]]

@@ -20,24 +20,26 @@ from aiohttp.http_exceptions import HttpProcessingError
 from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.registry import Commands
-from amqbroker.api import nodes, routes, single_sign_on
-from amqbroker.api.access import WEB_UI_HEADER, HttpAuthenticator, check_login
+from amqbroker.api import routes
 from amqbroker.api.api import Api
-from amqbroker.api.authorization import run_authorized
+from amqbroker.api.auth import single_sign_on
+from amqbroker.api.auth.access import WEB_UI_HEADER, HttpAuthenticator, check_login
+from amqbroker.api.auth.authorization import run_authorized
 from amqbroker.api.bodies import read_body
 from amqbroker.api.forms import authorization_from_form
+from amqbroker.api.handlers import nodes
 from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
 from amqbroker.api.large_responses import ResponseSlot
-from amqbroker.api.lists import free_items
-from amqbroker.api.metrics import Metrics
+from amqbroker.api.listings.lists import free_items
+from amqbroker.api.metrics.exposition import Metrics
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Handler
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
 from amqbroker.api.static_files import static_file, static_file_headers
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
 from amqbroker.auth.users import INTERNAL
-from amqbroker.core.audit import Actor
-from amqbroker.server.runner import Runner
+from amqbroker.core.events.audit import Actor
+from amqbroker.server.loop.runner import Runner
 
 # The maximum number of requests handled concurrently for the users of one back end. Further
 # requests wait. A request whose command waits for an external service keeps its slot.

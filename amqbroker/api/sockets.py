@@ -15,7 +15,7 @@ from typing import Any, Final, final
 
 from aiohttp import web
 
-from amqbroker.server.linger import send_eof
+from amqbroker.server.sockets.linger import send_eof
 
 CONNECTIONS_MAX: Final = 512
 # The maximum number of refused connections kept open so that their clients can read the 503.

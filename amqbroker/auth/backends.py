@@ -5,7 +5,7 @@ has four steps. AMQP, the HTTP API and `authenticate_user` all follow them:
 
 1. `cached_user` returns the user at once if these credentials were verified before.
 2. Otherwise `create_check` describes the slow work as a `PasswordCheck`.
-3. The I/O layer runs the check (server/authentication.py).
+3. The I/O layer runs the check (server/auth/checks.py).
 4. If the check passed, `complete` returns the user.
 
 Each login goes to exactly one back end. There is no fallback after a refusal, because it would send

@@ -2,8 +2,8 @@
 
 The core cannot wait for a network request. If a permission check finds no cached decision, it sends
 a query and raises `AuthorizationPending`. The caller repeats the whole operation once the decision
-has arrived (sessions/authorization.py, server/authentication.py). An operation must therefore make
-all its permission checks before it changes anything.
+has arrived (sessions/access/authorization.py, server/auth/checks.py). An operation must therefore
+make all its permission checks before it changes anything.
 """
 
 from __future__ import annotations

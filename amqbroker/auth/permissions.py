@@ -19,7 +19,7 @@ import re
 from typing import Final, final
 
 from amqbroker.errors import ChannelException, access_refused
-from amqbroker.patterns import Pattern, PatternError
+from amqbroker.text.patterns import Pattern, PatternError
 
 CONFIGURE: Final = "configure"
 WRITE: Final = "write"

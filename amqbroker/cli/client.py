@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar, final
 import click
 
 from amqbroker.cli.common import configured_data_dir, fail, find_data_dir
-from amqbroker.redaction import SECRET_FIELDS, text_without_secrets
+from amqbroker.text.redaction import SECRET_FIELDS, text_without_secrets
 
 EXIT_USAGE: Final = 64
 EXIT_DATA: Final = 65

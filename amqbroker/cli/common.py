@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, NoReturn, TextIO, TypeVar
 import click
 
 from amqbroker.cli.output import printable
-from amqbroker.redaction import text_without_secrets
+from amqbroker.text.redaction import text_without_secrets
 
 if TYPE_CHECKING:
     from amqbroker.config import Config, Problem
@@ -120,7 +120,7 @@ def _tls_problems(
     if not config.tls_listeners:
         return []
     from amqbroker.config import Problem, locate_setting
-    from amqbroker.server.tls import TlsError, make_context
+    from amqbroker.server.tls.certificates import TlsError, make_context
 
     try:
         make_context(config.tls)

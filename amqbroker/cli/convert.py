@@ -1,7 +1,8 @@
 """`amqbroker journal convert`: encrypts, re-encrypts or decrypts a stopped node's data directory.
 
-With --in-place, the files are replaced atomically (store/in_place.py). With --to, a copy is built
-as `<destination>.converting` and renamed once it is durable, and the original is only read.
+With --in-place, the files are replaced atomically (store/encryption/in_place.py). With --to, a copy
+is built as `<destination>.converting` and renamed once it is durable, and the original is only
+read.
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
     from amqbroker.config import Config
-    from amqbroker.store.conversion import Conversion
     from amqbroker.store.disk import Disk
-    from amqbroker.store.keyring import Keyring
+    from amqbroker.store.encryption.conversion import Conversion
+    from amqbroker.store.encryption.keyring import Keyring
 
 STAGING_SUFFIX: Final = ".converting"
 
 
 def load_keyring_or_exit(config: Config, data_dir: Path) -> Keyring | None:
     """Return the keys that `serve` would use, or None if encryption is off."""
-    from amqbroker.server.keys import KeySourceError, load_keyring
+    from amqbroker.server.encryption.keys import KeySourceError, load_keyring
 
     try:
         return load_keyring(config.encryption, data_dir)
@@ -48,8 +49,8 @@ def load_keyring_or_exit(config: Config, data_dir: Path) -> Keyring | None:
 
 def refuse_half_converted(data_dir: Path) -> None:
     """Exit if the directory cannot be read until its conversion is finished. Raises DiskError."""
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.in_place import is_half_converted
+    from amqbroker.store.encryption.in_place import is_half_converted
+    from amqbroker.store.io.files import RealDisk
 
     if is_half_converted(RealDisk(data_dir)):
         fail(
@@ -77,7 +78,7 @@ def convert(
     and to repeat.
     """
     from amqbroker.errors import DiskError
-    from amqbroker.store.files import DirectoryLock
+    from amqbroker.store.io.files import DirectoryLock
 
     if in_place == (destination is not None):
         raise click.UsageError("use either --in-place or --to DIR")
@@ -107,7 +108,7 @@ def convert(
 
 
 def _check_paths(source: Path, target: Path | None) -> None:
-    from amqbroker.store.records import journal_number
+    from amqbroker.store.format.records import journal_number
 
     try:
         owners = {
@@ -136,10 +137,10 @@ def _check_paths(source: Path, target: Path | None) -> None:
 
 def _convert_in_place(path: Path, keyring: Keyring | None, new: Keyring | None) -> list[str]:
     """Convert a locked directory to the first key of `new`, and return the report."""
-    from amqbroker.store.features import ENCRYPTION
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.in_place import convert_in_place, settle
-    from amqbroker.store.key_usage import bytes_by_key, stored_features
+    from amqbroker.store.encryption.in_place import convert_in_place, settle
+    from amqbroker.store.encryption.key_usage import bytes_by_key, stored_features
+    from amqbroker.store.format.features import ENCRYPTION
+    from amqbroker.store.io.files import RealDisk
 
     disk = RealDisk(path)
     settle(disk)
@@ -163,9 +164,9 @@ def _convert_to(
     source: Path, target: Path, keyring: Keyring | None, new: Keyring | None
 ) -> list[str]:
     """Write a converted copy of a locked directory, and return the report."""
-    from amqbroker.store.conversion import write_file
     from amqbroker.store.directory import SET_ASIDE_PREFIX
-    from amqbroker.store.files import RealDisk
+    from amqbroker.store.encryption.conversion import write_file
+    from amqbroker.store.io.files import RealDisk
 
     refuse_half_converted(source)
     disk = RealDisk(source)
@@ -195,7 +196,7 @@ def _convert_history(
     """Convert the charts and events, and report the files that are unreadable."""
     from amqbroker.history.files import convert_history
     from amqbroker.store.disk import HISTORY_DIRECTORY
-    from amqbroker.store.open_file import OsErrors
+    from amqbroker.store.io.open_file import OsErrors
 
     with OsErrors(target / HISTORY_DIRECTORY, "convert"):
         unreadable = convert_history(source, target, keyring, new)
@@ -203,10 +204,10 @@ def _convert_history(
 
 
 def _conversion(disk: Disk, keyring: Keyring | None, new: Keyring | None) -> Conversion:
-    from amqbroker.store.conversion import Conversion
-    from amqbroker.store.features import ENCRYPTION
-    from amqbroker.store.key_usage import stored_features
-    from amqbroker.store.records import SEED_BYTES
+    from amqbroker.store.encryption.conversion import Conversion
+    from amqbroker.store.encryption.key_usage import stored_features
+    from amqbroker.store.format.features import ENCRYPTION
+    from amqbroker.store.format.records import SEED_BYTES
 
     old = keyring if stored_features(disk) & ENCRYPTION else None
     return Conversion(disk, old, new, os.urandom(SEED_BYTES))
@@ -227,7 +228,7 @@ def _files_without_data() -> tuple[str, ...]:
     """Return the names of the files that are the same with and without encryption."""
     from amqbroker.cli.rabbitmq.plugins import FILE_NAME as PLUGINS_FILE_NAME
     from amqbroker.store.directory import ID_FILE_NAME, REASON_NAME
-    from amqbroker.store.salvage import NEEDS_REPAIR_NAME
+    from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
 
     return ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, PLUGINS_FILE_NAME
 
@@ -235,10 +236,10 @@ def _files_without_data() -> tuple[str, ...]:
 def _foreign_files(disk: Disk) -> list[str]:
     """Return the damaged, set-aside and unknown files, which may contain plaintext."""
     from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME
-    from amqbroker.store.inspect import KNOWN_NAMES
-    from amqbroker.store.mark import MARK_NEW_NAME
-    from amqbroker.store.records import SNAPSHOT_NEW_NAME, journal_number
-    from amqbroker.store.segments import SEGMENTS_DIRECTORY
+    from amqbroker.store.format.mark import MARK_NEW_NAME
+    from amqbroker.store.format.records import SNAPSHOT_NEW_NAME, journal_number
+    from amqbroker.store.format.segment_file import SEGMENTS_DIRECTORY
+    from amqbroker.store.recovery.inspect import KNOWN_NAMES
 
     known = (*KNOWN_NAMES, *_files_without_data(), LOCK_NAME, MARK_NEW_NAME, SNAPSHOT_NEW_NAME)
     names = [name for name in disk.list_names() if name not in known and not journal_number(name)]
@@ -255,8 +256,8 @@ def _staging_path(target: Path) -> Path:
 @contextmanager
 def _staged_directory(target: Path) -> Iterator[Path]:
     """Yield a new directory, which becomes `target` if the block succeeds and is removed if not."""
-    from amqbroker.store.files import DirectoryLock, RealDisk
-    from amqbroker.store.open_file import OsErrors
+    from amqbroker.store.io.files import DirectoryLock, RealDisk
+    from amqbroker.store.io.open_file import OsErrors
 
     staging = _staging_path(target)
     with OsErrors(staging, "create"):

@@ -41,7 +41,7 @@ class FailedStartDetector:
     def _probe_released_lock(self) -> float | None:
         # Imported lazily: these imports are slow, and most waits end before the first probe.
         from amqbroker.store.directory import LOCK_NAME
-        from amqbroker.store.files import lock_holder
+        from amqbroker.store.io.files import lock_holder
 
         try:
             started = (self._directory / LOCK_NAME).stat().st_mtime

@@ -31,9 +31,9 @@ from amqbroker.cli.convert import convert, load_keyring_or_exit, refuse_half_con
 from amqbroker.cli.output import printable
 
 if TYPE_CHECKING:
-    from amqbroker.store.inspect import DirectoryReport, QueueReport, StoredMessage
-    from amqbroker.store.keyring import Keyring
-    from amqbroker.store.recovery import Recovered
+    from amqbroker.store.encryption.keyring import Keyring
+    from amqbroker.store.recovery.inspect import DirectoryReport, QueueReport, StoredMessage
+    from amqbroker.store.recovery.replay import Recovered
 
 FORCE_HELP = "Read the directory even if it is in use. Writes in progress may look like damage."
 
@@ -57,8 +57,8 @@ def verify(config_file: str | None, data_dir: str | None, as_json: bool, force: 
     damaged. Crash leftovers that the next start cleans up are reported, but do not count as damage.
     Without the keys of an encrypted directory, only its checksums are verified.
     """
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.inspect import inspect_directory
+    from amqbroker.store.io.files import RealDisk
+    from amqbroker.store.recovery.inspect import inspect_directory
 
     path = find_data_dir(config_file, data_dir)
     with _require_stopped(path, force):
@@ -98,8 +98,8 @@ def dump(
     verify` to check for damage.
     """
     from amqbroker.store.directory import read_directory
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.inspect import stored_messages
+    from amqbroker.store.io.files import RealDisk
+    from amqbroker.store.recovery.inspect import stored_messages
 
     path = find_data_dir(config_file, data_dir)
     printer = _Printer(as_json, bodies)
@@ -134,9 +134,9 @@ def dump(
 
 def _keyring_for(path: Path, config_file: str | None) -> Keyring | None:
     """Return the configured keys if the data directory is encrypted."""
-    from amqbroker.store.features import ENCRYPTION
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.key_usage import stored_features
+    from amqbroker.store.encryption.key_usage import stored_features
+    from amqbroker.store.format.features import ENCRYPTION
+    from amqbroker.store.io.files import RealDisk
 
     is_encrypted = stored_features(RealDisk(path)) & ENCRYPTION
     return load_keyring_or_exit(load_config(config_file, {}), path) if is_encrypted else None
@@ -145,8 +145,8 @@ def _keyring_for(path: Path, config_file: str | None) -> Keyring | None:
 def _lacks_key(path: Path, keyring: Keyring | None) -> bool:
     """Return whether keys are configured, but not all that the data directory needs."""
     from amqbroker.errors import DiskError
-    from amqbroker.store.files import RealDisk
-    from amqbroker.store.key_usage import bytes_by_key
+    from amqbroker.store.encryption.key_usage import bytes_by_key
+    from amqbroker.store.io.files import RealDisk
 
     try:
         return keyring is not None and not set(bytes_by_key(RealDisk(path))) <= set(keyring.key_ids)
@@ -176,7 +176,7 @@ def _require_stopped(path: Path, force: bool) -> Iterator[None]:
     the directory before or after the block.
     """
     from amqbroker.errors import DiskError
-    from amqbroker.store.files import lock_holder
+    from amqbroker.store.io.files import lock_holder
 
     try:
         is_directory = path.is_dir()
@@ -218,7 +218,7 @@ def line_ids(recovered: Recovered) -> dict[int, list[int]]:
 
     A line is the subqueue that holds a queue's messages of one priority.
     """
-    from amqbroker.queues.rules import Rules
+    from amqbroker.queues.rules.effective import Rules
     from amqbroker.store.line_ids import base_id
 
     found: dict[int, list[int]] = {}
@@ -239,7 +239,7 @@ def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
     Password hashes are replaced by the name of their algorithm. Raises DiskError for a malformed
     definition.
     """
-    from amqbroker.core import definitions as core
+    from amqbroker.core.definitions import encoding as core
     from amqbroker.errors import DiskError
 
     order = {
@@ -266,7 +266,7 @@ def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:
 
 def _decode_definition(kind: str, key: bytes, value: bytes) -> dict[str, object]:
     from amqbroker.auth.passwords import hashing_algorithm
-    from amqbroker.core import definitions as core
+    from amqbroker.core.definitions import encoding as core
     from amqbroker.wire.tables import decode_table
 
     reader = core.KeyReader(key)
@@ -299,7 +299,7 @@ def _decode_definition(kind: str, key: bytes, value: bytes) -> dict[str, object]
 
 def _queue_totals(report: DirectoryReport) -> list[QueueReport]:
     """Return one report per queue, summed over the queue's per-priority subqueues (lines)."""
-    from amqbroker.store.inspect import QueueReport
+    from amqbroker.store.recovery.inspect import QueueReport
 
     lines = line_ids(report.recovered) if report.recovered is not None else {}
     owners = {line_id: queue_id for queue_id, ids in lines.items() for line_id in ids}
@@ -336,8 +336,8 @@ def _shutdown_state(report: DirectoryReport) -> str:
 
 def _print_report_as_json(path: Path, report: DirectoryReport, keyring: Keyring | None) -> None:
     from amqbroker.history.files import describe_files
-    from amqbroker.store.features import feature_names
-    from amqbroker.store.records import format_version
+    from amqbroker.store.format.features import feature_names
+    from amqbroker.store.format.records import format_version
 
     names = queue_names(report.recovered) if report.recovered is not None else {}
     print_json(
@@ -397,8 +397,8 @@ def _print_report_as_json(path: Path, report: DirectoryReport, keyring: Keyring 
 
 
 def _print_report_as_text(path: Path, report: DirectoryReport, keyring: Keyring | None) -> None:
-    from amqbroker.store.features import feature_names
-    from amqbroker.store.records import SNAPSHOT_NAME, SNAPSHOT_NEW_NAME, format_version
+    from amqbroker.store.format.features import feature_names
+    from amqbroker.store.format.records import SNAPSHOT_NAME, SNAPSHOT_NEW_NAME, format_version
 
     stop = {
         "clean": "stopped cleanly",

@@ -14,8 +14,8 @@ from typing import Final, final
 
 from amqbroker.config.encryption import parse_keys
 from amqbroker.errors import DiskError
-from amqbroker.store.keyring import key_id
-from amqbroker.store.open_file import OsErrors, sync_all
+from amqbroker.store.encryption.keyring import key_id
+from amqbroker.store.io.open_file import OsErrors, sync_all
 
 RETIRED_SUFFIX: Final = ".retired"
 TEMPORARY_SUFFIX: Final = ".amqbroker-new"

@@ -33,7 +33,7 @@ def _node_keys(config_file: str | None, data_dir: str | None) -> NodeKeys:
 
 def _new_key() -> tuple[bytes, str]:
     """Return a random key and its id."""
-    from amqbroker.store.keyring import KEY_BYTES, key_id
+    from amqbroker.store.encryption.keyring import KEY_BYTES, key_id
 
     key = os.urandom(KEY_BYTES)
     return key, key_id(key)

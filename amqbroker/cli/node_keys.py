@@ -21,15 +21,15 @@ from amqbroker.cli.convert import load_keyring_or_exit, refuse_half_converted
 from amqbroker.cli.key_file import KeyFile
 from amqbroker.cli.output import printable
 from amqbroker.history.files import history_bytes_by_key
-from amqbroker.server.keys import key_file_warning
+from amqbroker.server.encryption.keys import key_file_warning
 from amqbroker.store.directory import DAMAGED_SUFFIX, SET_ASIDE_PREFIX, read_directory
-from amqbroker.store.features import ENCRYPTION
-from amqbroker.store.files import RealDisk, lock_holder
-from amqbroker.store.key_usage import bytes_by_key, stored_features
-from amqbroker.store.keyring import key_id_in
+from amqbroker.store.encryption.key_usage import bytes_by_key, stored_features
+from amqbroker.store.encryption.keyring import key_id_in
+from amqbroker.store.format.features import ENCRYPTION
+from amqbroker.store.io.files import RealDisk, lock_holder
 
 if TYPE_CHECKING:
-    from amqbroker.store.keyring import Keyring
+    from amqbroker.store.encryption.keyring import Keyring
 
 POLL_INTERVAL_S: Final = 0.2
 

@@ -289,8 +289,8 @@ def check_config(file: str) -> None:
 
 def _check_extras_and_files(config: Config) -> None:
     """Exit if the PROXY protocol, HTTPS, a login back end or tracing lacks its extra or files."""
-    from amqbroker.server.listeners import StartConfigError, check_proxy_extra
-    from amqbroker.server.tls import TlsError, make_https_context
+    from amqbroker.server.sockets.listeners import StartConfigError, check_proxy_extra
+    from amqbroker.server.tls.certificates import TlsError, make_https_context
 
     try:
         check_proxy_extra(config)
@@ -301,7 +301,7 @@ def _check_extras_and_files(config: Config) -> None:
 
             create_provider(config.auth.oauth)
         if config.auth.http.user_path:
-            from amqbroker.server.http_backend import service_tls_context
+            from amqbroker.server.auth.http_backend import service_tls_context
 
             service_tls_context(config.auth.http.ca_certificates)
         if config.tracing.endpoint:

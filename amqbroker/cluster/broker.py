@@ -9,20 +9,20 @@ from mypy_extensions import i64
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import Change, Definitions
 from amqbroker.cluster.gateway import ClusterGateway
-from amqbroker.core import definitions
-from amqbroker.core.apply_config import bootstrap_cluster
-from amqbroker.core.apply_definitions import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
 from amqbroker.core.broker import Broker
-from amqbroker.core.deletions import resume_deletions
-from amqbroker.core.orphans import drop_orphans, move_orphans_to_lost_and_found
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.apply import KINDS_IN_DEPENDENCY_ORDER, apply_definition, is_shared
+from amqbroker.core.definitions.apply_config import bootstrap_cluster
+from amqbroker.core.recovery.orphans import drop_orphans, move_orphans_to_lost_and_found
+from amqbroker.core.topology.deletions import resume_deletions
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import CONTROLLER_CHANGED
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.settings import read_settings
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.rules.settings import read_settings
 from amqbroker.queues.streams.stream import mark_directory
 from amqbroker.queues.types import QueueType, type_of
-from amqbroker.store.local_records import write_local_record
+from amqbroker.store.journal.local_records import write_local_record
 from amqbroker.wire.tables import (
     checked_value_end,
     container_end,
@@ -33,9 +33,9 @@ from amqbroker.wire.tables import (
 # The name of the placement field in a queue definition.
 PLACEMENT_FIELD: Final = b"mirrors"
 # The first bytes of definition keys, and the rank of each in the order of dependencies.
-BINDING: Final = definitions.BINDING_KIND[0]
-EXCHANGE: Final = definitions.EXCHANGE_KIND[0]
-QUEUE: Final = definitions.QUEUE_KIND[0]
+BINDING: Final = encoding.BINDING_KIND[0]
+EXCHANGE: Final = encoding.EXCHANGE_KIND[0]
+QUEUE: Final = encoding.QUEUE_KIND[0]
 DEPENDENCY_ORDER: Final = {kind[0]: rank for rank, kind in enumerate(KINDS_IN_DEPENDENCY_ORDER)}
 # A queue id is the controller's epoch shifted left by this many bits, plus a counter. Two
 # controllers therefore never assign the same id.
@@ -109,7 +109,7 @@ class BrokerDefinitions(Definitions):
         if queue is None or queue.vhost is None or queue.placement is None:
             return False
         # A forced recovery may have given the id to another queue.
-        if change.key != definitions.queue_key(queue.vhost.name, queue.name):
+        if change.key != encoding.queue_key(queue.vhost.name, queue.name):
             return False
         return decode_checked_value(value, _find_field(value, 0, b"leader")) != self.gateway.node_id
 
@@ -126,7 +126,7 @@ class BrokerDefinitions(Definitions):
     def _exchange_is_missing(self, changes: list[Change]) -> bool:
         for change in changes:
             if change.key[0] == EXCHANGE:
-                reader = definitions.KeyReader(change.key)
+                reader = encoding.KeyReader(change.key)
                 vhost = self._broker.vhosts.get(reader.name())
                 if vhost is not None and reader.name() not in vhost.exchanges:
                     return True
@@ -346,14 +346,14 @@ def _transient_definitions(vhost: VirtualHost) -> list[Change]:
     found: list[Change] = []
     for queue in vhost.queues.values():
         if not queue.durable:
-            key = definitions.queue_key(vhost.name, queue.name)
-            found.append(Change(key, definitions.queue_value(queue), True))
+            key = encoding.queue_key(vhost.name, queue.name)
+            found.append(Change(key, encoding.queue_value(queue), True))
     for exchange in vhost.exchanges.values():
         if not exchange.durable:
-            key = definitions.exchange_key(vhost.name, exchange.name)
-            found.append(Change(key, definitions.exchange_value(exchange), True))
+            key = encoding.exchange_key(vhost.name, exchange.name)
+            found.append(Change(key, encoding.exchange_value(exchange), True))
         for binding in exchange.bindings():
             if not vhost.is_durable(exchange, binding.destination):
-                key = definitions.binding_key(vhost.name, exchange.name, binding)
+                key = encoding.binding_key(vhost.name, exchange.name, binding)
                 found.append(Change(key, b"\0\0\0\0", True))
     return found

@@ -27,11 +27,11 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.leader_changes import Claim, detach
-from amqbroker.sessions.remote_sessions import supports_claims, term_of
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.leader_changes import Claim, detach
+from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
 
 # The first release that accepts claims (reports of a client's unsettled messages) for unreplicated
 # queues.

@@ -32,7 +32,7 @@ from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import release_of
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 
 # The inter-node protocol version. Nodes with a different version are refused.
 PROTOCOL: Final = 1

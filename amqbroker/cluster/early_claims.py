@@ -18,8 +18,8 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.leader_changes import collect_claims
-from amqbroker.sessions.remote_sessions import term_of
+from amqbroker.sessions.remote.leader_changes import collect_claims
+from amqbroker.sessions.remote.remote_sessions import term_of
 
 
 @final

@@ -10,7 +10,7 @@
 A node has one of three roles in a replicated queue:
 
     leader    has the consumers, rules and all messages; `Queue.role` is LEADER
-    mirror    stores the messages without serving them (queues/replica.py)
+    mirror    stores the messages without serving them (queues/replication/replica.py)
     neither   has only the definition
 """
 
@@ -29,15 +29,15 @@ from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.repair import Repairs
 from amqbroker.cluster.replication.replacements import has_replica
-from amqbroker.core import definitions
-from amqbroker.core.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.broker import Broker
-from amqbroker.core.orphans import adopt_orphans
+from amqbroker.core.definitions import encoding
+from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
+from amqbroker.core.recovery.orphans import adopt_orphans
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import Replica, attach
-from amqbroker.sessions import leader_changes
+from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
+from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.sessions.remote import leader_changes
 
 
 @final
@@ -272,8 +272,8 @@ class Failover:
 
     def _persist_definition(self, queue: Queue) -> None:
         assert queue.vhost is not None, queue.name
-        key = definitions.queue_key(queue.vhost.name, queue.name)
-        self._broker.journal.define(key, definitions.queue_value(queue))
+        key = encoding.queue_key(queue.vhost.name, queue.name)
+        self._broker.journal.define(key, encoding.queue_value(queue))
 
     def _apply_first_placement(self, queue: Queue, placement: Placement) -> None:
         """Apply the first placement of a previously unreplicated queue.

@@ -39,12 +39,12 @@ from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Com
 from amqbroker.errors import LEADER_CHANGED
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.settings import Settings
-from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.commit_checks import COMMIT_CHECKS_RELEASE
-from amqbroker.store.recovery import Recovered
+from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.rules.settings import Settings
+from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.transactions.commit_checks import COMMIT_CHECKS_RELEASE
+from amqbroker.store.recovery.replay import Recovered
 
 
 @final

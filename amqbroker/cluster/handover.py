@@ -5,7 +5,7 @@
                   nodes. It replies (RESIGNED) once its mirrors have all messages and settlements
     controller    appoints the next leader, as in a failover
 
-The leader first drains the queue's dead letters (queues/dead_letter_backlog.py). The next leader
+The leader first drains the queue's dead letters (queues/dead_letters/backlog.py). The next leader
 would otherwise deliver rejected messages again, and duplicate dead letters.
 
 The leader also waits until its last deliveries have reached the consumers' nodes, which could not
@@ -32,10 +32,10 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules import REJECT_PUBLISH_DLX
-from amqbroker.sessions.consumer import ChannelConsumer
+from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
+from amqbroker.sessions.consume.consumer import ChannelConsumer
 
 # The interval at which RESIGN and RESIGNED are repeated until the next leader is appointed.
 RESEND_INTERVAL_S: Final = 0.5

@@ -2,7 +2,7 @@
 
 - The index from which each line's messages have not been offered to consumers. The successor offers
   them before they can expire, so that a TTL of 0 drops nothing that a consumer waits for.
-- Retry delays and the used tokens of rate limits (queues/carry_over.py).
+- Retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
 - Leases, whose holders have no connection through which they could claim their messages.
 
 The successor is not known yet, so every in-sync replica gets the state. Only the leader of the very
@@ -19,10 +19,10 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.queues.carry_over import CarryOver, encode_carry_over, take_stored_record
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
 from amqbroker.transfer.leases import SavedLease, leases_of
 
 

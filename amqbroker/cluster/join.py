@@ -15,13 +15,13 @@ from amqbroker.cluster.membership.register import Member
 from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
 from amqbroker.cluster.replication.repair import discard_records
 from amqbroker.cluster.replication.replacements import former_ids
-from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import KeyReader
-from amqbroker.core.delay_queues import is_shared
-from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
-from amqbroker.store.recovery import Recovered
-from amqbroker.timers import TimerTarget
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.encoding import KeyReader
+from amqbroker.core.topology.delay_queues import is_shared
+from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.runtime.timers import TimerTarget
+from amqbroker.store.recovery.replay import Recovered
 
 # The interval of the cluster's periodic work, such as failure detection.
 TICK_S: Final = 0.1
@@ -94,5 +94,5 @@ def _local_records(broker: Broker) -> dict[str, bytes]:
     return {
         KeyReader(key).name(): value
         for key, value in broker.journal.definitions.items()
-        if key[:1] == definitions.NODE_KIND
+        if key[:1] == encoding.NODE_KIND
     }

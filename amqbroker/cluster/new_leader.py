@@ -24,28 +24,29 @@ from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import encoding
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues import reasons
-from amqbroker.queues.dead_letter_checkpoint import restore_checkpoint
-from amqbroker.queues.discard import REJECTED
+from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
+from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.groups import NO_KEY
-from amqbroker.queues.ledger import open_ledger
-from amqbroker.queues.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import attach
+from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
+from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.states import held_count
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.sessions import leader_changes, proxies, remote_sessions, revoked, settling
-from amqbroker.sessions.access import has_lost_access
-from amqbroker.sessions.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
-from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.leader_changes import Claim
-from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
+from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.sessions.access.permissions import has_lost_access
+from amqbroker.sessions.consume import settling
+from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.remote import leader_changes, proxies, remote_sessions, revoked
+from amqbroker.sessions.remote.leader_changes import Claim
+from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire.tables import decode_table
 
 # A sentinel leader term, used when the queue is deleted or the term is unknown.
@@ -168,7 +169,7 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
         packer.text(consumer.tag)
         for number in (consumer.no_ack, consumer.exclusive, consumer.priority, consumer.prefetch):
             packer.number(int(number))
-        packer.blob(definitions.encode(consumer.arguments))
+        packer.blob(encoding.encode(consumer.arguments))
     if progress is not None:
         for number in (progress.resume_offset(), progress.next_offset, progress.since_ms):
             packer.number(number)
@@ -670,7 +671,9 @@ def _remove_settled(
 
 
 def _without_guarded(queue: Queue, settlements: list[Settlement]) -> list[Settlement]:
-    """Leave out the settlements that may be older than a dropped duplicate (late_acks.py)."""
+    """Leave out the settlements that may be older than a dropped duplicate
+    (queues/deduplication/late_acks.py).
+    """
     unfinished = None if queue.deduplication is None else queue.deduplication.unfinished
     if unfinished is None:
         return settlements

@@ -7,7 +7,7 @@ import re
 import msgspec
 
 from amqbroker.config.model import Amount, Config, Listener
-from amqbroker.redaction import HIDDEN, without_secrets
+from amqbroker.text.redaction import HIDDEN, without_secrets
 
 
 def redacted_settings(config: Config) -> dict[str, object]:

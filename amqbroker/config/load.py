@@ -53,8 +53,8 @@ from amqbroker.config.tree import (
     from_options,
     merge_trees,
 )
-from amqbroker.patterns import Pattern, PatternError
-from amqbroker.spelling import did_you_mean
+from amqbroker.text.patterns import Pattern, PatternError
+from amqbroker.text.spelling import did_you_mean
 
 # The largest memory or disk limit accepted: one pebibyte.
 AMOUNT_BYTES_MAX: Final = 1 << 50

@@ -13,41 +13,41 @@ from typing import TYPE_CHECKING, Final, final
 from librt.strings import BytesWriter
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.publish_limits import PublishLimit
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
-from amqbroker.core.alarms import Alarms, format_megabytes
-from amqbroker.core.audit import BROKER, DELETE_QUEUE, node_event
-from amqbroker.core.cleanup import Cleanup
 from amqbroker.core.cluster_api import ClusterApi
-from amqbroker.core.dead_lettering import DeadLettering
-from amqbroker.core.delay_queues import delay_queue_for
-from amqbroker.core.deletion_jobs import pace_queue_deletion
-from amqbroker.core.events import Events
-from amqbroker.core.new_queues import SpellingWarnings
-from amqbroker.core.notifications import Notifications
+from amqbroker.core.dead_letters.router import DeadLettering
+from amqbroker.core.events.audit import BROKER, DELETE_QUEUE, node_event
+from amqbroker.core.events.backlog import Notifications
+from amqbroker.core.events.exchange import Events
+from amqbroker.core.resources.alarms import Alarms, format_megabytes
+from amqbroker.core.topology.checks import SpellingWarnings
+from amqbroker.core.topology.cleanup import Cleanup
+from amqbroker.core.topology.delay_queues import delay_queue_for
+from amqbroker.core.topology.deletion_jobs import pace_queue_deletion
 from amqbroker.core.vhost import RoutingResult, VirtualHost
-from amqbroker.core.work import Work
 from amqbroker.exchanges.base import Table
-from amqbroker.log import LogLine
-from amqbroker.queues import reasons
-from amqbroker.queues.discard import NODE_UNROUTED_MAX
-from amqbroker.queues.idle_timeout import IdleTimeout
-from amqbroker.queues.ledger import close_ledger
+from amqbroker.queues.context import Turn
+from amqbroker.queues.dead_letters.discard import NODE_UNROUTED_MAX
+from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
-from amqbroker.queues.memory import Memory
-from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.queues.paging.memory import Memory
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.queues.rules.effective import NO_LIMIT, Rules
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import close_ledger
 from amqbroker.queues.traces.recorder import recorder_for
-from amqbroker.queues.turn import Turn
 from amqbroker.queues.types import type_of
 from amqbroker.queues.unacked import ExternalHolder, Holder
-from amqbroker.sessions.reply_to import ReplyConsumer
-from amqbroker.store.journal import Journal
-from amqbroker.traffic import Churn, History
+from amqbroker.runtime import log
+from amqbroker.runtime.log import LogLine
+from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.traffic import Churn, History
+from amqbroker.sessions.consume.reply_to import ReplyConsumer
+from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.handshake import Offer
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Broker:
     defaults_created = False
     # Whether any user or virtual host has ever had a publish rate limit.
     has_publish_limits = False
-    # The total size of all read-ahead buffers (sessions/read_ahead.py).
+    # The total size of all read-ahead buffers (sessions/flow/read_ahead.py).
     read_ahead_bytes = 0
 
     def __init__(
@@ -129,7 +129,7 @@ class Broker:
         self.channels_awaiting_retry: list[Channel] = []
         # Channels with publisher confirms that cannot be sent until the journal is durable.
         self.channels_with_pending_confirms: list[Channel] = []
-        # Clients that are throttled by a publish rate limit (sessions/publish_limits.py).
+        # Clients that are throttled by a publish rate limit (sessions/flow/publish_limits.py).
         self.throttled_clients: list[Client] = []
         # The ids of connections that are not being read and may have missed their heartbeats.
         self.silent_connections: list[int] = []

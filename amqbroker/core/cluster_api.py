@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.turn import Forwarder
+from amqbroker.queues.context import Forwarder
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
     from amqbroker.queues.entry import QueueEntry
-    from amqbroker.queues.placement import Placement
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.settings import Settings
+    from amqbroker.queues.replication.placement import Placement
+    from amqbroker.queues.rules.settings import Settings
 
 POSITION_MAX: Final = 1 << 62
 
@@ -215,7 +215,7 @@ class ClusterApi(Forwarder):
     ) -> i64:
         """Publish to a remote or mirrored queue, and return the journal position to wait for.
 
-        `flags` are those of queues/admission.py.
+        `flags` are those of queues/limits/admission.py.
         """
         raise NotImplementedError
 
@@ -242,7 +242,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def revoke(self, node: str, client_id: int, number: int, entries: list[QueueEntry]) -> None:
-        """Notify a client's node that these deliveries have timed out (sessions/revoked.py).
+        """Notify a client's node that these deliveries have timed out (sessions/remote/revoked.py).
 
         All entries belong to one queue, and `number` is the channel number.
         """
@@ -256,7 +256,7 @@ class ClusterApi(Forwarder):
         raise NotImplementedError
 
     def reply(self, node: str, key: str, message: Message) -> None:
-        """Send a direct reply to a requester on the given node (sessions/reply_to.py)."""
+        """Send a direct reply to a requester on the given node (sessions/consume/reply_to.py)."""
         raise NotImplementedError
 
     def is_publisher_paused(self, client_id: int) -> bool:

@@ -10,7 +10,7 @@ import base64
 from random import Random
 from typing import Final
 
-# The pseudo-queue that clients consume from to use direct reply-to (sessions/reply_to.py).
+# The pseudo-queue that clients consume from to use direct reply-to (sessions/consume/reply_to.py).
 REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
 # The prefix of the generated addresses that replace REPLY_QUEUE in the `reply_to` property.
 REPLY_PREFIX: Final = REPLY_QUEUE + "."

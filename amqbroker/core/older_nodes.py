@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.core import definitions
-from amqbroker.core.definitions import REQUIRED_RELEASE_FIELD, KeyReader
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, KeyReader
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.releases import release_for, release_for_argument
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
 # The `needs` field name as encoded in a field table, for searching definitions without decoding.
 _ENCODED_NEEDS_FIELD: Final = b"\x05needs"
 _KIND_NAMES: Final = {
-    definitions.EXCHANGE_KIND: "exchange",
-    definitions.QUEUE_KIND: "queue",
-    definitions.POLICY_KIND: "policy",
-    definitions.OPERATOR_POLICY_KIND: "operator policy",
+    encoding.EXCHANGE_KIND: "exchange",
+    encoding.QUEUE_KIND: "queue",
+    encoding.POLICY_KIND: "policy",
+    encoding.OPERATOR_POLICY_KIND: "operator policy",
 }
 
 
@@ -77,8 +77,8 @@ def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release:
 def _describe_definition(key: bytes) -> str:
     reader = KeyReader(key)
     name = reader.name()
-    if reader.kind == definitions.PARAMETER_KIND:
+    if reader.kind == encoding.PARAMETER_KIND:
         return f"{reader.name()} '{reader.name()}' in vhost '{name}'"
     if reader.kind in _KIND_NAMES:
         return f"{_KIND_NAMES[reader.kind]} '{reader.name()}' in vhost '{name}'"
-    return f"{'user' if reader.kind == definitions.USER_KIND else 'vhost'} '{name}'"
+    return f"{'user' if reader.kind == encoding.USER_KIND else 'vhost'} '{name}'"

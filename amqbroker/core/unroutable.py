@@ -8,9 +8,9 @@ from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues import reasons
-from amqbroker.queues.reasons import Reason
-from amqbroker.queues.turn import Turn
+from amqbroker.queues.context import Turn
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.wire.addresses import split_address
 
 # Every Celery worker publishes events and control messages, whether or not anyone listens.

@@ -3,7 +3,7 @@
 Routes are cached by address, which is the exchange and routing key as encoded in basic.publish. A
 cached route is invalidated by any change that could affect it. A message is routed individually if
 it has CC or BCC headers, or passes an exchange that inspects headers or a property. For topic and
-headers exchanges, class_routes.py avoids most of the cost of new keys and of individual routing.
+headers exchanges, route_cache.py avoids most of the cost of new keys and of individual routing.
 
 Routing follows exchange-to-exchange bindings and visits each exchange once, and each queue gets at
 most one copy. An exchange that finds no destination passes the message to its alternate exchange,
@@ -21,12 +21,11 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.auth.publish_limits import PublishLimit
-from amqbroker.core import definitions
-from amqbroker.core.class_routes import CLASS_BYTES_MAX, ClassRoutes
-from amqbroker.core.deletion_intents import DeletionIntents
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.names import decode_name, exchange_resource, is_reply_address, queue_resource
-from amqbroker.core.parameters import Parameter
-from amqbroker.core.work import Work
+from amqbroker.core.route_cache import CLASS_BYTES_MAX, ClassRoutes
+from amqbroker.core.topology.deletion_intents import DeletionIntents
 from amqbroker.errors import not_found
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.delayed import delay_ms
@@ -36,18 +35,19 @@ from amqbroker.exchanges.registry import (
     event_exchange,
     predeclared_exchanges,
 )
-from amqbroker.queues.policies import ALTERNATE_EXCHANGE, Policies
 from amqbroker.queues.queue import Queue, QueueHost
-from amqbroker.queues.rules import NO_LIMIT, Rules, rules_of
+from amqbroker.queues.rules.effective import NO_LIMIT, Rules, rules_of
+from amqbroker.queues.rules.policies import ALTERNATE_EXCHANGE, Policies
 from amqbroker.queues.types import CLASSIC_TYPE, type_of
-from amqbroker.store.journal import Journal
-from amqbroker.traffic import Traffic
+from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.traffic import Traffic
+from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.properties import headers_of, property_as_text, select_headers
 
 if TYPE_CHECKING:
-    from amqbroker.core.events import Events
+    from amqbroker.core.events.exchange import Events
 
-# The virtual host that contains the event exchange (events.py).
+# The virtual host that contains the event exchange (core/events/exchange.py).
 EVENT_VHOST: Final = "/"
 # The size limit of the route cache, needed because clients can use any number of routing keys. The
 # cache may also hold one route for each queue.
@@ -178,7 +178,7 @@ class VirtualHost(QueueHost):
         """Write the virtual host's own definition, and return the journal position to wait for."""
         if self.journal is None:
             return 0
-        return self.journal.define(definitions.vhost_key(self.name), definitions.vhost_value(self))
+        return self.journal.define(encoding.vhost_key(self.name), encoding.vhost_value(self))
 
     def drop_intent(self, deleted: Destination) -> None:
         """Drop any intent to delete a queue or exchange that is gone, so that it cannot apply to
@@ -218,8 +218,8 @@ class VirtualHost(QueueHost):
         if self._events is not None:
             self._events.exchange_created(self.name, exchange)
         if self.journal is not None and (exchange.durable or self.journal.replicates_definitions()):
-            key = definitions.exchange_key(self.name, exchange.name)
-            value = definitions.exchange_value(exchange)
+            key = encoding.exchange_key(self.name, exchange.name)
+            value = encoding.exchange_value(exchange)
             return self.journal.define(key, value, exchange.durable)
         return 0
 
@@ -255,7 +255,7 @@ class VirtualHost(QueueHost):
             if self.journal is not None and (
                 exchange.durable or self.journal.replicates_definitions()
             ):
-                key = definitions.exchange_key(self.name, exchange.name)
+                key = encoding.exchange_key(self.name, exchange.name)
                 position = self.journal.undefine(key, exchange.durable)
             self.drop_intent(destination)
         return position
@@ -289,7 +289,7 @@ class VirtualHost(QueueHost):
         queue.turn.free_queue(queue)
         if not queue.durable or self.journal is None:
             return 0
-        return self.journal.undefine(definitions.queue_key(self.name, queue.name))
+        return self.journal.undefine(encoding.queue_key(self.name, queue.name))
 
     def add_queue(self, queue: Queue) -> int:
         """Add a new queue, and return the journal position to wait for (0 if none)."""
@@ -305,8 +305,8 @@ class VirtualHost(QueueHost):
             queue.open_log(self.journal)
         elif not self.journal.replicates_definitions():
             return 0
-        key = definitions.queue_key(self.name, queue.name)
-        return self.journal.define(key, definitions.queue_value(queue), queue.durable)
+        key = encoding.queue_key(self.name, queue.name)
+        return self.journal.define(key, encoding.queue_value(queue), queue.durable)
 
     def remove_queue(self, queue: Queue) -> int:
         """Remove a queue and its bindings, and return the journal position to wait for."""
@@ -317,7 +317,7 @@ class VirtualHost(QueueHost):
         position = self._remove_bindings_to(destination, queue.durable, to_remove)
         position = max(position, self._remove_exchanges(to_remove))
         if self.journal is not None and (queue.durable or self.journal.replicates_definitions()):
-            key = definitions.queue_key(self.name, queue.name)
+            key = encoding.queue_key(self.name, queue.name)
             position = self.journal.undefine(key, queue.durable)
         self.drop_intent(destination)
         return position
@@ -337,9 +337,7 @@ class VirtualHost(QueueHost):
         Raise 406 if the exchange rejects the binding.
         """
         if not source.bind(binding.destination, binding.key, binding.arguments):
-            return self.last_change_position(
-                definitions.binding_key(self.name, source.name, binding)
-            )
+            return self.last_change_position(encoding.binding_key(self.name, source.name, binding))
         self._record_bind(source, binding.destination)
         self.invalidate_routes()
         if self._events is not None:
@@ -349,7 +347,7 @@ class VirtualHost(QueueHost):
         durable = self.is_durable(source, binding.destination)
         if not durable and not self.journal.replicates_definitions():
             return 0
-        key = definitions.binding_key(self.name, source.name, binding)
+        key = encoding.binding_key(self.name, source.name, binding)
         return self.journal.define(key, b"\0\0\0\0", durable)
 
     def restore_binding(self, source_name: str, binding: Binding) -> None:
@@ -376,9 +374,7 @@ class VirtualHost(QueueHost):
         """Remove a binding if it exists, and return the journal position to wait for."""
         stored = source.find(binding.destination, binding.key, binding.arguments)
         if stored is None:
-            return self.last_change_position(
-                definitions.binding_key(self.name, source.name, binding)
-            )
+            return self.last_change_position(encoding.binding_key(self.name, source.name, binding))
         source.unbind(stored.destination, stored.key, stored.arguments)
         # Use the stored binding, because the journal key was built from that binding's arguments.
         position = self._record_unbind(source, stored)
@@ -451,7 +447,7 @@ class VirtualHost(QueueHost):
                     removed.append((name, binding))
                     if in_journal and self.journal is not None:
                         position = self.journal.undefine(
-                            definitions.binding_key(self.name, name, binding)
+                            encoding.binding_key(self.name, name, binding)
                         )
             source.unbind_destination(destination)
             if _should_auto_delete(source):
@@ -481,7 +477,7 @@ class VirtualHost(QueueHost):
         durable = self.is_durable(source, binding.destination)
         if not durable and not self.journal.replicates_definitions():
             return 0
-        key = definitions.binding_key(self.name, source.name, binding)
+        key = encoding.binding_key(self.name, source.name, binding)
         return self.journal.undefine(key, durable)
 
     def is_durable(self, source: Exchange, destination: Destination) -> bool:
@@ -540,7 +536,9 @@ class VirtualHost(QueueHost):
         ]
 
     def trace(self, on: bool) -> None:
-        """Start or stop copying messages to the trace exchange (sessions/tracing.py)."""
+        """Start or stop copying messages to the trace exchange
+        (sessions/monitoring/firehose.py).
+        """
         self.is_traced = on
         self.invalidate_routes()
 
@@ -556,7 +554,7 @@ class VirtualHost(QueueHost):
 
     def _invalidate_queue_route(self, name: str) -> None:
         """Invalidate the default exchange's route to a queue that was created or deleted."""
-        self.routes.pop(b"\0" + definitions.encode_short_string(name), None)
+        self.routes.pop(b"\0" + encoding.encode_short_string(name), None)
         self.routing_version += 1
 
     def route(self, address: bytes, exchange: Exchange | None = None) -> Route:

@@ -21,7 +21,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.traffic import Traffic
+from amqbroker.runtime.traffic import Traffic
 
 Table = dict[str, object]
 

@@ -2,7 +2,7 @@
 
 The argument `x-delayed-type` names that type. A message with an `x-delay` header is held for that
 many milliseconds and then routed with the bindings that exist at that time. Other messages are
-routed immediately. queues/delays.py stores the delayed messages.
+routed immediately. queues/delayed_exchange/delays.py stores the delayed messages.
 
 Source: the plug-in `rabbitmq_delayed_message_exchange`, for arguments, values and error texts.
 """

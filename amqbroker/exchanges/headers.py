@@ -29,7 +29,7 @@ from amqbroker.exchanges.base import (
     ordered_destinations,
 )
 from amqbroker.exchanges.terms import field_type, term
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 
 MATCH: Final = "x-match"
 # The argument that federation adds to the bindings that it copies. It is never a condition.

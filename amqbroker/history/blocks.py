@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final, NamedTuple
 
-from amqbroker.store.keyring import KEY_ID_BYTES, FileCipher
+from amqbroker.store.encryption.keyring import KEY_ID_BYTES, FileCipher
 
 PLAIN_MAGIC: Final = b"AMQHIST1"
 ENCRYPTED_MAGIC: Final = b"AMQHISE1"

@@ -15,12 +15,12 @@ from typing import Final, NamedTuple, final
 
 import anyio
 
-from amqbroker.core.audit import DELETE_QUEUE, LEADER_CHANGED, PURGE_QUEUE, Event, node_event
 from amqbroker.core.broker import Broker
+from amqbroker.core.events.audit import DELETE_QUEUE, LEADER_CHANGED, PURGE_QUEUE, Event, node_event
 from amqbroker.history.blocks import Block, BlockInfo
 from amqbroker.history.store import EVENTS, ROUTINE
-from amqbroker.log import LogLine
-from amqbroker.redaction import text_without_secrets
+from amqbroker.runtime.log import LogLine
+from amqbroker.text.redaction import text_without_secrets
 
 # Each user may repeat an action this often at once, and then once a minute. Further repetitions
 # count as routine events.

@@ -15,8 +15,8 @@ from amqbroker.history.blocks import stored_blocks
 from amqbroker.history.event_log import EventLog
 from amqbroker.history.store import EVENTS, ROUTINE, HistoryStore, in_slices
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.patterns import Pattern, PatternError
-from amqbroker.store.keyring import FileCipher
+from amqbroker.store.encryption.keyring import FileCipher
+from amqbroker.text.patterns import Pattern, PatternError
 
 EVENT_COLUMNS: Final = (
     *("id", "timestamp", "node", "action", "vhost", "name", "queues", "user", "via", "address"),

@@ -22,8 +22,8 @@ from amqbroker.history.blocks import (
     stored_blocks,
 )
 from amqbroker.store.disk import HISTORY_DIRECTORY
-from amqbroker.store.keyring import Keyring, file_cipher
-from amqbroker.store.open_file import sync_all
+from amqbroker.store.encryption.keyring import Keyring, file_cipher
+from amqbroker.store.io.open_file import sync_all
 
 FILE_NAME: Final = re.compile(r"([a-z]+)-([0-9]{1,18})-([0-9]{1,18})")
 REWRITE_NAME: Final = "rewrite.new"

@@ -6,15 +6,15 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Final, final
 
-from amqbroker.core.audit import is_permanent
 from amqbroker.core.broker import Broker
+from amqbroker.core.events.audit import is_permanent
 from amqbroker.history.rows import ZERO_LEVEL, Level, Numbers, RowBuffer, key_of
-from amqbroker.management.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, samples
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.management.listings.statistics import COUNTER_INDEXES, DELIVERY_COUNTERS, samples
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.queue_map import QueueMap, QueueSet
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import oldest_ready_s
-from amqbroker.traffic import History
+from amqbroker.queues.statistics.queue_map import QueueMap, QueueSet
+from amqbroker.runtime.traffic import History
 
 # The indexes of the published, delivered and acknowledged messages in a sample.
 COUNT_INDEXES: Final = [

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, final
 from amqbroker.history.blocks import Block, BlockInfo, StoredBlock, stored_blocks
 from amqbroker.history.rows import LARGE_KEYFRAME_S, ZERO_ROW, Row, find_row, shard_of
 from amqbroker.history.store import HistoryStore, in_slices
-from amqbroker.store.keyring import FileCipher
+from amqbroker.store.encryption.keyring import FileCipher
 
 # How far before a chart's start its keyframe is looked for.
 LOOK_BACK_S: Final = 2 * LARGE_KEYFRAME_S

@@ -10,15 +10,15 @@ import anyio
 
 from amqbroker import __version__
 from amqbroker.admin.registry import Commands
-from amqbroker.core.audit import Event, node_event
+from amqbroker.core.events.audit import Event, node_event
 from amqbroker.history.blocks import Block, source_of
 from amqbroker.history.copies import Copies
 from amqbroker.history.event_log import Allowance, EventLog, blocks_of
 from amqbroker.history.recorder import ChartRecorder
 from amqbroker.history.rows import RowBuffer
 from amqbroker.history.store import QUEUES, TOTALS, HistoryStore, in_slices
-from amqbroker.server.runner import Runner
-from amqbroker.store.files import DataDirectory
+from amqbroker.server.loop.runner import Runner
+from amqbroker.store.io.files import DataDirectory
 
 INTERVAL_S: Final = 60
 # Readings are taken this long after each full minute, when that minute's sample is complete.

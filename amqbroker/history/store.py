@@ -22,7 +22,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.history import files
 from amqbroker.history.blocks import Block, encode_block, key_id_of
 from amqbroker.history.files import HistoryFile, Limits, LogWriter
-from amqbroker.store.keyring import FileCipher, Keyring, file_cipher
+from amqbroker.store.encryption.keyring import FileCipher, Keyring, file_cipher
 
 # The node's totals, the rows of queues and virtual hosts, important events and routine events.
 TOTALS: Final = "totals"

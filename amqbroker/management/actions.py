@@ -12,10 +12,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.deletion_jobs import is_being_deleted
 from amqbroker.core.names import queue_resource
-from amqbroker.core.streams import refuse_on_stream
+from amqbroker.core.topology.checks import refuse_on_stream
+from amqbroker.core.topology.deletion_jobs import is_being_deleted
 from amqbroker.errors import AmqpError
+from amqbroker.management.access.users import find_user
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
     NOT_FOUND,
@@ -24,14 +25,13 @@ from amqbroker.management.errors import (
     leader_changed_error,
     refused_error,
 )
-from amqbroker.management.listing import connection_pid
+from amqbroker.management.listings.listing import connection_pid
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.hidden_headers import without_hidden_headers
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import is_empty
 from amqbroker.sessions.client import Client
 from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header

@@ -46,7 +46,8 @@ class Column(Generic[T]):
     - `leader_only`: only the queue's leader knows the value, so the value is hidden while the
       leader is down.
     - `is_individual`: the value may differ between idle queues that are otherwise alike. The other
-      columns are read once for all such queues (`likeness_of` in queue_item.py).
+      columns are read once for all such queues (`likeness_of` in
+      management/listings/queue_item.py).
     - `sort_key`: the value of the HTTP API's `?sort=` parameter that refers to this column. The API
       then sorts by this column first, and computes the other columns only for the requested page.
     """

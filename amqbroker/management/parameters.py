@@ -14,18 +14,22 @@ import json
 from collections.abc import Iterator
 from typing import Final
 
-from amqbroker import log
 from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, User
-from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_name import CLUSTER_NAME_PARAMETER, DEFAULT_CLUSTER_NAME, cluster_name
-from amqbroker.core.parameters import LINKS_RELEASE, Parameter, remove_parameter
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.cluster_name import (
+    CLUSTER_NAME_PARAMETER,
+    DEFAULT_CLUSTER_NAME,
+    cluster_name,
+)
+from amqbroker.core.definitions.parameters import LINKS_RELEASE, Parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
-from amqbroker.redaction import without_secrets
+from amqbroker.runtime import log
+from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.rights import check_uri, is_administrator, is_same_user
@@ -57,7 +61,7 @@ def set_parameter(
     text = encode_value(value)
     old = found.parameters.get((component, name))
     if old is not None and old.is_legacy and not author and json.loads(old.text) == value:
-        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+        return found.last_change_position(encoding.parameter_key(vhost, component, name))
     check_link(broker, vhost, component, name, value, author)
     is_paused = old is not None and old.is_paused and not old.is_legacy
     if reason := why_links_are_unsupported(broker):
@@ -89,7 +93,7 @@ def import_parameter(
     text = encode_value(value)
     old = found.parameters.get((component, name))
     if old is not None and json.loads(old.text) == value:
-        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+        return found.last_change_position(encoding.parameter_key(vhost, component, name))
     is_paused = paused or (old is not None and old.is_paused and not old.is_legacy)
     is_legacy = bool(why_link_cannot_run(broker, vhost, component, name, value))
     return _store(broker, found, component, name, Parameter(text, author, is_paused, is_legacy))
@@ -108,7 +112,7 @@ def set_paused(
     if old is None:
         raise ManagementError(NOT_FOUND, f"no {component} '{name}' in vhost '{vhost}'")
     if old.is_paused == paused:
-        return found.last_change_position(definitions.parameter_key(vhost, component, name))
+        return found.last_change_position(encoding.parameter_key(vhost, component, name))
     if old.is_legacy:
         if reason := why_links_are_unsupported(broker):
             raise ManagementError(BAD_ARGUMENT, f"{component} '{name}' cannot run: {reason}")
@@ -190,7 +194,7 @@ def _store(
     event: Table = {"component": component, "name": name, "vhost": vhost.name}
     shown = encode_value(without_secrets(json.loads(parameter.text)))
     broker.events.emit("parameter.set", {**event, "value": shown})
-    key = definitions.parameter_key(vhost.name, component, name)
+    key = encoding.parameter_key(vhost.name, component, name)
     return broker.journal.define(key, parameter.encode())
 
 
@@ -257,7 +261,7 @@ def set_global_parameter(broker: Broker, name: str, value: object) -> int:
         "parameter.set", {"name": name, "value": encode_value(without_secrets(value))}
     )
     return broker.journal.define(
-        definitions.global_parameter_key(name), definitions.parameter_value(text)
+        encoding.global_parameter_key(name), encoding.parameter_value(text)
     )
 
 
@@ -267,7 +271,7 @@ def clear_global_parameter(broker: Broker, name: str) -> int:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
     broker.link_definitions_version += 1
     broker.events.emit("parameter.cleared", {"name": name})
-    return broker.journal.undefine(definitions.global_parameter_key(name))
+    return broker.journal.undefine(encoding.global_parameter_key(name))
 
 
 def list_global_parameters(broker: Broker) -> list[dict[str, object]]:

@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from amqbroker.core import policy_changes
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import policy_changes
 from amqbroker.core.older_nodes import first_unsupported_feature
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Exchange, Table
@@ -20,7 +20,7 @@ from amqbroker.management.erlang import json_term
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError, Reason
 from amqbroker.management.lookup import check_name, find_vhost, is_text
 from amqbroker.management.policy_settings import INTEGER_MAX, definition_error
-from amqbroker.queues.policies import ALL, APPLY_TO, Policies, Policy, effective_definition
+from amqbroker.queues.rules.policies import ALL, APPLY_TO, Policies, Policy, effective_definition
 
 VALIDATION_FAILED: Final = "Validation failed\n\n"
 

@@ -14,11 +14,18 @@ from typing import Final
 from amqbroker.management.erlang import json_term, pairs_term
 from amqbroker.management.errors import Reason
 from amqbroker.management.lookup import is_text
-from amqbroker.option_values import BOOLEAN, INTEGER, AllowedValues
-from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queue_options import ALWAYS, IN_CLUSTER, OPERATOR_POLICY_KEYS, POLICY_KEYS
-from amqbroker.queues.arguments import NO_RETRY, RATE_OF_BURST, unused_cache_limit
-from amqbroker.spelling import did_you_mean
+from amqbroker.queue_options import (
+    ALWAYS,
+    BOOLEAN,
+    IN_CLUSTER,
+    INTEGER,
+    OPERATOR_POLICY_KEYS,
+    POLICY_KEYS,
+    AllowedValues,
+)
+from amqbroker.queues.rules.arguments import NO_RETRY, RATE_OF_BURST, unused_cache_limit
+from amqbroker.text.patterns import Pattern, PatternError
+from amqbroker.text.spelling import did_you_mean
 
 INTEGER_MAX: Final = 2**63 - 1
 # The policy keys of RabbitMQ 3's mirrored queues, which `_mirroring_error` validates as a group.

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from amqbroker import log
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.settings_changes import change_settings, decided_settings
 from amqbroker.core.names import queue_resource
-from amqbroker.core.new_queues import check_new_queue
-from amqbroker.core.settings_changes import change_settings, decided_settings
+from amqbroker.core.topology.checks import check_new_queue
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
+from amqbroker.management.access.users import find_user
 from amqbroker.management.actions import find_queue
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
@@ -20,15 +20,15 @@ from amqbroker.management.errors import (
     invalid_request_error,
 )
 from amqbroker.management.session import administrator
-from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error
 from amqbroker.queue_options import ARGUMENTS
-from amqbroker.queues.arguments import GROUP_HEADER, same_value
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules import Rules
-from amqbroker.queues.settings import Settings
+from amqbroker.queues.rules.arguments import GROUP_HEADER, same_value
+from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.types import type_of
-from amqbroker.spelling import did_you_mean
+from amqbroker.runtime import log
+from amqbroker.text.spelling import did_you_mean
 
 
 def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:

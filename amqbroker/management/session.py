@@ -27,17 +27,17 @@ from amqbroker.management.errors import (
 )
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import consuming, settling
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.fan_out import FanOut, FanOutStarted
+from amqbroker.sessions.consume import consuming, settling
 from amqbroker.sessions.handlers import HANDLERS
-from amqbroker.sessions.publishing import publish
-from amqbroker.sessions.queue_methods import declare_for_node
-from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
+from amqbroker.sessions.publish.confirms import Confirms
+from amqbroker.sessions.publish.fan_out import FanOut, FanOutStarted
+from amqbroker.sessions.publish.publishing import publish
+from amqbroker.sessions.topology.queue_methods import declare_for_node
+from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.wire import methods as m
 from amqbroker.wire.methods import QueueDeclare
 

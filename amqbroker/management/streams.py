@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from amqbroker import log
 from amqbroker.core.broker import Broker
 from amqbroker.core.names import queue_resource
 from amqbroker.core.vhost import VirtualHost
@@ -17,12 +16,13 @@ from amqbroker.management.errors import (
     REFUSED,
     ManagementError,
 )
-from amqbroker.management.listing import ListingSpec
+from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.management.lookup import check_name
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue, QueueHost
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.stream import NamedOffset, Stream, StreamError
 from amqbroker.queues.streams.subscription import FIRST, NEXT
+from amqbroker.runtime import log
 
 
 def find_stream(broker: Broker, vhost: str, name: str) -> Stream:

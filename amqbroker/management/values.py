@@ -15,7 +15,7 @@ from decimal import Decimal
 from typing import Final
 
 from amqbroker.exchanges.base import Table
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 from amqbroker.wire.properties import SHORT_STRING_MAX
 
 INT_MIN: Final = -(2**63)

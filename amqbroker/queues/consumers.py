@@ -1,7 +1,8 @@
 """The consumers of a queue, and the order in which the queue serves them.
 
 A queue delivers through the `Consumer` interface. AMQP consumers implement it in
-sessions/consumer.py; other recipients, such as consumers on other nodes, have their own subclasses.
+sessions/consume/consumer.py; other recipients, such as consumers on other nodes, have their own
+subclasses.
 
 Consumers of the highest priority are served round-robin. A lower priority receives messages only
 while all higher-priority consumers are blocked by their prefetch limit or a full output buffer. A
@@ -27,14 +28,14 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 
 if TYPE_CHECKING:
+    from amqbroker.queues.context import Turn
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.streams.progress import Progress
-    from amqbroker.queues.turn import Turn
 
 # The capacity of a consumer without a prefetch limit.
 UNLIMITED: Final = 1 << 40
-# Freeing a consumer costs as much as dropping this many references (disposal.py).
+# Freeing a consumer costs as much as dropping this many references (runtime/disposal.py).
 REFERENCES_PER_CONSUMER: Final = 8
 # The argument of basic.consume with the unique name of a link.
 LINK_ARGUMENT: Final = "x-link"

@@ -32,25 +32,30 @@ from amqbroker.message import (
     Message,
     index_of,
 )
-from amqbroker.queues import reasons
-from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
-from amqbroker.queues.ledger import record
-from amqbroker.queues.memory import NOTHING_TO_SPILL, READ_BYTES, SMALL_READ_BYTES, ReadRequest
+from amqbroker.queues.paging.memory import (
+    NOTHING_TO_SPILL,
+    READ_BYTES,
+    SMALL_READ_BYTES,
+    ReadRequest,
+)
 from amqbroker.queues.ready import ReadyList
-from amqbroker.queues.reasons import Reason
+from amqbroker.queues.replication.watermark import ALL_COMMITTED
 from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.arrivals import ArrivalTimes
+from amqbroker.queues.statistics.ledger import record
+from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.traces.recorder import NO_INDEX, TracedLine
-from amqbroker.queues.watermark import ALL_COMMITTED
-from amqbroker.store.backlog import Backlog
-from amqbroker.store.queue_log import QueueLog
+from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.ranges import Ranges
-from amqbroker.store.segment import Segment
-from amqbroker.store.segment_outbox import SEGMENT_MESSAGES_MAX, SEGMENT_SIZE_MAX
+from amqbroker.store.segments.backlog import Backlog
+from amqbroker.store.segments.outbox import SEGMENT_MESSAGES_MAX, SEGMENT_SIZE_MAX
+from amqbroker.store.segments.segment import Segment
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
-    from amqbroker.queues.memory import HeldIndexes, Memory
+    from amqbroker.queues.paging.memory import HeldIndexes, Memory
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.unacked import Holder
 
@@ -128,7 +133,8 @@ class Line:
         self.next_index: i64 = 0
         # All messages below this index have been offered to consumers.
         self.offered_index: i64 = 0
-        # The high watermark: messages from this index on are not delivered yet (watermark.py).
+        # The high watermark: messages from this index on are not delivered yet
+        # (queues/replication/watermark.py).
         self.first_uncommitted_index: i64 = ALL_COMMITTED
         # The index of the message whose queueing latency is being measured.
         self.timed_index: i64 = NOT_TIMED
@@ -150,7 +156,8 @@ class Line:
         self.dead_letter_bytes: i64 = 0
         # The number of messages that a length limit has dropped.
         self.overflow_drops: i64 = 0
-        # The indexes of the messages in all states, if they hold deduplication ids (unfinished.py).
+        # The indexes of the messages in all states, if they hold deduplication ids
+        # (queues/deduplication/until_finished.py).
         self.message_indexes: Ranges | None = None
 
     def append(self, message: Message, expires_at: i64) -> i64:

@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.log import INFO
-from amqbroker.store.features import PRIORITIES
+from amqbroker.runtime.log import INFO
+from amqbroker.store.format.features import PRIORITIES
 from amqbroker.store.line_ids import ADDED, QUEUE_ID_MAX, SLOT_MAX, offset_of, slot_of
 from amqbroker.wire.properties import priority_of
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from amqbroker.message import Message
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
-    from amqbroker.store.journal import Journal
+    from amqbroker.store.journal.journal import Journal
 
 HIGHEST_PRIORITY: Final = 31
 DEFAULT_PRIORITY: Final = 4

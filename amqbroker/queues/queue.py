@@ -6,6 +6,10 @@ A plain queue has one line. With priorities there is a line for each priority th
 Messages are normally delivered once per turn, by `deliver`. As a fast path, `publish` hands a
 message directly to a waiting consumer if the queue is empty.
 
+A get request takes one message without a consumer. It is served after the queue's consumers have
+taken what they can. It may have to wait for a disk read or for pending drops (`WaitingGet`). An
+administrator's request ignores rate limits and the limits of message groups.
+
 Source: RabbitMQ's `rabbit_amqqueue_process`, `rabbit_priority_queue`.
 """
 
@@ -17,38 +21,41 @@ from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
-from amqbroker.queues import delays, limits, priorities, reasons
-from amqbroker.queues.admission import IGNORE_LIMITS, RESENT
+from amqbroker.queues import priorities
 from amqbroker.queues.consumers import Consumers
-from amqbroker.queues.dead_letter_backlog import DeadLetterBacklog
-from amqbroker.queues.deduplication import close_deduplication_log, create_deduplication_cache
-from amqbroker.queues.discard import DROP_REASONS
+from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
+from amqbroker.queues.dead_letters.discard import DROP_REASONS
+from amqbroker.queues.deduplication.cache import close_deduplication_log, create_deduplication_cache
+from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.expiry import drop_expired, is_head_live, trust_earlier_ttls
-from amqbroker.queues.groups import groups_for
-from amqbroker.queues.idle_timeout import IdleTimeout
-from amqbroker.queues.ledger import Ledger
+from amqbroker.queues.limits import length_limits
+from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
+from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE, limit_for
+from amqbroker.queues.limits.idle_timeout import IdleTimeout
+from amqbroker.queues.limits.pruner import DROPS_PER_TURN, Pruner
+from amqbroker.queues.limits.ttl import drop_expired, is_head_live, trust_earlier_ttls
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import SOLE_REPLICA, Placement
-from amqbroker.queues.pruner import DROPS_PER_TURN, Pruner
-from amqbroker.queues.rate_limits import WHOLE_QUEUE, limit_for
-from amqbroker.queues.reasons import Reason
-from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.retries import count_attempts, has_shorter_delay
-from amqbroker.queues.rules import Rules, rules_of
-from amqbroker.queues.settings import Settings
+from amqbroker.queues.replication.placement import SOLE_REPLICA, Placement
+from amqbroker.queues.replication.replicator import Replicator
+from amqbroker.queues.replication.watermark import Watermark, update_watermark
+from amqbroker.queues.rules.effective import Rules, rules_of
+from amqbroker.queues.rules.settings import Settings
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import Ledger
+from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.types import QueueType, type_of
-from amqbroker.queues.watermark import Watermark, update_watermark
-from amqbroker.store.journal import Journal
+from amqbroker.queues.waiting.groups import groups_for
+from amqbroker.queues.waiting.retries import count_attempts, has_shorter_delay
+from amqbroker.runtime.traffic import Traffic
+from amqbroker.store.journal.journal import Journal
 from amqbroker.store.line_ids import rank_of
-from amqbroker.traffic import Traffic
 
 if TYPE_CHECKING:
-    from amqbroker.queues.census import Share
-    from amqbroker.queues.retries import Retries
-    from amqbroker.queues.skipped import SkippedMessages
+    from amqbroker.queues.context import Turn
+    from amqbroker.queues.statistics.totals import Share
     from amqbroker.queues.streams.stream import Stream
-    from amqbroker.queues.turn import Turn
+    from amqbroker.queues.waiting.retries import Retries
+    from amqbroker.queues.waiting.skipped import SkippedMessages
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
 DELIVERIES_PER_TURN: Final = 4096
@@ -136,7 +143,7 @@ class Queue:
         self.owner = owner
         self._settings = Settings(arguments)
         self.rules = rules_of(arguments)
-        # True for the internal queues that store the messages of a delayed exchange (delays.py).
+        # True for the internal queues that store the messages of a delayed exchange.
         self.is_delay_queue = False
         self.is_closed = self.deleted = False
 
@@ -157,7 +164,7 @@ class Queue:
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
         self.ledger = Ledger(turn.wall_ms())
-        self.share: Share | None = None  # In the node's totals; None after a change (census.py).
+        self.share: Share | None = None  # In the node's totals; None after a change.
         self.consumers = Consumers(is_single_active(arguments))
 
         # Whether a delivery pass is scheduled, and whether one is running.
@@ -421,10 +428,10 @@ class Queue:
 
     def enqueue(self, message: Message, flags: i64 = IGNORE_LIMITS) -> i64:
         """Enqueue a message. Return the journal position that its confirm must wait for, 0 if it
-        need not wait, or REFUSED (limits.py) if the queue is full.
+        need not wait, or REFUSED (queues/limits/length_limits.py) if the queue is full.
 
-        `flags` are those of admission.py. The sole replica of a local queue applies its limits
-        despite IGNORE_LIMITS, because it can tell the caller of a refusal at once.
+        `flags` are those of queues/limits/admission.py. The sole replica of a local queue applies
+        its limits despite IGNORE_LIMITS, because it can tell the caller of a refusal at once.
         """
         if self.role != SOLE_REPLICA:
             assert self.turn.forwarder is not None
@@ -447,7 +454,7 @@ class Queue:
         if not self.is_scheduled:
             self.wake()
         if self.needs_message_checks:
-            return limits.enqueue(self, line, message, flags)
+            return length_limits.enqueue(self, line, message, flags)
         return line.append(message, 0)
 
     def admit_forwarded(self, message: Message, publisher: int, flags: i64) -> i64:
@@ -458,7 +465,7 @@ class Queue:
             position = self.admit(message, flags)
         else:
             return self.publish(message, publisher, flags)
-        if position != limits.REFUSED and flags & RESENT != 0:
+        if position != length_limits.REFUSED and flags & RESENT != 0:
             self.mark_redelivered(message)
         return position
 
@@ -468,10 +475,10 @@ class Queue:
             return delays.enqueue(self, message)
         if self.deduplication is not None and self.deduplication.drop_if_duplicate(message):
             return self.deduplication.confirm_position()
-        return limits.append(self, self.line_for(message), message)
+        return length_limits.append(self, self.line_for(message), message)
 
     def touch(self) -> None:
-        """Note that the queue's figures may change in this turn (census.py)."""
+        """Note that the queue's figures may change in this turn (queues/statistics/totals.py)."""
         if self.share is not None:
             self.turn.census.touch(self)
 
@@ -577,7 +584,7 @@ class Queue:
         wall_ms: i64 = 0 if pruner is None else self.turn.wall_ms()
         drops: i64 = 0
         if pruner is not None and pruner.has_surplus():
-            drops = limits.drop_surplus(self, drops_max)
+            drops = length_limits.drop_surplus(self, drops_max)
             if pruner.has_surplus():
                 limit = 0
         sent: i64 = 0
@@ -734,7 +741,7 @@ class Queue:
         """Return whether the queue is too full for a dead letter and its overflow mode rejects
         publishes.
         """
-        return self.needs_message_checks and limits.refuses(self, message, 0, 0)
+        return self.needs_message_checks and length_limits.refuses(self, message, 0, 0)
 
     def requeue(self, entries: list[QueueEntry], failed: bool, is_attempt: bool = True) -> None:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.
@@ -759,7 +766,7 @@ class Queue:
         if self.needs_message_checks:
             # Drop any excess before the next delivery, even if it includes the entries just
             # requeued.
-            limits.enforce_after_requeue(self, entries, DROPS_PER_TURN)
+            length_limits.enforce_after_requeue(self, entries, DROPS_PER_TURN)
         self.wake()
 
     def put_back(self, entries: list[QueueEntry]) -> None:
@@ -877,3 +884,101 @@ def is_single_active(arguments: Table) -> bool:
 def last_served(queue: Queue) -> int:
     """Return the sort key that puts the least recently served queue first."""
     return queue.last_served_sequence
+
+
+def is_head_known(queue: Queue, is_administrator: bool) -> bool:
+    """Return whether `take_next` can give a result now, without waiting for a disk read, pending
+    drops or a handover.
+    """
+    if queue.is_draining_dead_letters() and not is_administrator:
+        return False
+    if not queue.has_unclaimed_messages():
+        return True
+    is_caught_up = _bring_next_to_head(queue, is_administrator)
+    line = queue.first_line()
+    if queue.watermark is not None and is_administrator and line.is_head_uncommitted():
+        # Only administrative requests wait for a commit here. Clients wait in
+        # sessions/queue_waits.py.
+        return not queue.watermark.is_pending()
+    # A tampered segment stops the queue indefinitely, so requests do not wait for it.
+    is_stopped = line.backlog is not None and line.backlog.is_tampered()
+    return is_caught_up and (is_stopped or line.is_head_loaded())
+
+
+def _bring_next_to_head(queue: Queue, is_administrator: bool) -> bool:
+    """Bring the message that `take_next` should return to the head of the ready list. Return False
+    if that needs more than one turn.
+    """
+    groups = queue.groups
+    if groups is not None and not is_administrator:
+        return groups.find_next()
+    is_caught_up = queue.catch_up()
+    while is_caught_up and queue.restore_skipped():
+        is_caught_up = queue.catch_up()
+    if groups is not None:
+        groups.release_oldest()
+    return is_caught_up
+
+
+def take_next(queue: Queue, is_administrator: bool) -> QueueEntry | None:
+    """Remove and return the next message for a get request, or None if there is none."""
+    queue.touch()
+    if queue.is_suspended or not queue.has_unclaimed_messages():
+        return None
+    groups = queue.groups
+    if (groups is not None or queue.skipped is not None) and not _bring_next_to_head(
+        queue, is_administrator
+    ):
+        return None
+    line = queue.first_line()
+    if line.ready.count == 0 or not line.is_head_loaded() or line.is_head_uncommitted():
+        return None
+    if queue.needs_message_checks and not _claim(queue, line.ready.head(), is_administrator):
+        return None
+    entry = line.ready.take()
+    if queue.needs_message_checks:
+        # Drop expired messages now, so that they are not included in the remaining count.
+        queue.catch_up()
+        queue.wake()
+    return entry
+
+
+def _claim(queue: Queue, entry: QueueEntry, is_administrator: bool) -> bool:
+    """Count the first ready message against the queue's limits. Return whether they allow it."""
+    groups = queue.groups
+    if is_administrator:
+        if groups is not None:
+            groups.acquire_slot(entry)
+        return True
+    is_deliverable = groups is None or groups.is_head_deliverable
+    return is_deliverable and queue.start_delivery(entry, will_wait=False)
+
+
+def deliver_with_gets(queue: Queue) -> bool:
+    """Run the scheduled delivery pass of a queue with waiting get requests. Return whether work
+    remains for the next turn.
+    """
+    _complete_gets(queue)
+    if queue.deliver():
+        return True
+    pruner = queue.pruner
+    if queue.consumers.awaited_requeues == 0 and (pruner is None or not pruner.is_stalled()):
+        # Nothing else will wake the queue, although the pass may have made the head known. A
+        # request that still needs work wakes the queue itself.
+        _complete_gets(queue)
+    return False
+
+
+def _complete_gets(queue: Queue) -> None:
+    """Complete each waiting get request that can now be answered, with a message or as
+    empty.
+    """
+    waiting = queue.consumers.waiting_gets
+    queue.consumers.waiting_gets = []
+    for get in waiting:
+        if not get.is_active():
+            continue
+        if get.can_complete(queue):
+            get.complete()
+        else:
+            queue.consumers.waiting_gets.append(get)

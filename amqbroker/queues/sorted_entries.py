@@ -12,8 +12,8 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.store.backlog import INDEX_MAX
 from amqbroker.store.line_ids import rank_of
+from amqbroker.store.segments.backlog import INDEX_MAX
 
 CHUNK_MAX: Final = 512
 

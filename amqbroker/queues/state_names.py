@@ -13,7 +13,8 @@ DELAYED: Final = "delayed"
 UNACKNOWLEDGED: Final = "unacknowledged"
 DEAD_LETTERING: Final = "dead_lettering"
 STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
-# A search shows the messages in the queues of a delayed exchange (delays.py) under this name.
+# A search shows the messages in the queues of a delayed exchange
+# (queues/delayed_exchange/delays.py) under this name.
 SCHEDULED: Final = "scheduled"
 
 # The reasons for which a message is dead-lettered, as in `x-death`.

@@ -3,14 +3,14 @@
 Every message that a queue has accepted and not settled is in exactly one state:
 
 - ready: waiting for a consumer.
-- blocked: passed over because its group is at its limit (groups.py).
-- delayed: requeued and waiting for a retry (retries.py).
+- blocked: passed over because its group is at its limit (queues/waiting/groups.py).
+- delayed: requeued and waiting for a retry (queues/waiting/retries.py).
 - unacknowledged: held by a client, a lease or a move.
 - dead_lettering: kept until its dead letter is safely stored in the target queue.
 
 A message counts as ready until the queue tries to deliver it, even if its group is busy. Ages are
-measured from when the message was enqueued. They are based on samples (arrivals.py), so they may be
-a few seconds too low.
+measured from when the message was enqueued. They are based on samples
+(queues/statistics/arrivals.py), so they may be a few seconds too low.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from amqbroker.queues.state_names import (
     STATES,
     UNACKNOWLEDGED,
 )
-from amqbroker.queues.waiting import WaitingMessages
+from amqbroker.queues.waiting.base import WaitingMessages
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line

@@ -22,8 +22,8 @@ from amqbroker.queue_options import ARGUMENTS, POLICY_KEYS
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
+    from amqbroker.queues.context import Turn
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.turn import Turn
 
 # The default number of replicas of a quorum queue.
 QUORUM_REPLICAS: Final = 3

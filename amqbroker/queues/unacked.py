@@ -18,7 +18,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.paging_index import SLICE_SIZE, PagingIndex
+from amqbroker.queues.paging.held_index import SLICE_SIZE, PagingIndex
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue

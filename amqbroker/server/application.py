@@ -25,12 +25,12 @@ from amqbroker.admin.control import ControlServer
 from amqbroker.config import Config, with_data_dir
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
-from amqbroker.queues.damage import DiskDamage
+from amqbroker.queues.paging.damage import DiskDamage
 from amqbroker.server import logs
-from amqbroker.server.garbage import Collector
-from amqbroker.server.listeners import Listeners, StartError
+from amqbroker.server.loop.garbage import Collector
 from amqbroker.server.reload import ConfigReader, ConfigReloader
-from amqbroker.store.files import DirectoryLock
+from amqbroker.server.sockets.listeners import Listeners, StartError
+from amqbroker.store.io.files import DirectoryLock
 
 # The interval at which a cluster node checks whether its journal has failed.
 JOURNAL_POLL_S: Final = 0.1

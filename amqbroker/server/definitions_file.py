@@ -6,14 +6,14 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from amqbroker import log
 from amqbroker.config import Config
-from amqbroker.core.apply_config import warn_if_no_users
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.apply_config import warn_if_no_users
 from amqbroker.management.definitions.export import format_counts, read_document
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.node import Node
-from amqbroker.store.journal import Journal
+from amqbroker.runtime import log
+from amqbroker.store.journal.journal import Journal
 
 # The maximum number of errors or warnings to list. Further ones are only counted.
 LINES_MAX: Final = 100

@@ -13,7 +13,7 @@ import time
 from contextlib import suppress
 from typing import Final, TextIO, final
 
-from amqbroker.log import LogLine
+from amqbroker.runtime.log import LogLine
 from amqbroker.server.log_text import format_field, format_line, timestamp
 
 ROOT_LOGGER: Final = "amqbroker"

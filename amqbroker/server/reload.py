@@ -22,14 +22,14 @@ from amqbroker.config.changes import (
     reloaded_config,
 )
 from amqbroker.config.encryption import key_sources
-from amqbroker.core.audit import Actor, Event
+from amqbroker.core.events.audit import Actor, Event
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server import logs
-from amqbroker.server.guest import warn_about_guest
-from amqbroker.server.key_rotation import KeyRotation
-from amqbroker.server.listeners import Listeners
-from amqbroker.server.monitor import apply_limits
-from amqbroker.server.runner import Runner
+from amqbroker.server.encryption.rotation import KeyRotation
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.resources.monitor import apply_limits
+from amqbroker.server.sockets.listeners import Listeners
+from amqbroker.server.startup_checks import warn_about_guest
 
 logger = logging.getLogger("amqbroker")
 

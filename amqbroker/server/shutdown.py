@@ -8,11 +8,11 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from amqbroker.server.connection import Connection
-from amqbroker.server.listeners import Listeners
-from amqbroker.server.runner import Runner
-from amqbroker.server.socket_pacing import CALLS_PER_ROUND
-from amqbroker.server.tcp_info import is_quiet
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.connection import Connection
+from amqbroker.server.sockets.listeners import Listeners
+from amqbroker.server.sockets.pacing import CALLS_PER_ROUND
+from amqbroker.server.sockets.tcp_info import is_quiet
 from amqbroker.sessions.client import RUNNING
 
 # The time that clients have to reply to connection.close.

@@ -63,29 +63,28 @@ from amqbroker.server import logs
 from amqbroker.server.application import Application
 from amqbroker.server.cluster.service import ClusterService, Environment, LocalNode
 from amqbroker.server.cluster.set_aside import SetAside
-from amqbroker.server.copied_data import pause_links_of_a_copy
 from amqbroker.server.definitions_file import DefinitionsError, import_file
-from amqbroker.server.garbage import Collector
-from amqbroker.server.guest import warn_about_guest
-from amqbroker.server.key_rotation import KeyRotation
-from amqbroker.server.keys import (
+from amqbroker.server.encryption.keys import (
     KeySourceError,
     KeysUnavailableError,
     key_file_warning,
     load_keyring,
 )
-from amqbroker.server.listeners import Listeners, StartConfigError, StartError
-from amqbroker.server.monitor import ResourceMonitor, resident_bytes, set_limits
+from amqbroker.server.encryption.rotation import KeyRotation
+from amqbroker.server.loop.garbage import Collector
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.tasks import start
 from amqbroker.server.oauth.service import enable_tokens
 from amqbroker.server.reload import ConfigReader, ConfigReloader
-from amqbroker.server.runner import Runner
-from amqbroker.server.service_manager import notify_ready
+from amqbroker.server.resources.monitor import ResourceMonitor, resident_bytes, set_limits
 from amqbroker.server.shutdown import CLOSE_TIMEOUT_S, stop_serving
-from amqbroker.server.stalled import StallDetector
-from amqbroker.server.tasks import start
+from amqbroker.server.sockets.listeners import Listeners, StartConfigError, StartError
+from amqbroker.server.sockets.stalled import StallDetector
+from amqbroker.server.startup_checks import pause_links_of_a_copy, warn_about_guest
+from amqbroker.server.systemd import notify_ready
 from amqbroker.server.traces.service import export_tasks
 from amqbroker.store.directory import ID_FILE_NAME
-from amqbroker.store.files import DataDirectory, open_data_directory
+from amqbroker.store.io.files import DataDirectory, open_data_directory
 
 __all__ = ["StartConfigError", "StartError", "run", "serve"]
 
@@ -104,7 +103,8 @@ M_MMAP_THRESHOLD: Final = -3
 M_ARENA_MAX: Final = -8
 # The amount of free heap that glibc may keep for reuse. With glibc's default, every 64 KiB body
 # costs a system call and sixteen page faults. That is a third of the CPU time for 64 KiB messages,
-# and half for 16 MiB messages. monitor.py still returns unused memory within seconds.
+# and half for 16 MiB messages. server/resources/monitor.py still returns unused memory within
+# seconds.
 TRIM_THRESHOLD_BYTES: Final = 64 * 1024 * 1024
 # The largest mmap threshold that glibc accepts.
 MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
@@ -328,7 +328,7 @@ def _add_login_backends(runner: Runner, config: Config) -> list[Callable[[], Awa
         tasks.append(enable_tokens(runner.node.broker).run)
     if config.auth.http.user_path:
         # Imported lazily, because loading aiohttp slows down the start.
-        from amqbroker.server.http_backend import ServiceClient
+        from amqbroker.server.auth.http_backend import ServiceClient
 
         tasks.append(ServiceClient(runner, config.auth.http).run)
     return tasks

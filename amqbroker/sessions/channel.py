@@ -6,8 +6,8 @@ A channel is in one of three states:
   deferred in order;
 - closing: the broker has sent channel.close and ignores everything except close and close-ok.
 
-The AMQP methods are implemented in settling.py, consuming.py, transactions.py and so on.
-handlers.py has the dispatch table.
+The AMQP methods are implemented in sessions/consume/settling.py, sessions/consume/consuming.py,
+sessions/transactions/tx_methods.py and so on. handlers.py has the dispatch table.
 
 Source: RabbitMQ's `rabbit_channel`.
 """
@@ -26,20 +26,20 @@ from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
-from amqbroker.queues.arrivals import ArrivalTimes
 from amqbroker.queues.consumers import Consumer, WaitingGet
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.statistics.arrivals import ArrivalTimes
 from amqbroker.queues.unacked import Holder, UnackedDeliveries, clear_global_prefetch_flags
-from amqbroker.sessions import remote_sessions
-from amqbroker.sessions.ack_timeouts import AckWatch, unwatch_if_finished
-from amqbroker.sessions.confirms import Confirms
-from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.remote_sessions import RemoteCommand
-from amqbroker.sessions.reply_to import ReplyConsumer
+from amqbroker.runtime.traffic import Traffic
+from amqbroker.sessions.consume.ack_timeouts import AckWatch, unwatch_if_finished
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.consume.reply_to import ReplyConsumer
+from amqbroker.sessions.publish.confirms import Confirms
+from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.remote_sessions import RemoteCommand
 from amqbroker.sessions.teardown import RequeueJob
-from amqbroker.sessions.transaction_buffer import Transaction
-from amqbroker.traffic import Traffic
+from amqbroker.sessions.transactions.buffer import Transaction
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
@@ -119,7 +119,7 @@ class Channel(Holder):
         # Samples for estimating the age of unacknowledged deliveries; None if all are acknowledged.
         self.delivery_times: ArrivalTimes | None = None
         self.consumers: dict[str, ChannelConsumer] = {}
-        # Consumers whose queue has no reachable leader (leader_changes.py).
+        # Consumers whose queue has no reachable leader (sessions/remote/leader_changes.py).
         self.detached_consumers: dict[str, ChannelConsumer] = {}
         # The id of the only queue from which the channel has ever consumed or fetched.
         self._source_id: i64 = NO_SOURCE

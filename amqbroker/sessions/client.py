@@ -20,15 +20,13 @@ from typing import Final, final
 from mypy_extensions import i64
 from pamqp.base import Frame
 
-from amqbroker import log
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Redirect
-from amqbroker.core.memory_usage import MemoryUsage
+from amqbroker.core.resources.memory_usage import MemoryUsage
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.core.work import TurnExhausted
 from amqbroker.errors import (
     CONNECTION_FORCED,
     NOT_ALLOWED,
@@ -41,28 +39,32 @@ from amqbroker.errors import (
     reply_text,
 )
 from amqbroker.message import Message
+from amqbroker.queues.context import METHOD_WORK
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.turn import METHOD_WORK
-from amqbroker.sessions import connection_methods, events, remote_sessions
-from amqbroker.sessions.authorization import Authorization, authorization_of
-from amqbroker.sessions.blocking import block_publisher
-from amqbroker.sessions.cancels import CancelNotifier
+from amqbroker.runtime import log
+from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.runtime.traffic import SocketCounters
+from amqbroker.sessions import connection_methods
+from amqbroker.sessions.access.authorization import Authorization, authorization_of
+from amqbroker.sessions.access.login import Login
 from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.consume.cancels import CancelNotifier
+from amqbroker.sessions.consume.settling import ack
 from amqbroker.sessions.error_source import cause_suffix, channel_of, set_failing_method
-from amqbroker.sessions.fan_out import FanOut, FanOutStarted
+from amqbroker.sessions.flow.blocking import block_publisher
+from amqbroker.sessions.flow.pending_commands import PendingCommands
+from amqbroker.sessions.flow.publish_limits import throttle_if_needed
+from amqbroker.sessions.flow.read_ahead import ReadAhead, ensure_read_ahead
 from amqbroker.sessions.handlers import HANDLERS
 from amqbroker.sessions.heartbeat import Heartbeat
-from amqbroker.sessions.login import Login
-from amqbroker.sessions.pending_commands import PendingCommands
-from amqbroker.sessions.publish_limits import throttle_if_needed
-from amqbroker.sessions.publishing import postpone_error, publish
-from amqbroker.sessions.read_ahead import ReadAhead, ensure_read_ahead
-from amqbroker.sessions.remote_sessions import RemoteSession
-from amqbroker.sessions.settled_jobs import SettledJobs
-from amqbroker.sessions.settling import ack
+from amqbroker.sessions.monitoring import events
+from amqbroker.sessions.publish.fan_out import FanOut, FanOutStarted
+from amqbroker.sessions.publish.publishing import postpone_error, publish
+from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.remote_sessions import RemoteSession
+from amqbroker.sessions.remote.settlement_waits import SettledJobs
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
-from amqbroker.timers import Timer, TimerTarget
-from amqbroker.traffic import SocketCounters
 from amqbroker.wire import frames, handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack, Method, is_settlement, is_urgent
@@ -118,11 +120,11 @@ class Client(TimerTarget):
         limits = broker.config.limits
         self.broker = broker
         self.id = connection_id
-        # If this object is a proxy for a remote client (proxies.py), the id of the client's node.
+        # On a proxy for a remote client (remote/proxies.py): the id of the client's node.
         self.proxy_for = ""
         # On a proxy: the bytes sent to the client's node for which no credit has been returned.
         self.bytes_in_flight: i64 = 0
-        # The client's sessions on other nodes, by node id (remote_sessions.py).
+        # The client's sessions on other nodes, by node id (sessions/remote/remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
         self.settled_jobs: SettledJobs | None = None
         self.name = name
@@ -160,7 +162,7 @@ class Client(TimerTarget):
         self.deferred_bytes: i64 = 0
         # Whether reading has stopped because the client published during an alarm.
         self.reading_blocked = False
-        # Whether the client is throttled by a publish rate limit (publish_limits.py).
+        # Whether the client is throttled by a publish rate limit (sessions/flow/publish_limits.py).
         self.is_throttled = False
         self.blocked_notice_sent = False
         self.has_published = False
@@ -714,7 +716,9 @@ class Client(TimerTarget):
             self._await_disconnect(CLOSE_OK_TIMEOUT_S)
 
     def send_delayed_close_ok(self) -> None:
-        """Send the connection.close-ok that has waited for other nodes (settled_jobs.py)."""
+        """Send the connection.close-ok that has waited for other nodes
+        (sessions/remote/settlement_waits.py).
+        """
         self.send(0, m.ConnectionCloseOk())
         self._await_disconnect(CLOSE_OK_TIMEOUT_S)
 

@@ -9,17 +9,18 @@ from typing import TYPE_CHECKING, Final
 
 from pamqp.base import Frame
 
-from amqbroker import log
 from amqbroker.auth.backends import INTERNAL_USERS_OFF
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import EXTERNAL, Credentials, read_response
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
 from amqbroker.auth.users import INTERNAL, NO_LIMIT, User, is_loopback
-from amqbroker.core.cluster_name import cluster_name
+from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError, not_allowed
-from amqbroker.sessions import events, renewal
-from amqbroker.sessions.read_ahead import has_orphaned_backlog
+from amqbroker.runtime import log
+from amqbroker.sessions.access import token_renewal
+from amqbroker.sessions.flow.read_ahead import has_orphaned_backlog
+from amqbroker.sessions.monitoring import events
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.tables import decode_table
@@ -62,7 +63,7 @@ def handle(client: Client, frame: Frame) -> None:
     elif isinstance(frame, m.ConnectionClose):
         client.closed_by_peer(frame.reply_code or 0, frame.reply_text)
     elif isinstance(frame, m.ConnectionUpdateSecret) and not client.is_closing():
-        renewal.update_secret(client, handshake.long_string_bytes(frame.new_secret))
+        token_renewal.update_secret(client, handshake.long_string_bytes(frame.new_secret))
     elif not client.is_closing():
         raise client.handshake.out_of_order(frame)
 
@@ -147,7 +148,7 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
         client.broker.authenticators.pending_checks.add(client.host, credentials.user, check)
         return
     if client.handshake.state == handshake.RUNNING:
-        renewal.secret_checked(client, credentials, check, passed)
+        token_renewal.secret_checked(client, credentials, check, passed)
     elif not may_connect:
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     else:

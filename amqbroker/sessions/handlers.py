@@ -14,14 +14,10 @@ from typing import TYPE_CHECKING, Final, cast
 from pamqp.base import Frame
 
 from amqbroker.errors import not_implemented
-from amqbroker.sessions import (
-    consuming,
-    exchange_methods,
-    publishing,
-    queue_methods,
-    settling,
-    transactions,
-)
+from amqbroker.sessions.consume import consuming, settling
+from amqbroker.sessions.publish import publishing
+from amqbroker.sessions.topology import exchange_methods, queue_methods
+from amqbroker.sessions.transactions import tx_methods
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -61,7 +57,7 @@ HANDLERS: Final[dict[type[Frame], Callable[[Channel, Frame], None]]] = {
     m.BasicRecover: settling.recover,
     m.BasicRecoverAsync: settling.recover_async,
     m.ConfirmSelect: publishing.confirm_select,
-    m.TxSelect: transactions.select,
-    m.TxCommit: transactions.commit,
-    m.TxRollback: transactions.rollback,
+    m.TxSelect: tx_methods.select,
+    m.TxCommit: tx_methods.commit,
+    m.TxRollback: tx_methods.rollback,
 }

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.timers import Timer, Timers, TimerTarget
+from amqbroker.runtime.timers import Timer, Timers, TimerTarget
 from amqbroker.wire.frames import HEARTBEAT_FRAME
 
 if TYPE_CHECKING:

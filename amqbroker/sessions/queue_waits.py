@@ -1,8 +1,8 @@
 """Makes commands on a queue wait for earlier publishes to that queue, and for earlier requeues.
 
 A client that publishes and then sends basic.get expects to receive its message, but a queue
-delivers only committed messages (queues/watermark.py). A command that takes, counts or redirects
-messages therefore waits until the messages published before it are committed.
+delivers only committed messages (queues/replication/watermark.py). A command that takes, counts or
+redirects messages therefore waits until the messages published before it are committed.
 
 Likewise, a client that has closed a channel expects the channel's deliveries to be back in their
 queue. Requeueing them can take several turns (teardown.py), so a command that counts, fetches or
@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, final
 
 from pamqp.base import Frame
 
-from amqbroker.core.work import Work
 from amqbroker.queues.consumers import WaitingGet
+from amqbroker.runtime.scheduler import Work
 from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.wire.commands import Method
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.core.work import TurnExhausted, Work
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.consumers import REFERENCES_PER_CONSUMER
-from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
-from amqbroker.sessions.transactions import apply_commit
+from amqbroker.runtime.scheduler import TurnExhausted, Work
+from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.transactions.tx_methods import apply_commit
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
-    from amqbroker.sessions.consumer import ChannelConsumer
+    from amqbroker.sessions.consume.consumer import ChannelConsumer
 
 # The smallest batch of a job that takes turns with others, and the extra work of such a batch.
 SHARED_BATCH_MIN: Final = 16

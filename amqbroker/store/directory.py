@@ -16,9 +16,9 @@ Rules for batches:
   copy, unless the disk is full (see snapshot_copies.py).
 - Journal files are deleted oldest first, with syncs in between, because newer files hold the
   settled ranges of older ones.
-- The mark (see mark.py) is replaced durably after a file's first synced batch, before files are
-  deleted, and at a clean shutdown. In between, it is overwritten without a sync and may lag
-  slightly.
+- The mark (see store/format/mark.py) is replaced durably after a file's first synced batch, before
+  files are deleted, and at a clean shutdown. In between, it is overwritten without a sync and may
+  lag slightly.
 - A batch that runs out of space is undone: new files are deleted, and others are truncated to their
   previous size.
 
@@ -36,12 +36,10 @@ from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.disk import Disk, DiskFile, write_and_close
-from amqbroker.store.file_format import FileFormat
-from amqbroker.store.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
-from amqbroker.store.journal_appender import JournalAppender
-from amqbroker.store.keyring import Keyring
-from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, Mark
-from amqbroker.store.records import (
+from amqbroker.store.encryption.keyring import Keyring
+from amqbroker.store.format.file_format import FileFormat
+from amqbroker.store.format.mark import MARK_NAME, MARK_NEW_NAME, Mark
+from amqbroker.store.format.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
     SNAPSHOT_COPY_NAME,
@@ -50,7 +48,16 @@ from amqbroker.store.records import (
     journal_name,
     journal_number,
 )
-from amqbroker.store.recovery import Problem, Recovered, Recovery, refuse_damage
+from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.journal.appender import JournalAppender
+from amqbroker.store.journal.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
+from amqbroker.store.recovery.replay import Problem, Recovered, Recovery, refuse_damage
+from amqbroker.store.recovery.salvage import (
+    NEEDS_REPAIR_NAME,
+    is_media_error,
+    read_readable_parts,
+    record_need_for_repair,
+)
 from amqbroker.store.reserve import (
     FREE_BYTES_MIN,
     LAST_RESERVE_NAME,
@@ -58,15 +65,8 @@ from amqbroker.store.reserve import (
     RESERVE_NAME,
     Reserve,
 )
-from amqbroker.store.salvage import (
-    NEEDS_REPAIR_NAME,
-    is_media_error,
-    read_readable_parts,
-    record_need_for_repair,
-)
-from amqbroker.store.segment import describe_truncation
-from amqbroker.store.segment_outbox import SegmentWrite
-from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.segments.outbox import SegmentWrite
+from amqbroker.store.segments.segment import describe_truncation
 from amqbroker.store.snapshot_copies import SnapshotCopies, try_write_snapshot
 
 # Name of the lock file. A running node holds the lock and writes its process id to the file.
@@ -125,7 +125,7 @@ class JournalFiles:
         self._unmarked_batch: Batch | None = None
         # Files that reserve disk space, in the order in which they are deleted on a full disk.
         self._reserves: list[Reserve] = []
-        # Whether the file `needs-repair` exists (see salvage.py).
+        # Whether the file `needs-repair` exists (see store/recovery/salvage.py).
         self._needs_repair = needs_repair
         self.segment_group_size = SEGMENT_GROUP_SIZE
 
@@ -503,7 +503,7 @@ def open_directory(
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
-    A cluster node starts despite damage that stops a single broker (see salvage.py).
+    A cluster node starts despite damage that stops a single broker (see store/recovery/salvage.py).
 
     If the disk is full, delete the reserve and retry. If there is still no space, the first batch
     that fits creates the new journal file.

@@ -15,8 +15,8 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.store.disk import Disk, DiskFile
-from amqbroker.store.mark import MARK_NAME
-from amqbroker.store.records import SNAPSHOT_NAMES
+from amqbroker.store.format.mark import MARK_NAME
+from amqbroker.store.format.records import SNAPSHOT_NAMES
 from amqbroker.store.reserve import RESERVE_NAMES
 
 

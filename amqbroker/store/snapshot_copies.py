@@ -12,7 +12,7 @@ from typing import final
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.disk import Disk, write_and_close
-from amqbroker.store.records import (
+from amqbroker.store.format.records import (
     SNAPSHOT_COPY_NAME,
     SNAPSHOT_MAGIC,
     SNAPSHOT_NAME,
@@ -20,8 +20,8 @@ from amqbroker.store.records import (
     SNAPSHOT_NEW_NAME,
     read_file_header,
 )
-from amqbroker.store.recovery import DamagedSnapshotError, Problem, Recovered, Recovery
-from amqbroker.store.salvage import is_media_error
+from amqbroker.store.recovery.replay import DamagedSnapshotError, Problem, Recovered, Recovery
+from amqbroker.store.recovery.salvage import is_media_error
 
 
 @final

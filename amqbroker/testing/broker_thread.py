@@ -19,8 +19,8 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config
 from amqbroker.server.cluster.service import Environment
-from amqbroker.server.listeners import Listeners
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.listeners import Listeners
 from amqbroker.server.startup import serve
 
 START_TIMEOUT_S: Final = 20.0

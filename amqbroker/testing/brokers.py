@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from amqbroker.config import Config, Listener, User, load
 from amqbroker.core.broker import Broker as Core
-from amqbroker.server.listeners import Address, Listeners
+from amqbroker.server.sockets.listeners import Address, Listeners
 from amqbroker.testing.broker_thread import BrokerThread, ThreadEnvironment, temporary_data_dir
 from amqbroker.testing.inspection import Inspection, default_vhost
 from amqbroker.testing.quiescence import wait_for_input

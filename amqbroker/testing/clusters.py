@@ -15,7 +15,7 @@ from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemory
 from amqbroker.config import Cluster as ClusterConfig
 from amqbroker.config import Config
 from amqbroker.server.cluster.peers import PeerCredentials, Peers
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 from amqbroker.testing.broker_thread import (
     STOP_TIMEOUT_S,
     BrokerThread,

@@ -12,7 +12,7 @@ from amqbroker.admin.registry import Rows
 from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.state_columns import (
+from amqbroker.management.listings.state_columns import (
     AGE_COLUMN_BY_STATE,
     BYTES_COLUMN_BY_STATE,
     COUNT_COLUMN_BY_STATE,

@@ -14,9 +14,9 @@ from typing import Final
 
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.read_ahead import has_deferred_publishes
+from amqbroker.sessions.flow.read_ahead import has_deferred_publishes
 from amqbroker.testing.broker_thread import BrokerThread
 
 # The longest wait for the brokers to become idle, which a broker under constant load never does.

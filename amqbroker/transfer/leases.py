@@ -16,21 +16,21 @@ from mypy_extensions import i64
 from amqbroker.core.cluster_api import require_leader
 from amqbroker.core.names import generate_name
 from amqbroker.core.requesters import Requester
-from amqbroker.core.streams import refuse_on_stream
+from amqbroker.core.topology.checks import refuse_on_stream
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import access_refused
 from amqbroker.message import Message
-from amqbroker.queues import reasons
-from amqbroker.queues.carry_over import HeldMessage, encode_held
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.discard import REJECTED
+from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import ExternalHolder
-from amqbroker.sessions.access import locked_error
-from amqbroker.sessions.tracing import trace_lease
-from amqbroker.sessions.transaction_buffer import ACK, FAIL, REJECT, REQUEUE
-from amqbroker.timers import Timer, TimerTarget
+from amqbroker.queues.waiting.saved_state import HeldMessage, encode_held
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.access.permissions import locked_error
+from amqbroker.sessions.monitoring.firehose import trace_lease
+from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker

@@ -1,9 +1,9 @@
 """Moves messages to another queue, or returns dead letters to their original queues.
 
-A move scans the ready, blocked and delayed messages of a queue (queues/scan.py) and publishes each
-selected message directly to its target. A message is removed from the source only once it is
-durable in the target on all required nodes, so a crash can duplicate messages but cannot lose them.
-A message that the target rejects returns to its original position.
+A move scans the ready, blocked and delayed messages of a queue (queues/waiting/move_scan.py) and
+publishes each selected message directly to its target. A message is removed from the source only
+once it is durable in the target on all required nodes, so a crash can duplicate messages but cannot
+lose them. A message that the target rejects returns to its original position.
 
 Two other actions are moves too: a deletion is a move without a target, and the early delivery of a
 scheduled message is a move to its exchange's shortest delay queue, with its delay ended.
@@ -18,25 +18,32 @@ from mypy_extensions import i64
 from amqbroker.auth.decisions import AuthorizationPending, Decision
 from amqbroker.auth.permissions import QUEUE, WRITE
 from amqbroker.core.cluster_api import Publisher
-from amqbroker.core.delay_queues import delay_queue_for
+from amqbroker.core.topology.delay_queues import delay_queue_for
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.message import MOVED, Message
-from amqbroker.queues import reasons
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.queues.dead_letters import DeadLetterOrigin, origin_of, with_new_history
-from amqbroker.queues.delays import DEADLINE_HEADER, remaining_delay_ms
+from amqbroker.queues.dead_letters.headers import DeadLetterOrigin, origin_of, with_new_history
+from amqbroker.queues.deduplication.link_ids import without_link_id
+from amqbroker.queues.delayed_exchange.delays import DEADLINE_HEADER, remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits import REFUSED
-from amqbroker.queues.link_ids import without_link_id
-from amqbroker.queues.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.queues.limits.length_limits import REFUSED
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
-from amqbroker.queues.scan import AGAIN, AWAITING_HEAD, END, FOUND, QueueScan, ScannedMessage
+from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
+from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
+from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import ExternalHolder
-from amqbroker.store.local_records import sync_settlements
+from amqbroker.queues.waiting.move_scan import (
+    AGAIN,
+    AWAITING_HEAD,
+    END,
+    FOUND,
+    QueueScan,
+    ScannedMessage,
+)
+from amqbroker.store.journal.local_records import sync_settlements
 from amqbroker.transfer.selection import UNDATED, Selection
 from amqbroker.wire.addresses import encode_address
 from amqbroker.wire.properties import EXPIRATION, flags_of, with_edited_headers, with_last_entries
@@ -209,7 +216,7 @@ class Move(ExternalHolder):
     """An operation that moves selected messages from `queue` to `target`.
 
     If `target` is None, each message goes to the queue from which it was last dead-lettered, unless
-    `action` is DELETE or DELIVER_NOW. `wanted` limits the scan (queues/scan.py).
+    `action` is DELETE or DELIVER_NOW. `wanted` limits the scan (queues/waiting/move_scan.py).
     """
 
     def __init__(

@@ -12,7 +12,7 @@ from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.headers import BOUND_FROM, MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import DeadLetterOrigin, origin_of
+from amqbroker.queues.dead_letters.headers import DeadLetterOrigin, origin_of
 from amqbroker.queues.hidden_headers import may_have_hidden_headers, without_hidden_headers
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import SCHEDULED, STATES
@@ -196,7 +196,8 @@ def age_s(line: Line, index: int, message: Message) -> float:
     """Return the age of a message in seconds.
 
     A stream stores arrival times. Other queues have only a lower bound, which starts again after a
-    restart (queues/arrivals.py), so the `timestamp` property is used if it gives a greater age.
+    restart (queues/statistics/arrivals.py), so the `timestamp` property is used if it gives a
+    greater age.
     """
     turn = line.queue.turn
     wall_s = int(turn.wall_ms()) / 1000

@@ -71,10 +71,10 @@ HTTP_PREFIXES: Final = (
 )
 PROXY_PREFIXES: Final = (b"PROXY ", b"\r\n\r\n\x00\r\n")
 
-# Announces that this broker hides link ids from consumers (queues/link_ids.py).
+# Announces that this broker hides link ids from consumers (queues/deduplication/link_ids.py).
 LINK_IDS_CAPABILITY: Final = "link_ids"
 # From a server, announces the consumer argument `x-link` (queues/consumers.py) and ordered
-# publishing (sessions/confirms.py). From a client, requests ordered publishing.
+# publishing (sessions/publish/confirms.py). From a client, requests ordered publishing.
 ORDERED_LINKS_CAPABILITY: Final = "ordered_links"
 # The client properties that other cluster nodes learn, so that they can describe a consumer.
 SHARED_CLIENT_PROPERTIES: Final = ("connection_name", "product", "version")
@@ -158,7 +158,8 @@ class ClientHello:
         self.mechanism: str = frame.mechanism
         self.response: bytes = long_string_bytes(frame.response)
         self.connection_name = string_field(properties, "connection_name")
-        # The name of the Celery worker that uses the connection (sessions/worker_names.py).
+        # The name of the Celery worker that uses the connection
+        # (sessions/monitoring/celery_names.py).
         self.worker_name = ""
         self.product = string_field(properties, "product")
         self.version = string_field(properties, "version")

@@ -28,7 +28,7 @@ from mypy_extensions import i64
 from pamqp.common import FieldTable
 
 from amqbroker.errors import syntax_error
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 from amqbroker.wire.frames import CLASS_BASIC
 from amqbroker.wire.tables import (
     PEER_DEPTH,

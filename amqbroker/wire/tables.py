@@ -45,7 +45,7 @@ from mypy_extensions import i32, i64
 from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.errors import ConnectionException, syntax_error
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 
 DEPTH_MAX: Final = 64
 # Initial nesting depth when validating a peer's table. It is above 0 so that the broker can nest

@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from amqbroker import option_values
+from amqbroker import queue_options
 from amqbroker import queue_options as options
-from amqbroker.queues.arguments import RATE_OF_BURST
+from amqbroker.queues.rules.arguments import RATE_OF_BURST
 from interop.links.servers import Server
 from interop.links.sites import check
 from tests.support.process import BrokerProcess
@@ -73,10 +73,10 @@ def _value_of(option: options.Option) -> object:
     values = option.values
     if option.name in _VALUES:
         return _VALUES[option.name]
-    if values is option_values.RATE:
+    if values is queue_options.RATE:
         return _RATE
-    if values.kind == option_values.CHOICE:
+    if values.kind == queue_options.CHOICE:
         return values.choices[0]
-    if values.kind == option_values.INTEGER:
+    if values.kind == queue_options.INTEGER:
         return max(values.minimum or 0, 1)
-    return True if values.kind == option_values.BOOLEAN else "name"
+    return True if values.kind == queue_options.BOOLEAN else "name"

@@ -9,7 +9,7 @@ from amqbroker.admin import audit
 from amqbroker.admin.registry import On
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.cli.client import ControlClient
-from amqbroker.core.audit import Actor
+from amqbroker.core.events.audit import Actor
 from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke

@@ -19,7 +19,7 @@ from amqbroker.admin.registry import RESOLVE_NODE, SHARED_LIMIT, SLICE_S, Comman
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.listing import CONSUMERS
+from amqbroker.management.listings.listing import CONSUMERS
 
 
 class OtherNodes:

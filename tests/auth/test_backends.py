@@ -6,9 +6,9 @@ from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import INTERNAL, User, UserStore
-from amqbroker.management import users
+from amqbroker.management.access import users
 from amqbroker.management.errors import ManagementError
-from amqbroker.sessions.proxies import open_proxy
+from amqbroker.sessions.remote.proxies import open_proxy
 from tests.support.auth.directory import Directory
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster

@@ -8,9 +8,9 @@ from click.testing import CliRunner, Result
 
 from amqbroker import cli
 from amqbroker.config.encryption import parse_keys
-from amqbroker.server.aes import AesPrimitives
-from amqbroker.store.files import RealDisk, open_data_directory
-from amqbroker.store.keyring import Keyring, key_id
+from amqbroker.server.encryption.aes import AesPrimitives
+from amqbroker.store.encryption.keyring import Keyring, key_id
+from amqbroker.store.io.files import RealDisk, open_data_directory
 from tests.support.process import broker_process
 from tests.support.store.filled import filled_disk, stored_bodies
 from tests.support.store.keys import make_key

@@ -24,7 +24,13 @@ KILL = "kill"
 FULL_DISK = "full disk"
 ALLOCATING_CALLS = ("open", "write", "writev", "fsync", "fdatasync", "mkdir", "replace")
 OTHER_CALLS = ("unlink", "rmdir", "fchown", "chmod", "ftruncate")
-PRELOADED = ("cli.node_keys", "cli.journal", "cli.rabbitmq.plugins", "server.aes", "store.inspect")
+PRELOADED = (
+    "cli.node_keys",
+    "cli.journal",
+    "cli.rabbitmq.plugins",
+    "server.encryption.aes",
+    "store.recovery.inspect",
+)
 
 # Runs a command with a fault at a step, counted from 0. Returns whether it got as far as that step.
 Interrupter = Callable[[list[str], str, int], bool]

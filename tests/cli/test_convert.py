@@ -11,10 +11,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from amqbroker import cli
-from amqbroker.core import definitions
-from amqbroker.store.files import DirectoryLock
-from amqbroker.store.keyring import key_id
-from amqbroker.store.records import journal_name
+from amqbroker.core.definitions import encoding
+from amqbroker.store.encryption.keyring import key_id
+from amqbroker.store.format.records import journal_name
+from amqbroker.store.io.files import DirectoryLock
 from tests.support.store.fake_disk import FakeDisk, contents
 from tests.support.store.filled import SEGMENT
 from tests.support.store.keys import make_key, tampered
@@ -35,7 +35,7 @@ def files_in(directory: Path) -> dict[str, bytes]:
 def plain(tmp_path: Path) -> Path:
     """A plain data directory with a virtual host, a segment and some other files."""
     store = SegmentStore(FakeDisk())
-    store.journal.define(definitions.vhost_key("secret"), bytes(4))
+    store.journal.define(encoding.vhost_key("secret"), bytes(4))
     store.move(store.put(1, 2, 3))
     store.commit()
     others = {"node.id": b"abc\n", "notes.txt": b"secret", f"{SEGMENT}.damaged": b"secret"}

@@ -1,6 +1,6 @@
 """Each key command is killed, or finds its disk full, at each step. No message is ever lost.
 
-tests/store/test_in_place.py cuts the power during conversions in each direction.
+tests/store/encryption/test_in_place.py cuts the power during conversions in each direction.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.store.features import ENCRYPTION
-from amqbroker.store.files import RealDisk
-from amqbroker.store.key_usage import stored_features
+from amqbroker.store.encryption.key_usage import stored_features
+from amqbroker.store.format.features import ENCRYPTION
+from amqbroker.store.io.files import RealDisk
 from tests.cli.encrypted_node import NodeFiles
 from tests.cli.interruptions import FULL_DISK, KILL, interrupter
 from tests.support.admin.control import ask

@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from amqbroker import cli
-from amqbroker.core import definitions
-from amqbroker.store.files import DirectoryLock, open_data_directory
+from amqbroker.core.definitions import encoding
+from amqbroker.store.io.files import DirectoryLock, open_data_directory
 from amqbroker.testing import broker
 from amqbroker.wire.tables import encode_table
 
@@ -229,7 +229,7 @@ def test_verify_fails_if_a_broker_opens_the_directory_meanwhile(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     users = ["", "4711"]
-    monkeypatch.setattr("amqbroker.store.files.lock_holder", lambda path: users.pop(0))
+    monkeypatch.setattr("amqbroker.store.io.files.lock_holder", lambda path: users.pop(0))
     result = invoke("verify", "--data-dir", str(folder))
     assert result.exit_code == 2
     assert "process 4711 opened" in result.stderr
@@ -302,7 +302,7 @@ def test_non_utf_8_names_are_printed_with_replacement_characters(tmp_path: Path)
     journal = folder.journal
     name = b"\xfe"
     value = encode_table({"id": 1, "auto_delete": False, "arguments": {}})
-    journal.define(definitions.queue_key("/", name.decode(errors="surrogateescape")), value)
+    journal.define(encoding.queue_key("/", name.decode(errors="surrogateescape")), value)
     batch = journal.take_batch()
     assert batch is not None
     folder._files.write(batch)
@@ -330,10 +330,10 @@ def test_the_data_directory_can_come_from_the_configuration_or_environment(
 @pytest.mark.parametrize(
     ("key", "value"),
     [
-        (definitions.queue_key("/", "q"), b"no table"),
-        (definitions.queue_key("/", "q"), encode_table({"arguments": {}})),
-        (definitions.queue_key("/", "q")[:3], encode_table({})),
-        (definitions.BINDING_KIND + b"\x01/", b""),
+        (encoding.queue_key("/", "q"), b"no table"),
+        (encoding.queue_key("/", "q"), encode_table({"arguments": {}})),
+        (encoding.queue_key("/", "q")[:3], encode_table({})),
+        (encoding.BINDING_KIND + b"\x01/", b""),
     ],
 )
 def test_a_malformed_definition_is_reported(

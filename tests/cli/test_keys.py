@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from amqbroker import cli
-from amqbroker.store.keyring import key_id
-from amqbroker.store.records import journal_name
+from amqbroker.store.encryption.keyring import key_id
+from amqbroker.store.format.records import journal_name
 from tests.cli.encrypted_node import NodeFiles
 from tests.support.messages import PERSISTENT
 from tests.support.polling import wait_until

@@ -314,7 +314,7 @@ def test_tls_files_are_checked_with_the_configuration(server: FakeServer, tmp_pa
 def test_bind_tls_sets_the_tls_listeners(
     server: FakeServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("amqbroker.server.tls.make_context", lambda tls: None)
+    monkeypatch.setattr("amqbroker.server.tls.certificates.make_context", lambda tls: None)
     result = invoke("--bind-tls", "[::1]", env={"AMQBROKER_TLS_CERTIFICATE": "a.pem"})
     assert (result.exit_code, result.output) == (0, "")
     assert server.config.tls_listeners == (TlsListener("::1", 5671),)

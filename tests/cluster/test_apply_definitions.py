@@ -4,8 +4,9 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.cluster.broker import BrokerDefinitions
-from amqbroker.core.apply_definitions import is_shared
-from amqbroker.management import policies, users, vhosts
+from amqbroker.core.definitions.apply import is_shared
+from amqbroker.management import policies
+from amqbroker.management.access import users, vhosts
 from tests.support.default_node import hash_of
 from tests.support.peer import Peer
 

@@ -5,7 +5,7 @@ from pamqp.commands import Basic, Exchange
 
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import LEADER, REMOTE_LEADER
+from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster

@@ -10,9 +10,9 @@ from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.succession import Succession
 from amqbroker.cluster.transport import protocol
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.id_records import message_key_of, split_records
-from amqbroker.queues.replica import attach
-from amqbroker.store.journal import RELIEF_POSITION
+from amqbroker.queues.deduplication.records import message_key_of, split_records
+from amqbroker.queues.replication.replica import attach
+from amqbroker.store.journal.journal import RELIEF_POSITION
 from tests.support.admin.memory_command import Command
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.deduplication import ONCE, confirmed, publish

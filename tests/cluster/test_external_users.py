@@ -4,8 +4,8 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue
 
 from amqbroker.auth.sasl import Credentials
+from amqbroker.management.access.users import add_user, set_permissions
 from amqbroker.management.parameters import link_author
-from amqbroker.management.users import add_user, set_permissions
 from tests.support.auth.provider import Issuer
 from tests.support.auth.token_node import log_in, renew
 from tests.support.cluster.access import broker, channel, queue

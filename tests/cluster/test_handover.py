@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared

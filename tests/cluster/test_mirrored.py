@@ -5,7 +5,7 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.paging import small_memory, without_memory

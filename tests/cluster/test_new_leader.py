@@ -5,7 +5,7 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import LEADER
+from amqbroker.queues.replication.placement import LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster

@@ -22,7 +22,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import Packet, PacketWriter
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -388,7 +388,7 @@ def test_a_search_for_claims_counts_the_channels_of_a_connection():
 def test_a_snapshot_of_the_definitions_decodes_no_queue_names():
     cluster = WatchedCluster()
     declared(cluster, "b")
-    with patch("amqbroker.core.apply_definitions.KeyReader") as reader:
+    with patch("amqbroker.core.definitions.apply.KeyReader") as reader:
         ((_, entry),) = cluster.administered.cluster.cluster.commits.log.entries_since(NONE)
     assert (entry.is_snapshot, reader.call_count) == (True, 0)
 

@@ -12,7 +12,7 @@ from amqbroker.cluster.definitions.log import (
     Version,
     pack_changes,
 )
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 

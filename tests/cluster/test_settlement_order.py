@@ -5,8 +5,8 @@ from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.frame import marshal
 
 from amqbroker.sessions.channel import WAITING_FOR_DISK
-from amqbroker.sessions.read_ahead import InputDrain
-from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.flow.read_ahead import InputDrain
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT

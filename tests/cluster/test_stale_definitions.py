@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Connection
 
-from amqbroker.management import users
+from amqbroker.management.access import users
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import QUORUM

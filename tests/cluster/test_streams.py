@@ -4,10 +4,10 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import LEADER, OFFSETS_PER_RESERVATION
+from amqbroker.queues.replication.placement import LEADER, OFFSETS_PER_RESERVATION
 from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
-from amqbroker.store.features import STREAMS
+from amqbroker.store.format.features import STREAMS
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.versions import run_version

@@ -3,7 +3,7 @@
 import pytest
 from pamqp import commands
 
-from amqbroker.sessions.settled_jobs import CLOSE_WAIT_S
+from amqbroker.sessions.remote.settlement_waits import CLOSE_WAIT_S
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.deduplication import ONCE, confirmed, publish
 from tests.support.cluster.memory import MemoryCluster

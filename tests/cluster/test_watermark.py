@@ -5,8 +5,8 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
-from amqbroker.queues.policies import ALL, Policy
-from amqbroker.queues.rules import Rules
+from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.rules.policies import ALL, Policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 from tests.support.peer import Peer

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue
 
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 from tests.support.factories import make_broker
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode

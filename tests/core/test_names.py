@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from amqbroker.core.definitions import encode_short_string
+from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.names import (
     REPLY_PREFIX,
     REPLY_QUEUE,

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from amqbroker.core.requesters import Requester
-from amqbroker.management import users
-from amqbroker.sessions.transaction_buffer import REQUEUE
+from amqbroker.management.access import users
+from amqbroker.sessions.transactions.buffer import REQUEUE
 from amqbroker.testing import broker, cluster
 from amqbroker.transfer.leases import Leases
 from tests.support.admin.api import Api

@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 
 
 def counted(node, name=""):

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from pamqp.commands import Basic
 
 from amqbroker.core import vhost as vhost_module
-from amqbroker.core.definitions import encode_short_string
+from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import ChannelException
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table

@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.history.blocks import Block, BlockInfo, encode_block, file_header, stored_blocks
-from amqbroker.store.keyring import file_cipher
+from amqbroker.store.encryption.keyring import file_cipher
 from tests.support.store.keys import flipped, make_keyring
 
 BLOCKS = [Block(BlockInfo(7, 60 * n, 60 * n + 60), b"\nrow %d" % n) for n in range(3)]

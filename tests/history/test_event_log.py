@@ -5,7 +5,7 @@ import logging
 import pika
 import pytest
 
-from amqbroker.core.audit import Actor, queue_event
+from amqbroker.core.events.audit import Actor, queue_event
 from amqbroker.history.event_log import IMPORTANT_BURST
 from amqbroker.testing import broker
 from tests.support.admin.api import Api

@@ -2,8 +2,8 @@
 
 from amqbroker.history.recorder import ChartRecorder
 from amqbroker.history.rows import key_of
-from amqbroker.management.vhosts import add_vhost, delete_vhost
-from amqbroker.sessions.sampling import SamplingPass
+from amqbroker.management.access.vhosts import add_vhost, delete_vhost
+from amqbroker.sessions.monitoring.sampling import SamplingPass
 from tests.support.node import MemoryNode
 
 

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from amqbroker import cli
 from amqbroker.history.files import list_files
-from amqbroker.store.keyring import key_id
+from amqbroker.store.encryption.keyring import key_id
 from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke

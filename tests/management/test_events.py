@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from amqbroker.management import parameters, policies, users, vhosts
+from amqbroker.management import parameters, policies
+from amqbroker.management.access import users, vhosts
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 

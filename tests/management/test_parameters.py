@@ -7,7 +7,7 @@ import json
 import pytest
 
 from amqbroker.management import parameters
-from amqbroker.management.access_listing import ACCESS_LISTINGS
+from amqbroker.management.access.access_listing import ACCESS_LISTINGS
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from tests.support.factories import Restartable
 

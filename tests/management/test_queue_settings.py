@@ -12,7 +12,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.session import Session
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.semantics.conftest import Bench
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.messages import PERSISTENT

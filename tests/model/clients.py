@@ -11,7 +11,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
 from pamqp.commands import Queue as QueueMethod
 from pamqp.header import ContentHeader
 
-from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR
+from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
 from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
@@ -63,7 +63,7 @@ def _sometimes_paced(step):
         work_max, turn.work_max = turn.work_max, CONNECTION_SHARE_DIVISOR
         with (
             patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1),
-            patch("amqbroker.queues.groups.BLOCK_BATCH_SIZE", 1),
+            patch("amqbroker.queues.waiting.groups.BLOCK_BATCH_SIZE", 1),
         ):
             step(run)
         turn.work_max = work_max

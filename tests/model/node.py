@@ -13,12 +13,12 @@ from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.search import SearchCommands
 from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.registry import Commands, Rows
-from amqbroker.api import queues as api_queues
 from amqbroker.api.api import Api
+from amqbroker.api.handlers import queues as api_queues
 from amqbroker.api.http import Request, encode_json
-from amqbroker.api.metrics import Metrics
-from amqbroker.queues.turn import FAN_OUT_MAX
-from amqbroker.server.runner import wait_until_durable
+from amqbroker.api.metrics.exposition import Metrics
+from amqbroker.queues.context import FAN_OUT_MAX
+from amqbroker.server.loop.runner import wait_until_durable
 from tests.model.rules import TICK_MS
 from tests.support.node import MemoryNode
 from tests.support.queues.paging import LateDiskNode

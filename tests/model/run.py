@@ -7,7 +7,7 @@ of every dead letter, which shows which messages were dead-lettered, why, and in
 from pamqp.commands import Queue
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
-from amqbroker.queues.retries import delay_again
+from amqbroker.queues.waiting.retries import delay_again
 from tests.model.broker import Broker
 from tests.model.channel import Channel
 from tests.model.driver import Driver

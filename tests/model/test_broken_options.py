@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from amqbroker.queues.rounds import Round
+from amqbroker.queues.waiting.groups import Round
 from tests.model import clients, operators
 from tests.model.rules import QUEUES, STRICT_PRIORITIES, Policy
 from tests.model.run import Run

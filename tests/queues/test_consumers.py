@@ -12,7 +12,7 @@ from amqbroker.queues import consumers
 from amqbroker.queues.consumers import Consumer, Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions.consumer import ChannelConsumer
+from amqbroker.sessions.consume.consumer import ChannelConsumer
 from tests.support.factories import make_channel, make_queue
 from tests.support.messages import Message
 from tests.support.node import MemoryNode, items

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from amqbroker.management.listing import QUEUES
+from amqbroker.management.listings.listing import QUEUES
 from amqbroker.message import PENDING
-from amqbroker.queues import reasons
-from amqbroker.store.journal import Journal
+from amqbroker.queues.statistics import reasons
+from amqbroker.store.journal.journal import Journal
 from tests.support.factories import make_message, make_queue
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel

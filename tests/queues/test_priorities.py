@@ -7,7 +7,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import clear_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.priorities import LAST_PHASE
-from amqbroker.store.features import PRIORITIES
+from amqbroker.store.format.features import PRIORITIES
 from tests.support.queues.paging import PagingNode
 from tests.support.queues.peeking import bodies, look
 from tests.support.queues.priorities import QUORUM, STRICT, publish, take_all

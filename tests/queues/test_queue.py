@@ -7,11 +7,11 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
-from amqbroker.queues import reasons
-from amqbroker.queues.discard import REJECTED
+from amqbroker.queues.context import Turn
+from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
-from amqbroker.queues.rules import Rules
-from amqbroker.queues.turn import Turn
+from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.statistics import reasons
 from tests.support.factories import make_entry, make_message, make_queue
 from tests.support.messages import PERSISTENT, Message
 from tests.support.node import MemoryNode, items

@@ -14,9 +14,9 @@ from amqbroker.queues.state_names import (
     STATES,
     UNACKNOWLEDGED,
 )
-from amqbroker.sessions.sampling import SamplingPass
-from tests.queues.groups import declare, publish
-from tests.queues.retries import policy
+from amqbroker.sessions.monitoring.sampling import SamplingPass
+from tests.queues.waiting.groups import declare, publish
+from tests.queues.waiting.retries import policy
 from tests.support.node import MemoryNode, core
 from tests.support.queues.moves import begin, finish
 from tests.support.queues.paging import PagingNode

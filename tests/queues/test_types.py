@@ -11,8 +11,8 @@ from pamqp.commands import Queue as QueueMethods
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.queue_settings import change_queue
-from amqbroker.queues.policies import Policy
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules.policies import Policy
 from amqbroker.queues.types import CLASSIC_TYPE, QUORUM_TYPE, TYPES, QueueType, register, type_of
 from tests.support.node import MemoryNode
 

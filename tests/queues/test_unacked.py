@@ -119,7 +119,7 @@ class UnackedModel:
         assert self.unacked.first_tag() == min(self.model, default=0)
         assert self.unacked.last_tag() == max(self.model, default=0)
         loaded = [entry for entry in entries if not entry.message.is_evicted()]
-        with patch("amqbroker.queues.paging_index.SLICE_SIZE", 4):
+        with patch("amqbroker.queues.paging.held_index.SLICE_SIZE", 4):
             offered = for_paging(self.unacked)
         assert [entry for entry in offered if not entry.message.is_evicted()] == loaded
         assert offered[:1] == loaded[:1]

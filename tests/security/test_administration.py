@@ -14,7 +14,7 @@ from pamqp.commands import Channel as ChannelClass
 from pamqp.commands import Connection, Queue
 
 from amqbroker.config import ConfigError, load
-from amqbroker.management import users, vhosts
+from amqbroker.management.access import users, vhosts
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs

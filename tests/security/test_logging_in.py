@@ -14,7 +14,7 @@ from amqbroker.auth import passwords
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.passwords import hash_password, rabbit_hash, verify
 from amqbroker.core.broker import Broker
-from amqbroker.management import users
+from amqbroker.management.access import users
 from amqbroker.node import PeerInfo
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from amqbroker.queues.paging import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
-from amqbroker.store.keyring import TAMPERED_BLOCK
+from amqbroker.queues.paging.page_in import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_S
+from amqbroker.store.encryption.keyring import TAMPERED_BLOCK
 from tests.support.cluster import at_rest
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.paging import small_memory

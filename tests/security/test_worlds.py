@@ -7,7 +7,7 @@ from pamqp.commands import Basic, Connection, Exchange, Queue
 
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.core.broker import Broker
-from amqbroker.management import users, vhosts
+from amqbroker.management.access import users, vhosts
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel, Peer
 

@@ -13,7 +13,7 @@ from pamqp.commands import Basic, Connection, Exchange, Queue
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.core.broker import Broker
-from amqbroker.management import users, vhosts
+from amqbroker.management.access import users, vhosts
 from tests.support.peer import Channel, Peer
 
 from .conftest import Bench

@@ -19,7 +19,7 @@ from pika.adapters.blocking_connection import BlockingChannel, BlockingConnectio
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
-from amqbroker.queues.memory import LARGE_TAIL_BYTES_MAX
+from amqbroker.queues.paging.memory import LARGE_TAIL_BYTES_MAX
 from amqbroker.testing import Broker, broker
 from tests.support.peer import Channel, Peer
 from tests.support.polling import wait_until

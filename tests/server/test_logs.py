@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from amqbroker.log import LogLine
+from amqbroker.runtime.log import LogLine
 from amqbroker.server import logs
 
 

@@ -11,9 +11,9 @@ import pytest
 
 from amqbroker.admin import address
 from amqbroker.cli.client import ControlClient
-from amqbroker.server import monitor
+from amqbroker.server.resources import monitor
 from amqbroker.server.startup import raise_file_limit
-from amqbroker.store.open_file import sync_data
+from amqbroker.store.io.open_file import sync_data
 from amqbroker.testing import broker
 
 F_FULLFSYNC = 51

@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from amqbroker.cli.client import ControlClient, try_ping
-from amqbroker.store.mark import MARK_NEW_NAME
+from amqbroker.store.format.mark import MARK_NEW_NAME
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
 from tests.support.polling import wait_until

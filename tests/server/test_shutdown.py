@@ -11,7 +11,7 @@ import pytest
 from pamqp.commands import Basic, Connection
 
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
-from amqbroker.queues.turn import CONNECTION_SHARE_DIVISOR, OVERRUN_FACTOR
+from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR, OVERRUN_FACTOR
 from amqbroker.server import shutdown
 from amqbroker.testing import broker, broker_thread
 from tests.support.node import MemoryNode

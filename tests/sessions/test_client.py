@@ -10,7 +10,8 @@ from pamqp.commands import Basic, Connection, Queue
 from pamqp.commands import Channel as ChannelMethods
 from pamqp.heartbeat import Heartbeat
 
-from amqbroker import errors, log
+from amqbroker import errors
+from amqbroker.runtime import log
 from amqbroker.sessions import client as client_module
 from tests.support import wire
 from tests.support.messages import Message

@@ -7,7 +7,7 @@ from pamqp.commands import Connection
 
 from amqbroker.auth.certificates import TlsPeer
 from amqbroker.auth.passwords import verify
-from amqbroker.queues.rules import NO_LIMIT
+from amqbroker.queues.rules.effective import NO_LIMIT
 from tests.support.node import MemoryNode
 from tests.support.peer import PROTOCOL_HEADER, Peer
 

@@ -11,10 +11,10 @@ from pamqp.commands import Channel as ChannelMethods
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
-from amqbroker.management.vhosts import delete_vhost
+from amqbroker.management.access.vhosts import delete_vhost
 from amqbroker.queues.unacked import UnackedDeliveries
 from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
-from amqbroker.sessions.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
 from tests.support.factories import make_message
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, items

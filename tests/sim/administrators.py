@@ -16,7 +16,7 @@ from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import Commands
 from amqbroker.management.errors import ManagementError
-from amqbroker.server.runner import wait_until_durable
+from amqbroker.server.loop.runner import wait_until_durable
 from tests.sim.parts import Part, log_in
 from tests.support.peer import Message, Peer
 

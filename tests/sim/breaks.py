@@ -13,13 +13,17 @@ from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
-from amqbroker.core import dead_lettering, pending_letters
+from amqbroker.core.dead_letters import router
 from amqbroker.node import Node
-from amqbroker.queues import deduplication, groups, limits, rate_limits, replica
-from amqbroker.queues.idle_timeout import IdleTimeout
-from amqbroker.queues.placement import LEADER, REMOTE_LEADER, Placement
+from amqbroker.queues.deduplication import cache as deduplication
+from amqbroker.queues.limits import delivery_rate, length_limits
+from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import fan_out, transactions
+from amqbroker.queues.replication import replica
+from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, Placement
+from amqbroker.queues.waiting import groups
+from amqbroker.sessions.publish import fan_out
+from amqbroker.sessions.transactions import tx_methods
 from tests.sim import fan_outs, local_clients, members, messages, mixed, operators
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.features import runs
@@ -272,19 +276,21 @@ def _plan_outlives(patch):
 
 def _settle_early(patch):
     """A commit applies its acks before its publishes are durable."""
-    publish = transactions._apply_publish
+    publish = tx_methods._apply_publish
 
     def forget(channel, transaction, each):
         publish(channel, transaction, each)
         transaction.position = 0
 
-    patch(transactions, "_apply_publish", forget)
+    patch(tx_methods, "_apply_publish", forget)
 
 
 def _push_out_early(patch):
     """A message dropped by overflow is erased even if a full disk refuses the newer message."""
     patch(
-        limits, "_discard_displaced", lambda queue, dropped, reason: queue.discard(dropped, reason)
+        length_limits,
+        "_discard_displaced",
+        lambda queue, dropped, reason: queue.discard(dropped, reason),
     )
 
 
@@ -381,19 +387,19 @@ def _lead_without_ids(patch):
 
 def _refill_on_change(patch):
     """Every change of a queue's rules refills the buckets of its rate limits."""
-    change = rate_limits.RateLimit.change
+    change = delivery_rate.RateLimit.change
 
     def refill(self, rate):
         self.stop_waiting()
         self._buckets.clear()
         change(self, rate)
 
-    patch(rate_limits.RateLimit, "change", refill)
+    patch(delivery_rate.RateLimit, "change", refill)
 
 
 def _forget_token_timer(patch):
     """A queue that has run out of tokens is not woken when the next one arrives."""
-    patch(rate_limits.RateLimit, "wait", lambda self, key: None)
+    patch(delivery_rate.RateLimit, "wait", lambda self, key: None)
 
 
 def _two_of_a_key(patch):
@@ -412,7 +418,7 @@ def _omit_unsettled(patch):
 
 def _drop_unroutable(patch):
     """An `at-least-once` queue drops a dead letter that has no route."""
-    patch(pending_letters.PendingDeadLetter, "must_be_kept", lambda self: False)
+    patch(router.PendingDeadLetter, "must_be_kept", lambda self: False)
 
 
 def _trust_deleted_target(patch):
@@ -422,7 +428,7 @@ def _trust_deleted_target(patch):
         self._forget_sent(pending)
         pending.entry.line.settle(pending.entry, pending.removal_reason())
 
-    patch(dead_lettering.DeadLettering, "_settle_source", settle)
+    patch(router.DeadLettering, "_settle_source", settle)
 
 
 def _keep_empty_queue_open(patch):
@@ -486,9 +492,9 @@ def _fan_out_settles_early(patch):
             return self._deliver_now(job.pending, job.message, targets, job.may_wait)
         for target in targets:
             target.enqueue(job.message, 0)
-        return dead_lettering.DEAD_LETTERS_PER_TURN
+        return router.DEAD_LETTERS_PER_TURN
 
-    patch(dead_lettering.DeadLettering, "_continue_fan_out", continue_uncounted)
+    patch(router.DeadLettering, "_continue_fan_out", continue_uncounted)
 
 
 UNIQUE_BREAKS = {

@@ -7,8 +7,8 @@ from collections import Counter, defaultdict
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.sessions.transaction_buffer import ACK
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.transactions.buffer import ACK
 from amqbroker.transfer.leases import Leases
 from tests.sim import messages
 from tests.sim.parts import Part

@@ -12,7 +12,7 @@ from amqbroker.cluster.definitions.log import Change, DefinitionLog, Definitions
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S, Election
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 
 
 class Dictionary(Definitions):

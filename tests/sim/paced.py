@@ -63,7 +63,7 @@ def smallest_budgets():
         patch("amqbroker.sessions.teardown.SETTLE_BATCH_SIZE", 1),
         patch("amqbroker.sessions.teardown.SHARED_BATCH_MIN", 1),
         patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
-        patch("amqbroker.queues.paging_index.SLICE_SIZE", 2),
+        patch("amqbroker.queues.paging.held_index.SLICE_SIZE", 2),
         patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),
     ):
         yield

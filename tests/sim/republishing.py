@@ -10,9 +10,9 @@ from librt.strings import read_i64_be
 from pamqp.commands import Basic, Confirm
 
 from amqbroker.queue_options import DEFAULT_CACHE_TTL_MS
-from amqbroker.queues.id_records import DIGEST_OFFSET, split_records
-from amqbroker.queues.message_ids import digest_of, read_id
-from amqbroker.queues.rules import DEDUPLICATION_HEADER
+from amqbroker.queues.deduplication.message_ids import digest_of, read_id
+from amqbroker.queues.deduplication.records import DIGEST_OFFSET, split_records
+from amqbroker.queues.rules.effective import DEDUPLICATION_HEADER
 from amqbroker.wire.properties import encode_header
 from tests.sim.transactions import Caller, Part
 from tests.support.cluster.access import queue

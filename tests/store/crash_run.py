@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.message import IN_SEGMENT, Entry
-from amqbroker.store.inspect import stored_messages
+from amqbroker.store.recovery.inspect import stored_messages
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store
 from tests.support.store.segments import SegmentStore

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from amqbroker.store.blocks import BlockReader
-from amqbroker.store.journal import Batch
-from amqbroker.store.records import (
+from amqbroker.store.format.blocks import BlockReader
+from amqbroker.store.format.records import (
     JOURNAL_MAGIC,
     RecordVisitor,
     SegmentRecord,
@@ -14,6 +13,7 @@ from amqbroker.store.records import (
     read_message,
     read_records,
 )
+from amqbroker.store.journal.journal import Batch
 
 
 class Collector(RecordVisitor):

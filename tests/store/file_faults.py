@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from amqbroker.errors import DiskError
-from amqbroker.store.records import FILE_HEADER_BYTES
+from amqbroker.store.format.records import FILE_HEADER_BYTES
 from tests.support.store.fake_disk import FakeDisk
 
 

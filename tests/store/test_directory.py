@@ -7,16 +7,16 @@ import pytest
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import Entry
 from amqbroker.store.directory import DAMAGED_SUFFIX, open_directory, read_directory
-from amqbroker.store.inspect import inspect_directory
-from amqbroker.store.mark import MARK_NAME, MARK_NEW_NAME, read_mark
-from amqbroker.store.pinned_disk import PinnedDisk
-from amqbroker.store.records import (
+from amqbroker.store.format.mark import MARK_NAME, MARK_NEW_NAME, read_mark
+from amqbroker.store.format.records import (
     FILE_HEADER_BYTES,
     SNAPSHOT_NAMES,
     SNAPSHOT_NEW_NAME,
     journal_name,
 )
-from amqbroker.store.segments import SegmentWriter, segment_name
+from amqbroker.store.format.segment_file import SegmentWriter, segment_name
+from amqbroker.store.pinned_disk import PinnedDisk
+from amqbroker.store.recovery.inspect import inspect_directory
 from tests.support.store.fake_disk import FakeDisk, FakeFile
 from tests.support.store.journal import SEED, Store, bodies, commit, make_message, take
 

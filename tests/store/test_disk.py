@@ -8,7 +8,7 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.store.disk import Disk
-from amqbroker.store.files import RealDisk
+from amqbroker.store.io.files import RealDisk
 from tests.support.store.fake_disk import FakeDisk
 
 

@@ -18,9 +18,9 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.message import IN_SEGMENT, WRITTEN, Entry
-from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
-from amqbroker.store.inspect import stored_messages
-from amqbroker.store.segments import SegmentWriter
+from amqbroker.store.format.segment_file import SegmentWriter
+from amqbroker.store.io.files import DataDirectory, RealDisk, open_data_directory
+from amqbroker.store.recovery.inspect import stored_messages
 from tests.support.store.journal import make_message
 
 FAILING = ("open", "writev", "write", "ftruncate", "replace", "listdir", "pread", "statvfs")

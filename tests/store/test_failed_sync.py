@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.store.files import RealDisk
-from amqbroker.store.inspect import stored_messages
+from amqbroker.store.io.files import RealDisk
+from amqbroker.store.recovery.inspect import stored_messages
 from tests.store.crash_run import Run
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store, bodies

@@ -4,9 +4,9 @@ import pytest
 
 from amqbroker.errors import DiskError
 from amqbroker.store.directory import read_directory
-from amqbroker.store.inspect import inspect_directory
-from amqbroker.store.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, SNAPSHOT_NAMES
-from tests.store.converting import converted
+from amqbroker.store.format.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, SNAPSHOT_NAMES
+from amqbroker.store.recovery.inspect import inspect_directory
+from tests.store.encryption.converting import converted
 from tests.store.file_faults import FAULTS, UnreadableDisk
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store, bodies

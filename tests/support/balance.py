@@ -1,8 +1,8 @@
 """Checks that the message ledgers balance. In-memory nodes run this after each turn."""
 
-from amqbroker.queues import reasons
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import held_count
+from amqbroker.queues.statistics import reasons
 
 # With more queues, a check after every turn would make a test quadratic.
 QUEUES_CHECKED_PER_TURN_MAX = 50

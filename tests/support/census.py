@@ -2,16 +2,16 @@
 
 import pytest
 
-from amqbroker.api.metric_table import AGE_METRIC_PREFIX, QUEUE_METRIC_SPECS, columns_for
+from amqbroker.api.metrics.table import AGE_METRIC_PREFIX, QUEUE_METRIC_SPECS, columns_for
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
-from amqbroker.core.memory_usage import measure_usage
-from amqbroker.management.listing import QUEUES
-from amqbroker.management.queue_problems import problems_of
-from amqbroker.management.statistics import queue_totals
-from amqbroker.queues.categories import properties_of
-from amqbroker.queues.figures import FIGURES, figures_of, line_bytes
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.core.resources.memory_usage import measure_usage
+from amqbroker.management.findings.queue_problems import problems_of
+from amqbroker.management.listings.listing import QUEUES
+from amqbroker.management.listings.statistics import queue_totals
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import held_count
+from amqbroker.queues.statistics.figures import FIGURES, figures_of, line_bytes
+from amqbroker.queues.statistics.name_index import properties_of
 
 COLUMNS = columns_for(QUEUE_METRIC_SPECS, {"state": "state"})
 

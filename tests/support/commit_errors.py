@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amqbroker.sessions.commit_checks import REVOKED_TEXT
+from amqbroker.sessions.transactions.commit_checks import REVOKED_TEXT
 
 TIMED_OUT = f"PRECONDITION_FAILED - {REVOKED_TEXT}"
 REFUSED = "PRECONDITION_FAILED - partial tx completion"

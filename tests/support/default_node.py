@@ -5,7 +5,7 @@ from __future__ import annotations
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.auth.permissions import EVERYTHING
 from amqbroker.config import Config
-from amqbroker.management import users
+from amqbroker.management.access import users
 from tests.support.node import MemoryNode
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from random import Random
 
-from amqbroker.queues.memory import EAGER_SPILL_BYTES, FileRead
-from amqbroker.store.compaction_policy import SPARSE_DIVISOR
+from amqbroker.queues.paging.memory import EAGER_SPILL_BYTES, FileRead
 from amqbroker.store.directory import JournalFiles, open_directory
-from amqbroker.store.journal import Batch, Journal
+from amqbroker.store.journal.compaction import SPARSE_DIVISOR
+from amqbroker.store.journal.journal import Batch, Journal
 from amqbroker.store.pinned_disk import PinnedDisk
-from amqbroker.store.recovery import Recovered
+from amqbroker.store.recovery.replay import Recovered
 from tests.support.node import MemoryNode, core
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import SEED

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
-from amqbroker.queues.page_in import any_paged_out
-from amqbroker.queues.replica import sole_owner
+from amqbroker.queues.dead_letters.loader import any_paged_out
+from amqbroker.queues.replication.replica import sole_owner
 from tests.support.balance import check_balance
 from tests.support.transports import NodeBroker
 

@@ -6,18 +6,18 @@ from random import Random
 
 from amqbroker.auth.users import UserStore
 from amqbroker.config import Config
-from amqbroker.core.apply_config import apply_config
 from amqbroker.core.broker import Broker
-from amqbroker.core.recovery import restore
+from amqbroker.core.definitions.apply_config import apply_config
+from amqbroker.core.recovery.restore import restore
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
+from amqbroker.queues.context import Turn
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.turn import Turn
 from amqbroker.sessions.channel import Channel as CoreChannel
 from amqbroker.sessions.client import Client
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.handshake import Offer
 from tests.support.transports import MemoryDisk
 

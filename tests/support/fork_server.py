@@ -82,7 +82,7 @@ def main(connection: Connection) -> None:
     """Serve requests to fork and reap brokers until the test process exits."""
     for name in IMPORTED:
         import_module(name)
-    for name in ("uvloop", "amqbroker.server.aes"):
+    for name in ("uvloop", "amqbroker.server.encryption.aes"):
         # These need optional dependencies.
         with suppress(ModuleNotFoundError):
             import_module(name)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.admin.registry import Rows
-from amqbroker.sessions.sampling import SamplingPass
+from amqbroker.sessions.monitoring.sampling import SamplingPass
 from amqbroker.testing import Broker
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}

@@ -3,11 +3,11 @@
 from contextlib import suppress
 
 from amqbroker.core.vhost import UNBINDS_PER_TURN
-from amqbroker.core.work import TurnExhausted
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import make_exchange
-from amqbroker.management import vhosts
+from amqbroker.management.access import vhosts
 from amqbroker.management.session import Session
+from amqbroker.runtime.scheduler import TurnExhausted
 from amqbroker.wire import methods as m
 
 KINDS = ("queue", "unused queue", "exchange", "vhost")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from amqbroker.sessions.sampling import SamplingPass
-from amqbroker.traffic import SAMPLE_INTERVAL_S
+from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
+from amqbroker.sessions.monitoring.sampling import SamplingPass
 
 
 def sample(node):

@@ -12,7 +12,7 @@ from pamqp import body, commands, frame, header, heartbeat
 from pamqp.base import Frame
 from pamqp.common import FieldTable, FieldValue
 
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 from amqbroker.wire import methods
 
 CHANNELS: Final = st.integers(1, 65535) | st.integers(1, 3)

@@ -16,11 +16,16 @@ from amqbroker.config import User as ConfiguredUser
 from amqbroker.core.broker import Broker as CoreBroker
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
-from amqbroker.queues.memory import FileRead
-from amqbroker.store.journal import Batch, Journal
-from amqbroker.store.mark import MARK_NAME, Mark
-from amqbroker.store.records import JOURNAL_MAGIC, SNAPSHOT_NAMES, journal_name, journal_number
-from amqbroker.store.recovery import Recovered, recover_from_bytes
+from amqbroker.queues.paging.memory import FileRead
+from amqbroker.store.format.mark import MARK_NAME, Mark
+from amqbroker.store.format.records import (
+    JOURNAL_MAGIC,
+    SNAPSHOT_NAMES,
+    journal_name,
+    journal_number,
+)
+from amqbroker.store.journal.journal import Batch, Journal
+from amqbroker.store.recovery.replay import Recovered, recover_from_bytes
 from tests.support.balance import check_balance_after_turn
 from tests.support.consumer_leaks import check_consumer_leaks
 from tests.support.peer import Transport

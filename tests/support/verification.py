@@ -6,10 +6,10 @@ from random import Random
 
 import msgspec
 
-from amqbroker.core.verification import PASS_INTERVAL_S
+from amqbroker.core.recovery.verification import PASS_INTERVAL_S
 from amqbroker.errors import DiskError
-from amqbroker.store.mark import MARK_NAME
-from amqbroker.store.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, journal_number
+from amqbroker.store.format.mark import MARK_NAME
+from amqbroker.store.format.records import SNAPSHOT_COPY_NAME, SNAPSHOT_NAME, journal_number
 from tests.support.disk_nodes import PowerCutNode
 from tests.support.messages import PERSISTENT
 from tests.support.node import core

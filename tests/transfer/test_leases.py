@@ -7,9 +7,9 @@ from pamqp.commands import Queue
 
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.errors import AmqpError
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.sessions.leader_changes import release_queue
-from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.remote.leader_changes import release_queue
+from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster

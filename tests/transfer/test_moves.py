@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from pamqp.commands import Basic
 
 from amqbroker.config.model import DeadLetters
-from amqbroker.management.queue_problems import problems_of
-from amqbroker.management.queue_purposes import DEAD_LETTERS, WORK, purpose_of
-from amqbroker.sessions.leader_changes import release_queue
+from amqbroker.management.findings.queue_problems import problems_of
+from amqbroker.management.findings.queue_purposes import DEAD_LETTERS, WORK, purpose_of
+from amqbroker.sessions.remote.leader_changes import release_queue
 from amqbroker.transfer import moves
 from amqbroker.transfer.moves import Move
 from tests.support.interpreted import needs_interpreted

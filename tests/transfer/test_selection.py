@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.errors import AmqpError
-from amqbroker.queues.dead_letters import Death, build_dead_letter, demote_marker, origin_of
+from amqbroker.queues.dead_letters.headers import Death, build_dead_letter, demote_marker, origin_of
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
 from tests.support.factories import make_message

@@ -12,8 +12,8 @@ from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.errors import SYNTAX_ERROR, ConnectionException
-from amqbroker.option_values import TIME_MS_MAX
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
+from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.wire import properties as subject
 from tests.support.strategies import all_tables, keys, names, pamqp_tables, properties
 

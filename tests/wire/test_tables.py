@@ -12,7 +12,7 @@ from pamqp import decode, encode
 from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.errors import SYNTAX_ERROR, ConnectionException
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp
 from amqbroker.wire.tables import (
     DEPTH_MAX,
     PEER_DEPTH,

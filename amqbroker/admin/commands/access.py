@@ -20,12 +20,13 @@ from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows, Since
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import vhost_key
-from amqbroker.management import feature_flags, parameters, policies, users, vhosts
-from amqbroker.management.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
+from amqbroker.core.definitions.encoding import vhost_key
+from amqbroker.management import feature_flags, parameters, policies
+from amqbroker.management.access import users, vhosts
+from amqbroker.management.access.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.server.authentication import authenticate
-from amqbroker.server.runner import Runner
+from amqbroker.server.auth.checks import authenticate
+from amqbroker.server.loop.runner import Runner
 
 # A function from management/ that takes the broker and returns the journal position to wait for.
 Change = Callable[..., int]

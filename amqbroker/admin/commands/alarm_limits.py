@@ -12,10 +12,10 @@ from typing import final
 from amqbroker.admin.registry import Commands, On, Result
 from amqbroker.config import ConfigError
 from amqbroker.config.changes import with_alarm_limit
-from amqbroker.core import alarms
+from amqbroker.core.resources import alarms
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.server.monitor import apply_limits, check_alarms
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.resources.monitor import apply_limits, check_alarms
 
 logger = logging.getLogger("amqbroker")
 

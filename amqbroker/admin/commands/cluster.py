@@ -16,15 +16,15 @@ from amqbroker.cluster.replication.critical_queues import (
     queues_depending_on_node,
     queues_needing_peers,
 )
-from amqbroker.core.apply_definitions import apply_definition
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.apply import apply_definition
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
-from amqbroker.queues.arguments import queue_type
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 READY: Final = "ready"
 JOINING: Final = "joining"

@@ -19,7 +19,7 @@ from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server.definitions_file import log_import, truncate_lines
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 # The section name for top-level fields that are not lists.
 HEADER_SECTION: Final = ""

@@ -10,16 +10,16 @@ from amqbroker.admin.findings import current_findings
 from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
-from amqbroker.management import finding_kinds, findings
 from amqbroker.management.actions import find_queue
-from amqbroker.management.disk_health import DiskHealth
+from amqbroker.management.findings import kinds, report
+from amqbroker.management.findings.disk_health import DiskHealth
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import FirstMatches, Match
 from amqbroker.management.search.results import holder_of
 from amqbroker.management.search.walk import Search
 from amqbroker.queues import states
 from amqbroker.queues.state_names import UNACKNOWLEDGED
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import split_address
 
@@ -51,18 +51,18 @@ class DiagnosticCommands:
         """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
-        wanted = list(findings.QUEUE_KINDS)
-        if broker.cluster and broker.cluster.why_unsupported(finding_kinds.UNKNOWN_KINDS_RELEASE):
-            wanted = list(finding_kinds.OLDEST_KINDS)
+        wanted = list(report.QUEUE_KINDS)
+        if broker.cluster and broker.cluster.why_unsupported(kinds.UNKNOWN_KINDS_RELEASE):
+            wanted = list(kinds.OLDEST_KINDS)
         elif not await self._should_report_unreplicated():
-            wanted.remove(finding_kinds.UNREPLICATED)
+            wanted.remove(kinds.UNREPLICATED)
         rows = (await current_findings(broker)).rows(vhost, wanted)
         if disk:
             queues = (queue for each in vhosts for queue in each.queues.values())
-            rows += DiskHealth(broker).finding_rows(queues) + findings.drop_findings(broker, vhost)
+            rows += DiskHealth(broker).finding_rows(queues) + report.drop_findings(broker, vhost)
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
-                rows.append([finding_kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
-        return Rows(list(findings.COLUMNS), iter(rows))
+                rows.append([kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
+        return Rows(list(report.COLUMNS), iter(rows))
 
     async def _should_report_unreplicated(self) -> bool:
         """Return whether to report unreplicated queues.

@@ -14,7 +14,7 @@ from amqbroker.admin.registry import On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.node import Node
-from amqbroker.server.listeners import Listeners
+from amqbroker.server.sockets.listeners import Listeners
 
 STARTING: Final = "the node is starting"
 

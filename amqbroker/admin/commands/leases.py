@@ -20,6 +20,7 @@ from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.requesters import Requester
 from amqbroker.errors import AmqpError
 from amqbroker.management import actions
+from amqbroker.management.access.users import find_user
 from amqbroker.management.errors import (
     ACCESS_REFUSED,
     BAD_ARGUMENT,
@@ -29,11 +30,10 @@ from amqbroker.management.errors import (
     refused_error,
 )
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.users import find_user
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.server.runner import Runner
-from amqbroker.sessions.transaction_buffer import ACK, REJECT, REQUEUE
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.server.loop.runner import Runner
+from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import Lease, LeasedMessage, Leases
 
 COUNT_MAX: Final = 1000

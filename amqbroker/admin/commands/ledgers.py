@@ -1,4 +1,4 @@
-"""Commands that list the counts of the ledgers (queues/ledger.py).
+"""Commands that list the counts of the ledgers (queues/statistics/ledger.py).
 
 Each node reports what it has counted. A node of an older release contributes no rows.
 """
@@ -12,11 +12,11 @@ from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.management.ledgers import node_totals, queue_ledger
+from amqbroker.management.listings.ledgers import node_totals, queue_ledger
 from amqbroker.management.lookup import find_vhost
-from amqbroker.queues import reasons
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.server.runner import Runner
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.statistics import reasons
+from amqbroker.server.loop.runner import Runner
 
 ENTRY_COLUMNS: Final = ("vhost", "queue", "reason", "removed", "refused")
 UNROUTABLE_COLUMNS: Final = ("vhost", "exchange", "node", "unroutable", "returned")

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import Annotated, Any
 
 from amqbroker.admin.registry import Commands, On, Rows, Since
-from amqbroker.management.listing import ListingSpec
-from amqbroker.server.runner import Runner
+from amqbroker.management.listings.listing import ListingSpec
+from amqbroker.server.loop.runner import Runner
 
 
 def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSpec[Any]) -> None:

@@ -19,9 +19,9 @@ from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management.errors import ManagementError
-from amqbroker.server.listeners import Listeners, StartError
-from amqbroker.server.runner import Runner
-from amqbroker.sessions.read_ahead import flush_all
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.listeners import Listeners, StartError
+from amqbroker.sessions.flow.read_ahead import flush_all
 
 # The close reason sent to clients, as worded by RabbitMQ.
 CLOSE_REASON: Final = "Node was put into maintenance mode"

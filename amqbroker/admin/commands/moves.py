@@ -15,10 +15,11 @@ from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
 from amqbroker.admin.searching import find_delay_queue, parse_selection, pause, run_search
-from amqbroker.core.audit import BROKER, Event, queue_event
 from amqbroker.core.broker import Broker
+from amqbroker.core.events.audit import BROKER, Event, queue_event
 from amqbroker.core.requesters import Requester
 from amqbroker.errors import ChangeAbandonedError, DiskError
+from amqbroker.management.access.users import find_user
 from amqbroker.management.actions import find_queue
 from amqbroker.management.errors import (
     ACCESS_REFUSED,
@@ -30,20 +31,19 @@ from amqbroker.management.errors import (
     refused_error,
     retryable_refusal,
 )
+from amqbroker.management.findings.queue_purposes import is_for_delays
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.queue_purposes import is_for_delays
 from amqbroker.management.search.collectors import IDS_MAX, Extent, RetryNow
 from amqbroker.management.search.walk import Search
 from amqbroker.management.session import queue_down_reason, queue_full_text
-from amqbroker.management.users import find_user
-from amqbroker.queues.limits import REFUSED as NOT_TAKEN
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.limits.length_limits import REFUSED as NOT_TAKEN
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import DELAYED
 from amqbroker.queues.states import ALL
-from amqbroker.server.authentication import SERVICE_FAILED
-from amqbroker.server.runner import Runner
-from amqbroker.sessions.access import locked_error
+from amqbroker.server.auth.checks import SERVICE_FAILED
+from amqbroker.server.loop.runner import Runner
+from amqbroker.sessions.access.permissions import locked_error
 from amqbroker.transfer.moves import (
     DELETE,
     DELIVER_NOW,

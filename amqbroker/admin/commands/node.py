@@ -20,16 +20,16 @@ from amqbroker.admin.address import CONTROL_VERSION
 from amqbroker.admin.recount import current_census
 from amqbroker.admin.registry import CANCELLED, FAILED, Commands, On, Result
 from amqbroker.config.display import redacted_settings
-from amqbroker.core.cluster_name import cluster_name
+from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.errors import DiskError
-from amqbroker.management.disk_health import DiskHealth
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
-from amqbroker.management.state_columns import TOTALS
+from amqbroker.management.findings.disk_health import DiskHealth
+from amqbroker.management.listings.state_columns import TOTALS
 from amqbroker.node import Node
-from amqbroker.server.key_rotation import keys_in_memory
-from amqbroker.server.monitor import resident_bytes
-from amqbroker.store.backup import GrowingFiles
-from amqbroker.store.files import DataDirectory
+from amqbroker.server.encryption.rotation import keys_in_memory
+from amqbroker.server.resources.monitor import resident_bytes
+from amqbroker.store.io.backup import GrowingFiles
+from amqbroker.store.io.files import DataDirectory
 
 logger = logging.getLogger("amqbroker")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from amqbroker.admin.registry import Commands
 from amqbroker.config.encryption import is_unexpectedly_plain
 from amqbroker.core.broker import Broker
-from amqbroker.management.finding_kinds import EMPTY_KEY_SOURCE_REASON, MIXED_CLUSTER_REASON
+from amqbroker.management.findings.kinds import EMPTY_KEY_SOURCE_REASON, MIXED_CLUSTER_REASON
 
 
 async def plaintext_nodes(broker: Broker, commands: Commands) -> dict[str, str]:

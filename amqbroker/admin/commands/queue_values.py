@@ -13,14 +13,14 @@ from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.management.listing import QUEUES
+from amqbroker.management.listings.listing import QUEUES
+from amqbroker.management.listings.queue_item import QueueItem
+from amqbroker.management.listings.queue_ranking import QueueRanking, is_ranked
+from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.queue_item import QueueItem
-from amqbroker.management.queue_ranking import QueueRanking, is_ranked
-from amqbroker.management.state_columns import COUNT_COLUMN_BY_STATE
-from amqbroker.queues.census import Census
 from amqbroker.queues.queue import Queue
-from amqbroker.server.runner import Runner
+from amqbroker.queues.statistics.totals import Census
+from amqbroker.server.loop.runner import Runner
 
 SINCE: Final = 5
 COLUMNS: Final = ("vhost", "name", "value")

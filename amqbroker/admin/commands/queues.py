@@ -20,10 +20,11 @@ from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
 from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
 from amqbroker.admin.searching import parse_selection, run_search
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import queue_key
-from amqbroker.core.deletion_jobs import DestinationDeletion, pace_queue_deletion
-from amqbroker.management import actions, listing
+from amqbroker.core.definitions.encoding import queue_key
+from amqbroker.core.topology.deletion_jobs import DestinationDeletion, pace_queue_deletion
+from amqbroker.management import actions
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
+from amqbroker.management.listings import listing
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.queue_settings import change_queue, pause_queue
 from amqbroker.management.search.collectors import FirstMatches
@@ -33,7 +34,7 @@ from amqbroker.management.streams import find_stream
 from amqbroker.message import Message
 from amqbroker.queues import states
 from amqbroker.queues.state_names import BLOCKED, READY, STATES
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 # The default length at which returned message bodies are truncated.
 DEFAULT_BODY_BYTES_MAX: Final = 1024 * 1024

@@ -12,11 +12,11 @@ from amqbroker.config.changes import (
     with_channel_max,
     with_log_level,
 )
-from amqbroker.core.apply_config import config_differences
+from amqbroker.core.definitions.apply_config import config_differences
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.server import logs
+from amqbroker.server.loop.runner import Runner
 from amqbroker.server.reload import ConfigReloader
-from amqbroker.server.runner import Runner
 
 logger = logging.getLogger("amqbroker")
 

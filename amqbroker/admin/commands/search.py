@@ -19,19 +19,19 @@ from amqbroker.admin.searching import find_delay_queue, parse_selection, pause, 
 from amqbroker.auth.permissions import EXCHANGE, QUEUE, READ
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
-from amqbroker.core.delay_queues import is_shared
+from amqbroker.core.topology.delay_queues import is_shared
+from amqbroker.management.access.users import find_user
 from amqbroker.management.actions import find_queue
-from amqbroker.management.down_queues import DOWN
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
-from amqbroker.management.listing import client_description
+from amqbroker.management.listings.down_queues import DOWN
+from amqbroker.management.listings.listing import client_description
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import END, START, Counter, FirstMatches, Position
 from amqbroker.management.search.results import describe
 from amqbroker.management.search.walk import PROBLEMS_MAX, Search
-from amqbroker.management.users import find_user
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 DEFAULT_RESULTS: Final = 100
 RESULTS_MAX: Final = 1000

@@ -19,25 +19,25 @@ from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
-from amqbroker.management.ledgers import node_totals
-from amqbroker.management.state_columns import TOTALS
-from amqbroker.management.statistics import (
+from amqbroker.management.listings.ledgers import node_totals
+from amqbroker.management.listings.state_columns import TOTALS
+from amqbroker.management.listings.statistics import (
     COUNTER_INDEXES,
     MESSAGE_COUNT_INDEXES,
     UNACKED_COUNT_INDEX,
     sampled_intervals,
     samples,
 )
-from amqbroker.queues.discard import REASONS
-from amqbroker.server.pauses import BACKGROUND
-from amqbroker.server.runner import Runner
-from amqbroker.sessions.sampling import (
+from amqbroker.queues.dead_letters.discard import REASONS
+from amqbroker.runtime.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
+from amqbroker.server.loop.pauses import BACKGROUND
+from amqbroker.server.loop.runner import Runner
+from amqbroker.sessions.monitoring.sampling import (
     MINUTE_SAMPLES_MAX,
     SAMPLES_PER_HOUR,
     SAMPLES_PER_MINUTE,
     SamplingPass,
 )
-from amqbroker.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
 
 # The columns of `list_nodes`, which returns one row per node.
 NODE_COLUMNS: Final = ("name", "facts")

@@ -7,7 +7,7 @@ from typing import final
 
 from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.management.streams import STREAM_OFFSETS, delete_offset, find_stream, set_offset
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 
 @final

@@ -13,15 +13,15 @@ from pamqp.base import Frame
 from amqbroker.admin.cleanup import wait_for_deletion
 from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result, Since
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import exchange_key
+from amqbroker.core.definitions.encoding import exchange_key
 from amqbroker.core.names import strip_line_ends
-from amqbroker.core.work import TurnExhausted
+from amqbroker.management.access.users import find_user
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session
-from amqbroker.management.users import find_user
 from amqbroker.management.values import field_value_error
-from amqbroker.server.runner import Runner
+from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.server.loop.runner import Runner
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:

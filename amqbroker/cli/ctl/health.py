@@ -30,7 +30,7 @@ from amqbroker.cli.ctl.lists import LIST_COMMANDS
 from amqbroker.cli.failed_start import FailedStartDetector
 from amqbroker.cli.health import is_reachable, request_healthy
 from amqbroker.cli.output import Row, print_info, print_rows, print_warnings, wants_json
-from amqbroker.redaction import without_secrets
+from amqbroker.text.redaction import without_secrets
 
 # The default timeout when waiting for startup or shutdown.
 WAIT_TIMEOUT_S: Final = 300.0

@@ -9,7 +9,7 @@ import click
 from amqbroker.cli.client import complete_from_list, request_rows
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.output import print_rows
-from amqbroker.management.down_queues import DOWN, LEADER_ONLY_COLUMNS, down_queues_notice
+from amqbroker.management.listings.down_queues import DOWN, LEADER_ONLY_COLUMNS, down_queues_notice
 
 Row = list[object]
 

@@ -20,7 +20,7 @@ from typing import Final, final
 
 from amqbroker.cli.common import format_count
 from amqbroker.cli.migration.queues import Item, QueueState
-from amqbroker.queues.reasons import ALL as REASONS
+from amqbroker.queues.statistics.reasons import ALL as REASONS
 
 # RabbitMQ reports a consumer up to this late, so an excused drop is judged again for as long.
 CONSUMER_DELAY_S: Final = 10.0

@@ -27,7 +27,7 @@ from amqbroker.cli.rabbitmq.output import (
     json_text,
     rows_text,
 )
-from amqbroker.redaction import text_without_secrets
+from amqbroker.text.redaction import text_without_secrets
 
 # Machine-readable output formats, in which the progress line (banner) is not printed.
 MACHINE_FORMATS: Final = (JSON, CSV)

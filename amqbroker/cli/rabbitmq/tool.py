@@ -34,7 +34,7 @@ from amqbroker.cli.rabbitmq.lists import LISTS
 from amqbroker.cli.rabbitmq.nodes import NODE_COMMANDS
 from amqbroker.cli.rabbitmq.plugins import PLUGIN_COMMANDS
 from amqbroker.cli.replacements import unsupported_message
-from amqbroker.redaction import text_without_secrets
+from amqbroker.text.redaction import text_without_secrets
 
 # Exit code for each broker error code. The default is EXIT_UNAVAILABLE.
 EXIT_CODES: Final = {

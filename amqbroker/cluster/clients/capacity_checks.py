@@ -20,12 +20,12 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules import NO_LIMIT, REJECT_PUBLISH
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.rules.effective import NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import release_of
-from amqbroker.sessions.commit_checks import COMMIT_CHECKS_RELEASE
-from amqbroker.sessions.transaction_buffer import ACCEPTED, QUEUE_FULL
+from amqbroker.sessions.transactions.buffer import ACCEPTED, QUEUE_FULL
+from amqbroker.sessions.transactions.commit_checks import COMMIT_CHECKS_RELEASE
 
 # A leader's reply to a capacity check is discarded after this many seconds.
 REPLY_LIFETIME_S: Final = 2.0

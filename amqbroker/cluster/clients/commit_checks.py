@@ -1,6 +1,6 @@
 """Asks the leaders of queues whether a transaction can be committed, and answers such requests.
 
-The client side is in sessions/commit_checks.py.
+The client side is in sessions/transactions/commit_checks.py.
 
 CHECK_COMMIT contains a request number, the client and its channel. Then, for each queue, it has the
 queue id and term, a delivery count and {tag, line, index}, and a message count and {body size,
@@ -8,8 +8,8 @@ header}. The header is empty unless the queue reads deduplication ids or groups 
 
 If a leader is unreachable or has been replaced, the commit is retried at the next tick.
 
-A request without deliveries and messages is a barrier (sessions/settled_jobs.py). The leader
-replies once the client's proxy has executed the commands that arrived before it.
+A request without deliveries and messages is a barrier (sessions/remote/settlement_waits.py). The
+leader replies once the client's proxy has executed the commands that arrived before it.
 
 A request without a client is for dead letters (capacity_checks.py). If the queue has no room for
 even one of them, the leader replies a second time, with UNDECIDED, as soon as it has. Release 0.4
@@ -29,17 +29,17 @@ from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
-from amqbroker.queues.placement import REMOTE_LEADER
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.commit_checks import (
+from amqbroker.sessions.remote.remote_sessions import term_of
+from amqbroker.sessions.transactions.buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
+from amqbroker.sessions.transactions.commit_checks import (
     check_capacity,
     exempt_from_timeout,
     has_capacity_for_new,
 )
-from amqbroker.sessions.remote_sessions import term_of
-from amqbroker.sessions.transaction_buffer import ACCEPTED, DELIVERY_REVOKED, QUEUE_FULL, UNDECIDED
 
 
 @final

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from mypy_extensions import i64
 
-from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX
+from amqbroker.core.definitions import encoding
 
 
 def confirmable_up_to(broker: Broker, applied: i64) -> i64:
@@ -30,9 +30,9 @@ def confirmable_up_to(broker: Broker, applied: i64) -> i64:
 
 def _affects_confirms(broker: Broker, key: bytes) -> bool:
     kind = key[:1]
-    if kind != definitions.QUEUE_KIND:
-        return kind in (definitions.POLICY_KIND, definitions.OPERATOR_POLICY_KIND)
-    reader = definitions.KeyReader(key)
+    if kind != encoding.QUEUE_KIND:
+        return kind in (encoding.POLICY_KIND, encoding.OPERATOR_POLICY_KIND)
+    reader = encoding.KeyReader(key)
     vhost, name = broker.vhosts.get(reader.name()), reader.name()
     queue = None if vhost is None else vhost.queues.get(name) or vhost.find_delay_queue(name)
     return queue is not None and queue.traffic.published > 0

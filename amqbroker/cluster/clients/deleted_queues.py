@@ -7,7 +7,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.core.delay_queues import is_shared
+from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.queues.queue import Queue
 
 # Far more than can be deleted while one publish is in flight. Publishes that are sent again after a

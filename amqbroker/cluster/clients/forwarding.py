@@ -34,16 +34,21 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import TERM_BITS, Message
-from amqbroker.queues import reasons
-from amqbroker.queues.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
+from amqbroker.queues.deduplication.late_acks import LateAckGuards
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.late_acks import LateAckGuards
-from amqbroker.queues.ledger import record
-from amqbroker.queues.limits import REFUSED, is_always_refused, refuse, refuses_publish
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.limits.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
+from amqbroker.queues.limits.length_limits import (
+    REFUSED,
+    is_always_refused,
+    refuse,
+    refuses_publish,
+)
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import record
 from amqbroker.sessions.channel import Channel
-from amqbroker.sessions.successors import successor_flag
+from amqbroker.sessions.publish.republished_jobs import successor_flag
 from amqbroker.wire.properties import EXPIRATION, HEADERS, flags_of
 
 NO_PUBLISHER: Final = 0

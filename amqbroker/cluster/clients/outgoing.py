@@ -33,10 +33,10 @@ from amqbroker.cluster.transport.packing import PacketError, read_message, write
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
-from amqbroker.queues.admission import RESENT
+from amqbroker.queues.limits.admission import RESENT
 from amqbroker.queues.queue import Queue
 
-# The flags of PUBLISH, which also include those of queues/admission.py.
+# The flags of PUBLISH, which also include those of queues/limits/admission.py.
 PERSISTENT: Final = 1
 SAME_MESSAGE: Final = 4
 # Flag: this publish is the oldest one that the sender has buffered for the queue.

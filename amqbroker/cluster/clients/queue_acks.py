@@ -20,9 +20,9 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
-from amqbroker.queues.placement import SOLE_REPLICA
 from amqbroker.queues.queue import Queue
-from amqbroker.store.journal import Journal
+from amqbroker.queues.replication.placement import SOLE_REPLICA
+from amqbroker.store.journal.journal import Journal
 
 
 @final

@@ -1,7 +1,8 @@
 """Sends and handles the inter-node messages of remote sessions.
 
 In a remote session, a proxy on a queue's leader runs commands for a client of another node. The
-proxy side is in sessions/proxies.py, and the client side in sessions/remote_sessions.py.
+proxy side is in sessions/remote/proxies.py, and the client side in
+sessions/remote/remote_sessions.py.
 
 SESSION opens a session and identifies the client. SESSION_BYTES carries frames in both directions,
 SESSION_CREDIT grants credit for the bytes that the client has consumed, and SESSION_END closes the
@@ -28,9 +29,9 @@ from amqbroker.errors import not_allowed
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.sessions import proxies, remote_sessions, revoked
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.reply_to import deliver_reply
+from amqbroker.sessions.consume.reply_to import deliver_reply
+from amqbroker.sessions.remote import proxies, remote_sessions, revoked
 from amqbroker.wire import methods as m
 from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES
 

@@ -24,7 +24,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.unacked import ExternalHolder
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
-from amqbroker.sessions.remote_sessions import supports_claims
+from amqbroker.sessions.remote.remote_sessions import supports_claims
 
 # How long messages stay reserved for the clients of an unreachable node. After this time, an
 # isolated node has closed its client connections. The timeout is needed because no node can be

@@ -28,7 +28,7 @@ from amqbroker.cluster.membership.register import Member
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 
 # The size of the changes that count as one step of a turn's budget (pace.py): about one placement.
 CHANGE_BYTES_PER_STEP: Final = 256

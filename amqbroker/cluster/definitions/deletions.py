@@ -19,9 +19,9 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.core.deletion_jobs import pace_queue_deletion
-from amqbroker.queues.placement import Placement
+from amqbroker.core.topology.deletion_jobs import pace_queue_deletion
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import Placement
 
 # The term of an unconditional request.
 ANY_TERM: Final = -1

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker import log
 from amqbroker.cluster.definitions.host import ClusterHost
 from amqbroker.cluster.definitions.log import DAMAGED, DIVERGED, NONE, DefinitionLog, read_version
 from amqbroker.cluster.membership.nodes import Nodes
@@ -18,6 +17,7 @@ from amqbroker.cluster.membership.witnesses import REPLACE, TAKE_OVER
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
+from amqbroker.runtime import log
 
 # A wait for a witness is logged after this time, and then at the longer interval.
 WAIT_NOTICE_S: Final = 2.0

@@ -11,8 +11,8 @@ import re
 from typing import Final
 
 from amqbroker.cluster.transport.packing import Unpacker
-from amqbroker.store.local_records import local_key
-from amqbroker.store.recovery import Recovered
+from amqbroker.store.journal.local_records import local_key
+from amqbroker.store.recovery.replay import Recovered
 
 # The name of the node-local record that lists the ids this data directory has had, newest first.
 IDS_RECORD: Final = "cluster.ids"

@@ -14,7 +14,7 @@ import json
 from collections.abc import Container
 from typing import Final, final
 
-from amqbroker.queues.placement import RECOVERIES_KEPT
+from amqbroker.queues.replication.placement import RECOVERIES_KEPT
 
 FORMAT: Final = 1
 # The number of epochs skipped when an operator restores the register from a node that may have

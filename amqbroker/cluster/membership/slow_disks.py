@@ -19,14 +19,14 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.store.journal import Journal
-from amqbroker.store.local_records import write_local_record
+from amqbroker.runtime import log
+from amqbroker.store.journal.journal import Journal
+from amqbroker.store.journal.local_records import write_local_record
 
 # The speeds of a disk, as sent in DISK_SPEED.
 FAST: Final = 0

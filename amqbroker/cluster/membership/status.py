@@ -15,7 +15,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 # The interval between recounts of the queues that this node leads. Counting takes about a
 # microsecond per queue.

@@ -34,7 +34,7 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE, Permissions, make_acl, make_dig
 
 from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.zookeeper_session import CONNECT_TIMEOUT_S, Session
-from amqbroker.server.tls import TlsError
+from amqbroker.server.tls.certificates import TlsError
 
 logger = logging.getLogger("amqbroker.cluster")
 

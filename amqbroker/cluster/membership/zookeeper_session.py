@@ -123,7 +123,7 @@ class Session:
         )
         self.client.add_listener(notify)
         # Break the client's reference cycles. Once frozen, they would survive until a full garbage
-        # collection (server/garbage.py).
+        # collection (server/loop/garbage.py).
         weakref.finalize(self, vars(self.client).clear).atexit = False
 
     async def connect(self, login: str) -> None:

@@ -19,24 +19,24 @@ from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_app
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, pack_integers, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.log import ERROR
 from amqbroker.message import TERM_BITS, Message
-from amqbroker.queues.damage import has_other_source
 from amqbroker.queues.line import Line
-from amqbroker.queues.memory import READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.paging import retry_if_stopped
-from amqbroker.queues.replica import Replica, attach
+from amqbroker.queues.paging.damage import has_other_source
+from amqbroker.queues.paging.memory import READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.paging.page_in import retry_if_stopped
+from amqbroker.queues.replication.replica import Replica, attach
 from amqbroker.queues.streams.storage import offset_in
-from amqbroker.store.backlog import Backlog, SegmentSlice
-from amqbroker.store.delivery_counts import DeliveryCounts
+from amqbroker.runtime.log import ERROR
+from amqbroker.store.format.records import FILE_HEADER_BYTES
+from amqbroker.store.format.segment_file import FLAG_DURABLE, SegmentReader
+from amqbroker.store.journal.delivery_counts import DeliveryCounts
 from amqbroker.store.ranges import Ranges, difference, split
-from amqbroker.store.records import FILE_HEADER_BYTES
-from amqbroker.store.segments import FLAG_DURABLE, SegmentReader
+from amqbroker.store.segments.backlog import Backlog, SegmentSlice
 
 if TYPE_CHECKING:
+    from amqbroker.queues.context import Turn
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.turn import Turn
-    from amqbroker.store.segment import Segment
+    from amqbroker.store.segments.segment import Segment
 
 # The limit on catch-up bytes that a node has been sent but has not stored yet.
 IN_FLIGHT_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -143,7 +143,7 @@ class Transfer(ReadHandler):
 
 @final
 class DeduplicationIdTransfer(Transfer):
-    """Sends a queue's deduplication ids to a mirror (queues/deduplication.py).
+    """Sends a queue's deduplication ids to a mirror (queues/deduplication/cache.py).
 
     The ids are sent after all messages, because an id without its message would cause a resent
     publish to be dropped.

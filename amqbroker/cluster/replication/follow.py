@@ -16,7 +16,7 @@ from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import attach
+from amqbroker.queues.replication.replica import attach
 
 # Nodes before 0.5 send no round, and must not be sent one in a reply.
 NO_ROUND: Final = -1

@@ -44,16 +44,16 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers,
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
-from amqbroker.queues import delays
-from amqbroker.queues.dead_letter_checkpoint import stored_record
+from amqbroker.queues.dead_letters.checkpoint import stored_record
+from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.expiry import deadline_of
+from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import attach
-from amqbroker.queues.replicator import Replicator
-from amqbroker.queues.watermark import is_async, update_watermark
+from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.replication.replicator import Replicator
+from amqbroker.queues.replication.watermark import is_async, update_watermark
 from amqbroker.store.ranges import difference
 
 # The retry interval for unanswered requests.

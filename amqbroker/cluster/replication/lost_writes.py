@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.store.local_records import local_key, write_local_record
+from amqbroker.runtime import log
+from amqbroker.store.journal.local_records import local_key, write_local_record
 
 # The name of the node-local record with the peers' numbers, which thus survive a total outage.
 RECORD_NAME: Final = "cluster.blocks"

@@ -22,15 +22,15 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.changes import read_run
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.queues.dead_letter_checkpoint import store_record
-from amqbroker.queues.deduplication import DeduplicationCache
-from amqbroker.queues.expiry import trust_stored_deadline
-from amqbroker.queues.holes import HoleReader
+from amqbroker.queues.dead_letters.checkpoint import store_record
+from amqbroker.queues.deduplication.cache import DeduplicationCache
+from amqbroker.queues.limits.ttl import trust_stored_deadline
 from amqbroker.queues.line import Line
-from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import NO_INDEX, Replica, attach
-from amqbroker.store.local_records import sync_settlements
+from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.replication.replica import NO_INDEX, Replica, attach
+from amqbroker.queues.replication.segment_gaps import HoleReader
+from amqbroker.store.journal.local_records import sync_settlements
 
 # How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
 DEFERRED_FOLLOW_TIMEOUT_S: Final = 10.0

@@ -37,12 +37,12 @@ from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
 from amqbroker.cluster.replication.succession import Succession
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
-from amqbroker.core import definitions
 from amqbroker.core.broker import Broker
-from amqbroker.core.delay_queues import create_shared_delay_queues
-from amqbroker.queues.placement import OffsetRange, Placement
+from amqbroker.core.definitions import encoding
+from amqbroker.core.topology.delay_queues import create_shared_delay_queues
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.settings import Settings
+from amqbroker.queues.replication.placement import OffsetRange, Placement
+from amqbroker.queues.rules.settings import Settings
 
 # A replica whose node has been absent for this long is moved to another node, if a spare node is
 # available.
@@ -461,8 +461,8 @@ class Placements:
 
     def _definition_change(self, queue: Queue, placement: Placement | None) -> Change:
         assert queue.vhost is not None, queue.name
-        key = definitions.queue_key(queue.vhost.name, queue.name)
-        value = definitions.queue_value(queue, placement, self.decided_settings(queue))
+        key = encoding.queue_key(queue.vhost.name, queue.name)
+        value = encoding.queue_value(queue, placement, self.decided_settings(queue))
         return Change(key, value, not queue.durable)
 
     def may_lead(self, node: str) -> bool:

@@ -18,13 +18,13 @@ from collections.abc import Callable
 from typing import final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, partition_number
+from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT, partition_number
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.placement import Placement
-from amqbroker.queues.policies import MIN_IN_SYNC, effective_definition
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.rules.policies import MIN_IN_SYNC, effective_definition
 from amqbroker.queues.types import CLIENT_LOCAL, QUORUM_REPLICAS, RANDOM
-from amqbroker.store.checksum import crc32
+from amqbroker.store.format.checksum import crc32
 
 
 @final

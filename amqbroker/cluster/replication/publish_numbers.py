@@ -11,8 +11,8 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.store.checksum import crc32
-from amqbroker.store.journal import Journal
+from amqbroker.store.format.checksum import crc32
+from amqbroker.store.journal.journal import Journal
 
 # The number of low bits of a source id that hold the node's incarnation number. The high bits are a
 # hash of the node id.

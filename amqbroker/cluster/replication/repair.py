@@ -18,7 +18,6 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.cluster.definitions.log import DefinitionLog
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.replacements import has_replica
@@ -38,12 +37,13 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.message import TERM_BITS
-from amqbroker.queues.damage import has_other_source
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replica import attach, missing_until_of
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.replication.replica import attach, missing_until_of
 from amqbroker.releases import WITNESS_RELEASE
-from amqbroker.store.local_records import local_key, write_local_record
+from amqbroker.runtime import log
+from amqbroker.store.journal.local_records import local_key, write_local_record
 
 # The names of the node-local records are this prefix and a queue id.
 RECORD_PREFIX: Final = "cluster.replica."

@@ -11,15 +11,15 @@ from __future__ import annotations
 
 from typing import final
 
-from amqbroker import log
 from amqbroker.cluster.definitions.log import Definitions
 from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import Placement
+from amqbroker.runtime import log
 
 
 def former_ids(

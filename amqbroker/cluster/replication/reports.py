@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.core.broker import Broker
+from amqbroker.runtime import log
 
 CHECK_INTERVAL_S: Final = 1.0
 # A check of more queues than this continues in the following ticks.

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 from typing import final
 
-from amqbroker import log
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.witnesses import TAKE_OVER, WITNESS_NODES_MIN
 from amqbroker.cluster.replication.policies import required_in_sync_for
@@ -34,10 +33,11 @@ from amqbroker.cluster.replication.replica_states import (
     ReplicaStates,
 )
 from amqbroker.core.broker import Broker
-from amqbroker.queues.placement import Placement
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.watermark import is_async
+from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.replication.watermark import is_async
 from amqbroker.releases import WITNESS_RELEASE
+from amqbroker.runtime import log
 
 
 @final

@@ -79,8 +79,8 @@ SESSION_END: Final = 19
 SESSION_DELAY: Final = 20
 # Fields: client id, the name of the Celery worker that the client is. Ignored by older nodes.
 SESSION_WORKER: Final = 26
-# Revokes a client's deliveries (sessions/revoked.py). Fields: client id, channel, queue id, term,
-# repeated (tag, line id, index). Ignored by older nodes.
+# Revokes a client's deliveries (sessions/remote/revoked.py). Fields: client id, channel, queue id,
+# term, repeated (tag, line id, index). Ignored by older nodes.
 REVOKED: Final = 23
 # Carries a direct reply to a requester. Fields: reply key, address, header, body.
 REPLY: Final = 34
@@ -89,8 +89,8 @@ REPLY: Final = 34
 
 # Forwards a publish to the queue's leader. Fields: publish number, queue id, flags, message.
 PUBLISH: Final = 32
-# A PUBLISH to a queue whose ids last until finished (sessions/successors.py). Fields: client id,
-# channel number, then those of PUBLISH. Since release 0.5.
+# A PUBLISH to a queue whose ids last until finished (sessions/publish/republished_jobs.py). Fields:
+# client id, channel number, then those of PUBLISH. Since release 0.5.
 PUBLISH_BY_CLIENT: Final = 63
 # Reports that the queue refused a publish. Fields: publish number, queue id.
 PUBLISH_REFUSED: Final = 33
@@ -162,8 +162,8 @@ APPEND_RUN: Final = 62
 SETTLED: Final = 46
 # Updates a message's delivery count on a mirror. Fields: queue id, priority, index, delivery count.
 DELIVERY_COUNT: Final = 47
-# Sends deduplication ids to a mirror (queues/deduplication.py). Fields: queue id, encoded records,
-# and a 1 if the leader is about to send all its ids. Release 0.4 ignores that field.
+# Sends deduplication ids to a mirror (queues/deduplication/cache.py). Fields: queue id, encoded
+# records, and a 1 if the leader is about to send all its ids. Release 0.4 ignores that field.
 DEDUPLICATION_IDS: Final = 53
 # Makes a mirror drop messages that the leader has no record of, along with their deduplication ids.
 # Fields: queue id, priority, repeated index ranges. Older nodes ignore this message and rely on the
@@ -173,7 +173,7 @@ WITHDRAWN: Final = 54
 # that index (0 if no messages are missing), the line's next index (since 0.5).
 CATCH_UP_LIMIT: Final = 48
 # Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py), or that of another queue's
-# dead letters (queues/dead_letter_checkpoint.py), which 0.4 ignores. Fields: queue id, record.
+# dead letters (queues/dead_letters/checkpoint.py), which 0.4 ignores. Fields: queue id, record.
 CHECKPOINT: Final = 60
 
 # Leadership handover, between the controller and a leader (handover.py).

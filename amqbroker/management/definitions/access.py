@@ -15,11 +15,13 @@ from typing import Final, final
 
 from amqbroker.auth.passwords import RABBIT_PREFIX, hashing_algorithm, rabbit_hash, verify
 from amqbroker.config.hashes import check_hash, is_argon2
-from amqbroker.core import policy_changes
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import policy_changes
 from amqbroker.core.names import queue_resource
 from amqbroker.core.older_nodes import first_unsupported_feature
-from amqbroker.management import parameters, users, vhosts
+from amqbroker.management import parameters
+from amqbroker.management.access import users, vhosts
+from amqbroker.management.access.limits import check_limits_supported, checked_limits
 from amqbroker.management.definitions.export import (
     AUTHOR_FIELD,
     NATIVE_HASH_FIELD,
@@ -30,7 +32,6 @@ from amqbroker.management.definitions.losses import RETENTION_OPTIONS
 from amqbroker.management.definitions.plan import ImportPlan
 from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.limits import check_limits_supported, checked_limits
 from amqbroker.management.lookup import check_tags, find_vhost
 from amqbroker.management.policy_settings import (
     INTEGER_MAX,
@@ -38,11 +39,11 @@ from amqbroker.management.policy_settings import (
     has_effect,
     is_only_for_user_policies,
 )
-from amqbroker.patterns import Pattern, PatternError
 from amqbroker.queue_options import ALL_TYPES, CLASSIC, OPERATOR_POLICY_KEYS, POLICY_KEYS
-from amqbroker.queues.policies import ALL, APPLY_TO, Policy
+from amqbroker.queues.rules.policies import ALL, APPLY_TO, Policy
 from amqbroker.queues.types import type_named
-from amqbroker.spelling import did_you_mean
+from amqbroker.text.patterns import Pattern, PatternError
+from amqbroker.text.spelling import did_you_mean
 
 NO_QUEUE_TYPE: Final = "undefined"
 SALT_SIZE: Final = 4

@@ -23,8 +23,9 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import QUEUE
 from amqbroker.exchanges.registry import EVENT_EXCHANGE, PREDECLARED
-from amqbroker.management import parameters, policies, users, vhosts
-from amqbroker.management.listing import destination_kind
+from amqbroker.management import parameters, policies
+from amqbroker.management.access import users, vhosts
+from amqbroker.management.listings.listing import destination_kind
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.management.values import table_to_json

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final, final
 
 from amqbroker.queue_options import DEFAULT_CACHE_TTL_MS, OPTIONS, UNTIL_FINISHED_MODE
-from amqbroker.queues.arguments import format_value
+from amqbroker.queues.rules.arguments import format_value
 
 # The options that determine which messages a queue keeps, without the `x-` prefix.
 RETENTION_OPTIONS: Final = tuple(

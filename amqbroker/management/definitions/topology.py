@@ -9,13 +9,17 @@ from functools import partial
 from typing import Final, final
 
 from amqbroker.auth.users import NO_LIMIT
-from amqbroker.core import delay_queues
 from amqbroker.core.broker import Broker
+from amqbroker.core.definitions.settings_changes import change_settings
 from amqbroker.core.names import exchange_resource, queue_resource
-from amqbroker.core.new_queues import add_queue_type
 from amqbroker.core.older_nodes import check_arguments, check_exchange_type
-from amqbroker.core.partitions import PARTITION_OF_ARGUMENT, make_partitions, partition_names
-from amqbroker.core.settings_changes import change_settings
+from amqbroker.core.topology import delay_queues
+from amqbroker.core.topology.checks import add_queue_type
+from amqbroker.core.topology.partitions import (
+    PARTITION_OF_ARGUMENT,
+    make_partitions,
+    partition_names,
+)
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
@@ -29,7 +33,7 @@ from amqbroker.management.definitions.losses import (
 from amqbroker.management.definitions.plan import RESERVED_NAME_PREFIX, ImportPlan
 from amqbroker.management.definitions.reader import EntryReader
 from amqbroker.queue_options import ARGUMENTS, CLASSIC, UNTIL_FINISHED_MODE
-from amqbroker.queues.arguments import (
+from amqbroker.queues.rules.arguments import (
     MISSPELLING_SIMILARITY,
     argument_error,
     check_queue_arguments,
@@ -38,10 +42,10 @@ from amqbroker.queues.arguments import (
     same_value,
     substitute_hint,
 )
-from amqbroker.queues.policies import effective_definition, effective_value
-from amqbroker.queues.settings import Settings
+from amqbroker.queues.rules.policies import effective_definition, effective_value
+from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.types import is_registered, type_of
-from amqbroker.spelling import did_you_mean
+from amqbroker.text.spelling import did_you_mean
 
 LEADER_LOCATOR: Final = "x-queue-leader-locator"
 

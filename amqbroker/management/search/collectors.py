@@ -10,8 +10,8 @@ from typing import Final, NamedTuple, final
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.values import to_json
 from amqbroker.message import Message
-from amqbroker.queues.dead_letters import origin_of
-from amqbroker.queues.delays import remaining_delay_ms
+from amqbroker.queues.dead_letters.headers import origin_of
+from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY

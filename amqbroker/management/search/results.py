@@ -6,16 +6,20 @@ from datetime import UTC, datetime
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
-from amqbroker.management.idle import group_rate_reason, queue_rate_reason, stall_reason
-from amqbroker.management.listing import channel_name, describe_client
-from amqbroker.management.queue_purposes import is_for_delays
+from amqbroker.management.findings.idle_consumers import (
+    group_rate_reason,
+    queue_rate_reason,
+    stall_reason,
+)
+from amqbroker.management.findings.queue_purposes import is_for_delays
+from amqbroker.management.listings.listing import channel_name, describe_client
 from amqbroker.management.search.collectors import Match
-from amqbroker.queues.delays import remaining_delay_ms
-from amqbroker.queues.groups import NO_KEY, format_key, key_of
+from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
 from amqbroker.queues.streams.stamps import offset_of
+from amqbroker.queues.waiting.groups import NO_KEY, format_key, key_of
 from amqbroker.sessions.channel import Channel
 from amqbroker.transfer.leases import Leases
 from amqbroker.transfer.moves import Move

@@ -17,10 +17,10 @@ from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.streams.storage import offset_in
 from amqbroker.queues.streams.stream import Stream
 from amqbroker.queues.unacked import Holder
-from amqbroker.sessions.consumer import ChannelConsumer
-from amqbroker.sessions.held_slices import unacknowledged_slices
-from amqbroker.store.records import FILE_HEADER_BYTES
-from amqbroker.store.segment import Segment, bisect_segments
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.monitoring.sampling import unacknowledged_slices
+from amqbroker.store.format.records import FILE_HEADER_BYTES
+from amqbroker.store.segments.segment import Segment, bisect_segments
 
 # The number of entries that are taken from one list at a time.
 SLICE_SIZE: Final = 500

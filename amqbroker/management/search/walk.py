@@ -31,16 +31,16 @@ from amqbroker.management.search.sources import (
 )
 from amqbroker.message import Message
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
-from amqbroker.queues.evicted import EvictedMessageReader
 from amqbroker.queues.line import Line
+from amqbroker.queues.paging.lookup import EvictedMessageReader
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING, READY, UNACKNOWLEDGED
 from amqbroker.queues.states import ALL
 from amqbroker.queues.unacked import Holder
-from amqbroker.store.backlog import SegmentSlice
+from amqbroker.store.format.segment_file import FLAG_REDELIVERED, SegmentReader
 from amqbroker.store.line_ids import rank_of
-from amqbroker.store.segment import Segment
-from amqbroker.store.segments import FLAG_REDELIVERED, SegmentReader
+from amqbroker.store.segments.backlog import SegmentSlice
+from amqbroker.store.segments.segment import Segment
 from amqbroker.transfer.selection import UNDATED, Selection
 
 # The requests other than reads: let other clients run, or wait until a segment has been written.

@@ -1,8 +1,8 @@
 """Streams: queues that keep their messages when they are consumed.
 
-A stream stores its messages as a mirror does (queues/replica.py), in the journal and in segments,
-and has no ready list. Its `Queue` provides the name, bindings, placement and consumer list, and
-delegates everything else to `Queue.stream`.
+A stream stores its messages as a mirror does (queues/replication/replica.py), in the journal and in
+segments, and has no ready list. Its `Queue` provides the name, bindings, placement and consumer
+list, and delegates everything else to `Queue.stream`.
 
     queue_type.py     the `QueueType`
     stream.py         appending, visibility, and the interface for the rest of the broker

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, final
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
-    from amqbroker.queues.memory import Memory, ReadRequest
+    from amqbroker.queues.paging.memory import Memory, ReadRequest
     from amqbroker.queues.streams.reader import Reader
 
 # The readers may use a quarter of the memory for messages.

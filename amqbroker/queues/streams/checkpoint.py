@@ -16,8 +16,8 @@ from mypy_extensions import i64
 
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.storage import Storage
-from amqbroker.store.local_records import local_key, write_local_record
-from amqbroker.store.replacing import DependentDefinition
+from amqbroker.store.journal.local_records import local_key, write_local_record
+from amqbroker.store.journal.replacing import DependentDefinition
 from amqbroker.wire.tables import decode_table, encode_table
 
 if TYPE_CHECKING:

@@ -17,7 +17,6 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.message import IN_STREAM, RELEASED_MESSAGE, Message
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
@@ -27,6 +26,7 @@ from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.stamps import time_of
 from amqbroker.queues.streams.storage import NO_OFFSET, Storage
 from amqbroker.queues.streams.subscription import Subscription
+from amqbroker.runtime import log
 
 # The maximum number of messages that a stream's cursors examine in one turn, including the messages
 # that filters skip.

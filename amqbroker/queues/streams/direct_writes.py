@@ -22,7 +22,7 @@ from amqbroker.queues.streams.stamps import time_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.streams.storage import Storage
-    from amqbroker.store.queue_log import QueueLog
+    from amqbroker.store.journal.queue_log import QueueLog
 
 BUSY_MS: Final = 1000
 

@@ -11,13 +11,13 @@ from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queue_options import POLICY_KEYS, STREAM
-from amqbroker.queues.arguments import value_error
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.policies import STREAMS
+from amqbroker.queues.context import Turn
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules.arguments import value_error
+from amqbroker.queues.rules.policies import STREAMS
 from amqbroker.queues.streams import subscription
 from amqbroker.queues.streams.stream import Stream
-from amqbroker.queues.turn import Turn
 from amqbroker.queues.types import (
     QUORUM_REPLICAS,
     QUORUM_TYPE,

@@ -16,20 +16,20 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.message import Message
-from amqbroker.queues.damage import has_other_source
-from amqbroker.queues.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
-from amqbroker.queues.paging import retry_if_stopped
+from amqbroker.queues.paging.damage import has_other_source
+from amqbroker.queues.paging.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.paging.page_in import retry_if_stopped
 from amqbroker.queues.streams.stamps import offset_of, time_in
 from amqbroker.queues.streams.storage import Storage, offset_in
-from amqbroker.store.backlog import SegmentSlice
-from amqbroker.store.records import FILE_HEADER_BYTES
-from amqbroker.store.segment import Segment
-from amqbroker.store.segments import SegmentReader
+from amqbroker.runtime import log
+from amqbroker.store.format.records import FILE_HEADER_BYTES
+from amqbroker.store.format.segment_file import SegmentReader
+from amqbroker.store.segments.backlog import SegmentSlice
+from amqbroker.store.segments.segment import Segment
 
 if TYPE_CHECKING:
-    from amqbroker.queues.turn import Turn
+    from amqbroker.queues.context import Turn
 
 
 @final

@@ -15,7 +15,7 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message
 from amqbroker.queues.streams.stamps import offset_of
 
 if TYPE_CHECKING:
-    from amqbroker.queues.memory import Memory
+    from amqbroker.queues.paging.memory import Memory
 
 
 @final

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 from amqbroker.queues.streams.reader import Reader
 from amqbroker.queues.streams.storage import Location
 

@@ -11,9 +11,9 @@ from typing import Final
 
 from mypy_extensions import i64
 
-from amqbroker.queues import reasons
-from amqbroker.queues.clock_history import TOLERANCE_MS
-from amqbroker.queues.rules import NO_LIMIT, Rules
+from amqbroker.queues.clock import TOLERANCE_MS
+from amqbroker.queues.rules.effective import NO_LIMIT, Rules
+from amqbroker.queues.statistics import reasons
 from amqbroker.queues.streams.checkpoint import Checkpoint
 from amqbroker.queues.streams.sizes import Sizes
 from amqbroker.queues.streams.stamps import offset_of, time_of

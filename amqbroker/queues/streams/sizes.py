@@ -13,7 +13,7 @@ from mypy_extensions import i64
 from amqbroker.message import Message
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.streams.storage import Storage, live_bytes, offset_in
-from amqbroker.store.segment import Segment
+from amqbroker.store.segments.segment import Segment
 
 
 @final

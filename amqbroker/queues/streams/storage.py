@@ -16,17 +16,17 @@ from mypy_extensions import i64
 
 from amqbroker.message import Entry
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.ledger import record
 from amqbroker.queues.line import Line
-from amqbroker.queues.reasons import Reason
-from amqbroker.queues.replica import Replica, attach
+from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.queues.statistics.ledger import record
+from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.streams.direct_writes import BUSY_MS
 from amqbroker.queues.streams.recent import RecentMessages
 from amqbroker.queues.streams.stamps import offset_of, time_of
-from amqbroker.store.journal import Journal
-from amqbroker.store.queue_log import QueueLog
+from amqbroker.store.journal.journal import Journal
+from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.ranges import difference
-from amqbroker.store.segment import Segment
+from amqbroker.store.segments.segment import Segment
 
 NO_OFFSET: Final = -1
 # Direct writes extend a segment until it reaches half of a replica's size limit in the journal.

@@ -1,8 +1,9 @@
 """The `Stream` component of a queue: appends messages, and decides which ones consumers may see.
 
-Consumers see a message only once it is committed (queues/watermark.py). An uncommitted message can
-be lost in a crash or a failover, and the next message then gets its offset. Because no client has
-seen that offset, offsets can be consecutive without ever identifying two different messages.
+Consumers see a message only once it is committed (queues/replication/watermark.py). An uncommitted
+message can be lost in a crash or a failover, and the next message then gets its offset. Because no
+client has seen that offset, offsets can be consecutive without ever identifying two different
+messages.
 
 A forced recovery can lose committed messages. For that case, a leader delivers only offsets that
 the cluster has reserved in the stream's placement, and a forced leader continues after them.
@@ -15,14 +16,14 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker import log
 from amqbroker.message import Entry, Message
-from amqbroker.queues import reasons
-from amqbroker.queues.clock_history import TOLERANCE_MS
+from amqbroker.queues.clock import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.ledger import record
-from amqbroker.queues.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
+from amqbroker.queues.replication.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
+from amqbroker.queues.replication.watermark import Watermark
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.streams import retention
 from amqbroker.queues.streams.checkpoint import NAMES_MAX, UNKNOWN_POSITION, Bookmark, Checkpoint
 from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
@@ -42,15 +43,15 @@ from amqbroker.queues.streams.subscription import (
     Subscription,
     is_valid_name,
 )
-from amqbroker.queues.watermark import Watermark
-from amqbroker.store.features import STREAMS
-from amqbroker.store.journal import Journal
-from amqbroker.store.queue_log import QueueLog
-from amqbroker.timers import Timer, TimerTarget
+from amqbroker.runtime import log
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.store.format.features import STREAMS
+from amqbroker.store.journal.journal import Journal
+from amqbroker.store.journal.queue_log import QueueLog
 
 if TYPE_CHECKING:
+    from amqbroker.queues.context import Turn
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.turn import Turn
 
 # The maximum timer delay for a stream whose messages can expire, in case the wall clock is set
 # forward.

@@ -13,9 +13,8 @@ from mypy_extensions import i64
 
 from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.exchanges.base import Table
-from amqbroker.message import Message
-from amqbroker.option_values import age_ms
-from amqbroker.values import LateTimestamp
+from amqbroker.message import LateTimestamp, Message
+from amqbroker.queue_options import age_ms
 from amqbroker.wire.properties import find_header
 
 OFFSET_ARGUMENT: Final = "x-stream-offset"

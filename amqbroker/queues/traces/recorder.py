@@ -14,9 +14,10 @@ from mypy_extensions import i64
 
 from amqbroker.config.model import Tracing
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE, Message
-from amqbroker.queues import discard, reasons
+from amqbroker.queues.dead_letters import discard
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
-from amqbroker.queues.reasons import Reason
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.traces import records
 from amqbroker.queues.traces.context import RateLimit, sampled_traceparent, trace_id_of
 from amqbroker.queues.traces.records import Stage, Subject
@@ -151,7 +152,9 @@ class TracedLine:
             stage.details["amqbroker.retry.delay_ms"] = delay_ms
 
     def dead_lettering(self, entry: QueueEntry, reason: int) -> None:
-        """End the current stage for one of the reasons in discard.py, and begin dead-lettering."""
+        """End the current stage for one of the reasons in queues/dead_letters/discard.py, and begin
+        dead-lettering.
+        """
         stage = None if entry.delivery_tag == NEVER_ENQUEUED else self._find_or_adopt(entry)
         if stage is None:
             return

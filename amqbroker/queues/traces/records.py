@@ -16,7 +16,8 @@ RETRY: Final = "retry"  # The wait after a requeue, including any backoff.
 DEAD_LETTER: Final = "dead_letter"
 DROP: Final = "drop"  # The message has entered no queue.
 
-# The outcomes of a stage, in addition to the names of the ledger's reasons (reasons.py).
+# The outcomes of a stage, in addition to the names of the ledger's reasons
+# (queues/statistics/reasons.py).
 DELIVERED: Final = "delivered"
 DUE: Final = "due"
 REQUEUED: Final = "requeued"

@@ -20,7 +20,7 @@ import anyio
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.register import Register, RegisterError, decode
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 
 logger = logging.getLogger("amqbroker.cluster")
 

@@ -14,8 +14,8 @@ from uuid import uuid4
 from amqbroker.cluster.membership.node_id import choose_node_id
 from amqbroker.errors import DiskError
 from amqbroker.store.directory import ID_FILE_NAME
-from amqbroker.store.open_file import sync_all
-from amqbroker.store.recovery import Problem, Recovered
+from amqbroker.store.io.open_file import sync_all
+from amqbroker.store.recovery.replay import Problem, Recovered
 
 NEW_SUFFIX: Final = ".new"
 

@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Final, cast
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
-from amqbroker.server.connecting import lost_if_cancelled
+from amqbroker.server.sockets.connecting import lost_if_cancelled
 
 if TYPE_CHECKING:
-    from amqbroker.server.runner import Runner
+    from amqbroker.server.loop.runner import Runner
 
 logger = logging.getLogger("amqbroker.cluster")
 

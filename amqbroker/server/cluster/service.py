@@ -30,18 +30,18 @@ from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config, NodeTls, Tls
 from amqbroker.config.clusters import advertised_address
-from amqbroker.core.apply_config import config_differences
-from amqbroker.core.audit import node_event
-from amqbroker.core.definitions import KeyReader
+from amqbroker.core.definitions.apply_config import config_differences
+from amqbroker.core.definitions.encoding import KeyReader
+from amqbroker.core.events.audit import node_event
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import PeerCredentials, Peers
 from amqbroker.server.definitions_file import check_file, import_file
-from amqbroker.server.listeners import StartConfigError, StartError, socket_error_reason
-from amqbroker.server.runner import Runner
-from amqbroker.server.tls import TlsError, make_client_context, make_node_contexts
-from amqbroker.store.files import DataDirectory
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.listeners import StartConfigError, StartError, socket_error_reason
+from amqbroker.server.tls.certificates import TlsError, make_client_context, make_node_contexts
+from amqbroker.store.io.files import DataDirectory
 
 logger = logging.getLogger("amqbroker.cluster")
 

@@ -16,12 +16,12 @@ from typing import Final, final
 import anyio
 from anyio import to_thread
 
-from amqbroker.core.audit import node_event
+from amqbroker.core.events.audit import node_event
 from amqbroker.errors import DiskError
-from amqbroker.server.runner import Runner
-from amqbroker.store.backup import PARTIAL_SUFFIX, Backup, GrowingFiles
+from amqbroker.server.loop.runner import Runner
 from amqbroker.store.directory import SET_ASIDE_PREFIX
-from amqbroker.store.files import DataDirectory
+from amqbroker.store.io.backup import PARTIAL_SUFFIX, Backup, GrowingFiles
+from amqbroker.store.io.files import DataDirectory
 
 POLL_S: Final = 0.1
 # The interval at which the node notices that an operator has deleted a copy.

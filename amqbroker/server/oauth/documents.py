@@ -14,7 +14,7 @@ from urllib.request import getproxies, proxy_bypass
 import aiohttp
 
 from amqbroker.config.model import OAuth
-from amqbroker.server.listeners import socket_error_reason
+from amqbroker.server.sockets.listeners import socket_error_reason
 
 DOCUMENT_BYTES_MAX: Final = 1_048_576
 # The time limit for connecting through the proxy of HTTPS_PROXY, which leaves time to try directly.

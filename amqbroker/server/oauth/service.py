@@ -9,7 +9,7 @@ from amqbroker.auth.tokens import OAUTH
 from amqbroker.config.model import OAuth
 from amqbroker.core.broker import Broker
 from amqbroker.extras import MissingExtraError, require_extra
-from amqbroker.server.listeners import StartConfigError
+from amqbroker.server.sockets.listeners import StartConfigError
 
 if TYPE_CHECKING:
     from amqbroker.server.oauth.provider import Provider

@@ -20,7 +20,7 @@ from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from amqbroker.config.tracing import traces_url
 from amqbroker.queues.traces.recorder import TraceRecorder
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 from amqbroker.server.traces.spans import SpanFactory
 
 # A thread encodes each batch. It holds the interpreter's lock meanwhile, so batches are small.

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from amqbroker.extras import MissingExtraError, require_extra
-from amqbroker.server.listeners import StartConfigError
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.sockets.listeners import StartConfigError
 
 
 def require_tracing_extra() -> None:

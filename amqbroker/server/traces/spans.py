@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.sampling import ALWAYS_ON, ParentBased
 
 from amqbroker import __version__
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 from amqbroker.queues.traces import records
 from amqbroker.queues.traces.context import parent_id_of, trace_id_of
 from amqbroker.queues.traces.records import Details, Stage, Subject

@@ -8,5 +8,6 @@ upstream. Names and headers are RabbitMQ's, so either end can be a RabbitMQ brok
 - A federated exchange receives a copy of each upstream message that matches its bindings
   (exchange_links.py).
 - A federated queue takes upstream messages while its own consumers are idle (queue_links.py).
-- A queue in its home cluster takes all messages from its outboxes (queue_links.py, core/homes.py).
+- A queue in its home cluster takes all messages from its outboxes (queue_links.py,
+  core/topology/partition_homes.py).
 """

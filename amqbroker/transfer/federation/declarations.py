@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from amqbroker.core.partitions import PARTITION_OF_ARGUMENT
+from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT
 from amqbroker.errors import NOT_FOUND
 from amqbroker.exchanges.base import Exchange
 from amqbroker.queues.queue import Queue

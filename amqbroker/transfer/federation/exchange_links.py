@@ -20,14 +20,14 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from msgspec.structs import replace
 
-from amqbroker import log
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_name import cluster_name
-from amqbroker.core.homes import HOMES_KEY
+from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.topology.partition_homes import HOMES_KEY
 from amqbroker.errors import COMMAND_INVALID, NOT_FOUND, PRECONDITION_FAILED
 from amqbroker.exchanges.base import Exchange
 from amqbroker.exchanges.federation_upstream import DOWNSTREAM_NAME, DOWNSTREAM_VHOST, MAX_HOPS
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, FANOUT, FEDERATION_UPSTREAM
+from amqbroker.runtime import log
 from amqbroker.transfer.federation.bindings import UpstreamBindings
 from amqbroker.transfer.federation.declarations import declare_exchange_like, exchange_exists
 from amqbroker.transfer.federation.rewriters import ExchangeRewriter

@@ -5,8 +5,8 @@ negative priority, which has two effects. First, the upstream queue prefers its 
 Second, the link does not count as an idle consumer there, so two queues that federate each other do
 not pass messages back and forth.
 
-A queue in its home cluster (core/homes.py) fetches all messages, because its outboxes have no other
-consumers.
+A queue in its home cluster (core/topology/partition_homes.py) fetches all messages, because its
+outboxes have no other consumers.
 
 Source: RabbitMQ's `rabbit_federation_queue` and `rabbit_federation_queue_link`.
 """
@@ -16,9 +16,9 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_name import cluster_name
-from amqbroker.core.homes import HOME_ARGUMENT, home_of
-from amqbroker.core.partitions import PARTITION_OF_ARGUMENT
+from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.topology.partition_homes import HOME_ARGUMENT, home_of
+from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT
 from amqbroker.errors import NOT_FOUND
 from amqbroker.queues.queue import Queue
 from amqbroker.transfer.federation.declarations import (

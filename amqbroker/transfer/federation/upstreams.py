@@ -11,13 +11,12 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from amqbroker.core.parameters import Parameter
+from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
-from amqbroker.option_values import TIME_MS_MAX
-from amqbroker.patterns import Pattern, PatternError
-from amqbroker.queue_options import CLASSIC, QUORUM
-from amqbroker.queues.policies import Policy
+from amqbroker.queue_options import CLASSIC, QUORUM, TIME_MS_MAX
+from amqbroker.queues.rules.policies import Policy
+from amqbroker.text.patterns import Pattern, PatternError
 from amqbroker.transfer.relay.rights import is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import (
     DEFAULT_PREFETCH_COUNT,

@@ -3,8 +3,9 @@
 The server is not trusted. Anything unexpected fails the connection with a reason, and nothing that
 the server sends raises an exception.
 
-A *transport* carries the bytes: a socket in the I/O layer (server/outgoing.py), or local.py for an
-end in this broker. It calls the methods under "Transport", and closes once `is_closed` is set.
+A *transport* carries the bytes: a socket in the I/O layer (server/sockets/outgoing.py), or local.py
+for an end in this broker. It calls the methods under "Transport", and closes once `is_closed` is
+set.
 
 Declarations use CONTROL_CHANNEL, so that a refused one does not return the unacknowledged messages
 of MESSAGE_CHANNEL to their queue.
@@ -21,7 +22,7 @@ from librt.strings import BytesWriter
 
 from amqbroker import __version__
 from amqbroker.errors import REPLY_SUCCESS
-from amqbroker.redaction import HIDDEN
+from amqbroker.text.redaction import HIDDEN
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.transfer.relay.uris import CHANNELS_NEEDED, Uri

@@ -15,12 +15,12 @@ from typing import Final, final
 
 from msgspec.structs import replace
 
-from amqbroker import log
 from amqbroker.auth.users import LINK_USER
 from amqbroker.core.broker import Broker
-from amqbroker.core.parameters import remove_parameter
+from amqbroker.core.definitions.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
 from amqbroker.releases import LINK_PROGRESS_RELEASE
+from amqbroker.runtime import log
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.ends import Transports

@@ -20,12 +20,12 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.errors import PRECONDITION_FAILED
-from amqbroker.option_values import TIME_MS_MAX
+from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.consumers import LINK_ARGUMENT
-from amqbroker.queues.link_ids import CONSUMER_ARGUMENT
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.queues.rules import DROP_HEAD, NO_LIMIT
-from amqbroker.sessions.ack_timeouts import TIMEOUT_ARGUMENT
+from amqbroker.queues.deduplication.link_ids import CONSUMER_ARGUMENT
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
+from amqbroker.sessions.consume.ack_timeouts import TIMEOUT_ARGUMENT
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import LinkDriver, LinkSpec, Peer, Subscription, local_queue

@@ -19,8 +19,8 @@ import math
 from collections.abc import Callable
 from typing import Final, final
 
-from amqbroker import log
 from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
+from amqbroker.runtime import log
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
 from amqbroker.transfer.relay.intake import Intake

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_name import cluster_name
+from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection, client_properties
 from amqbroker.transfer.relay.rights import local_user, logs_in

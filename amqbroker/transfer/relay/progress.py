@@ -16,8 +16,8 @@ import math
 from typing import Final, final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import parameter_key
-from amqbroker.core.parameters import Parameter
+from amqbroker.core.definitions.encoding import parameter_key
+from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.exchanges.base import Table
 from amqbroker.transfer.relay.spec import LinkSpec
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from mypy_extensions import mypyc_attr
 
-from amqbroker.core.definitions import encode_short_string
+from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.properties import find_header, may_contain_field, with_first_entries
 from amqbroker.wire.tables import checked_value_end

@@ -28,7 +28,7 @@ from amqbroker.auth.users import (
 )
 from amqbroker.config.addresses import is_allowed_address
 from amqbroker.core.broker import Broker
-from amqbroker.redaction import HIDDEN
+from amqbroker.text.redaction import HIDDEN
 from amqbroker.transfer.relay.spec import InvalidLinkError
 from amqbroker.transfer.relay.uris import Uri
 

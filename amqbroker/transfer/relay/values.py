@@ -11,7 +11,7 @@ import json
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, cast
 
-from amqbroker.redaction import text_without_secrets
+from amqbroker.text.redaction import text_without_secrets
 from amqbroker.transfer.relay.spec import InvalidLinkError
 from amqbroker.transfer.relay.uris import InvalidUriError, Uri, parse_uri
 from amqbroker.wire.tables import INT32_MAX, encode_table

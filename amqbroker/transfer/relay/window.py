@@ -12,7 +12,8 @@ the source's delivery limit.
 
 Sending begins with a slow start, and does so again after a nack or a new connection: one message at
 first, and two more for each confirm. amqbroker keeps the order when it rejects a message
-(sessions/confirms.py). Other destinations do not, so after a nack they get one message at a time.
+(sessions/publish/confirms.py). Other destinations do not, so after a nack they get one message at a
+time.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Final, final
 from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
-from amqbroker.queues.link_ids import without_link_id
+from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.stream_position import StreamPosition

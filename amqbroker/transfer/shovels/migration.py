@@ -15,11 +15,11 @@ from typing import Final, final
 
 from msgspec import Struct
 
-from amqbroker.core.definitions import encode_short_string
+from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX
 from amqbroker.exchanges.registry import FANOUT
-from amqbroker.queues.delays import with_remaining_delay
-from amqbroker.queues.turn import Turn
+from amqbroker.queues.context import Turn
+from amqbroker.queues.delayed_exchange.delays import with_remaining_delay
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.spec import InvalidLinkError

@@ -11,8 +11,8 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_name import cluster_name
-from amqbroker.core.parameters import Parameter
+from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import NOT_FOUND
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.core.definitions import encode_short_string
-from amqbroker.queues.link_ids import LinkIdGenerator
-from amqbroker.queues.turn import Turn
+from amqbroker.core.definitions.encoding import encode_short_string
+from amqbroker.queues.context import Turn
+from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
 from amqbroker.wire.commands import Delivery

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from amqbroker.server.aes import AesPrimitives
-from amqbroker.store.keyring import Keyring
+from amqbroker.server.encryption.aes import AesPrimitives
+from amqbroker.store.encryption.keyring import Keyring
 from interop.failures.disks.io_errors import IoErrors
 from interop.failures.machines import Machines, wait_for
 from interop.failures.network import Network

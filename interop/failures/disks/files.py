@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from amqbroker.store.files import RealDisk
-from amqbroker.store.inspect import inspect_directory, stored_messages
-from amqbroker.store.keyring import Keyring
+from amqbroker.store.encryption.keyring import Keyring
+from amqbroker.store.io.files import RealDisk
+from amqbroker.store.recovery.inspect import inspect_directory, stored_messages
 from interop.failures.disks import cases
 
 BLOCK_BYTES: Final = 4096

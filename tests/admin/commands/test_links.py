@@ -8,7 +8,7 @@ import pika
 from amqbroker.admin import registry
 from amqbroker.admin.commands.links import LinkCommands
 from amqbroker.management.parameters import set_parameter
-from amqbroker.server.runner import Runner
+from amqbroker.server.loop.runner import Runner
 from amqbroker.testing import cluster
 from tests.support.admin.ctl import invoke
 from tests.support.links.parameters import SHOVEL

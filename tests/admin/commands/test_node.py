@@ -20,9 +20,9 @@ from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config
 from amqbroker.management.errors import ManagementError
 from amqbroker.node import Node
-from amqbroker.store.backup import Backup
-from amqbroker.store.files import DataDirectory, RealDisk, open_data_directory
-from amqbroker.store.inspect import inspect_directory
+from amqbroker.store.io.backup import Backup
+from amqbroker.store.io.files import DataDirectory, RealDisk, open_data_directory
+from amqbroker.store.recovery.inspect import inspect_directory
 from amqbroker.testing import broker
 from tests.support.polling import wait_until
 from tests.support.process import BrokerProcess, broker_process

@@ -16,7 +16,7 @@ from pamqp import commands as amqp
 from amqbroker.config import environment_variables, load
 from amqbroker.config.changes import SETTINGS_NEEDING_RESTART
 from amqbroker.config.display import redacted_settings
-from amqbroker.redaction import HIDDEN, SECRET_FIELDS
+from amqbroker.text.redaction import HIDDEN, SECRET_FIELDS
 from tests.support.admin.control import ask, error_of, rows
 from tests.support.auth.certificates import Authority, serial_of
 from tests.support.polling import wait_until
@@ -326,7 +326,7 @@ FILES = (
     *("cluster.tls.certificate", "cluster.tls.key", "cluster.tls.ca_certificates"),
     *("cluster.zookeeper.tls.certificate", "cluster.zookeeper.tls.key"),
     "cluster.zookeeper.tls.ca_certificates",
-    # A reload cannot turn encryption on. tests/server/test_key_rotation.py changes the keys.
+    # A reload cannot turn encryption on. tests/server/encryption/test_rotation.py changes the keys.
     *("encryption.keys", "encryption.key_file", "encryption.key_command"),
 )
 

@@ -7,8 +7,8 @@ import pytest
 
 from amqbroker.admin.commands import statistics
 from amqbroker.admin.commands.node import NodeCommands
-from amqbroker.server.pauses import Pauses
-from amqbroker.traffic import SAMPLE_INTERVAL_S
+from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
+from amqbroker.server.loop.pauses import Pauses
 from tests.support.node import MemoryNode
 
 START_S = 1_800_000_002.5

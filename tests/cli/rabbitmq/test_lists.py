@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 from amqbroker.cli.rabbitmq.lists import UNTRACKED_COLUMNS
-from amqbroker.management import listing
-from amqbroker.management.access_listing import ACCESS_LISTINGS
+from amqbroker.management.access.access_listing import ACCESS_LISTINGS
+from amqbroker.management.listings import listing
 from amqbroker.testing import Broker
 from tests.support.admin.rabbitmqctl import invoke
 

@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue
 
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared

@@ -5,7 +5,7 @@ from pamqp.commands import Basic, Channel, Connection, Queue
 
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
-from amqbroker.queues import reasons
+from amqbroker.queues.statistics import reasons
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster

@@ -14,8 +14,8 @@ from amqbroker.cluster.transport.packets import Packet, PacketReader
 from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
-from amqbroker.queues.admission import RESENT
-from amqbroker.sessions.remote_confirms import ChannelPublisher
+from amqbroker.queues.limits.admission import RESENT
+from amqbroker.sessions.remote.confirms import ChannelPublisher
 from tests.support.node import MemoryNode
 
 

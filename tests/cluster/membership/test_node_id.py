@@ -1,7 +1,7 @@
 """The choice of a node's id at startup."""
 
 from amqbroker.cluster.membership.node_id import choose_node_id
-from amqbroker.store.recovery import Problem, Recovered
+from amqbroker.store.recovery.replay import Problem, Recovered
 from tests.support.cluster.identity import recovered_with
 
 OWN = "3f2a9c0e5b7d41868a1c2e4f6b8d0a13"

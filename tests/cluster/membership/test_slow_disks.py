@@ -2,8 +2,8 @@
 
 import pytest
 
-from amqbroker.management.finding_kinds import BEHIND, SLOW_DISK_REASON
-from amqbroker.management.findings import Findings
+from amqbroker.management.findings.kinds import BEHIND, SLOW_DISK_REASON
+from amqbroker.management.findings.report import Findings
 from amqbroker.management.policies import set_policy
 from tests.sim.slow_disks import scripted_mirrors
 from tests.sim.slow_disks.scripted_mirrors import SLOW_TEXT, Traffic, without_slow_mirror

@@ -11,7 +11,7 @@ import pytest
 from amqbroker.cluster.membership import zookeeper
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
-from amqbroker.server.tls import TlsError
+from amqbroker.server.tls.certificates import TlsError
 
 CLOSE = b""
 

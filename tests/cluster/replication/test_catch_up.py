@@ -12,9 +12,9 @@ from amqbroker.cluster.replication.catch_up import (
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import PacketReader
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.memory import READ_BYTES
-from amqbroker.queues.paging import READ_ATTEMPTS_MAX
-from amqbroker.queues.replica import attach
+from amqbroker.queues.paging.memory import READ_BYTES
+from amqbroker.queues.paging.page_in import READ_ATTEMPTS_MAX
+from amqbroker.queues.replication.replica import attach
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster

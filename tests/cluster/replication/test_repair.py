@@ -5,9 +5,9 @@ import pytest
 from amqbroker.cluster.definitions.log import VERSION_RECORD
 from amqbroker.cluster.replication.repair import RECORD_PREFIX, REPAIRS_WITH_KEPT_FILES
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.damage import report_damaged_segment
-from amqbroker.queues.replica import attach
-from amqbroker.store.local_records import local_key, write_local_record
+from amqbroker.queues.paging.damage import report_damaged_segment
+from amqbroker.queues.replication.replica import attach
+from amqbroker.store.journal.local_records import local_key, write_local_record
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import (

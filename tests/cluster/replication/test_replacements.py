@@ -9,7 +9,7 @@ import pytest
 from amqbroker.cluster.definitions.log import Definitions
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.cluster.replication.replacements import Replacements, former_ids
-from amqbroker.queues.placement import Placement
+from amqbroker.queues.replication.placement import Placement
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 

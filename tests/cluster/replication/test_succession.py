@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.disk_faults import (
     HEAL_S,

@@ -6,7 +6,7 @@ import msgspec
 
 from amqbroker.auth.permissions import CONFIGURE, QUEUE, READ, WRITE
 from amqbroker.config import Cluster
-from amqbroker.management import vhosts
+from amqbroker.management.access import vhosts
 from tests.management.imports import check, done, losses, policy
 from tests.support.default_node import hash_of
 from tests.support.node import MemoryNode

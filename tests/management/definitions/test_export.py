@@ -8,7 +8,8 @@ import pytest
 
 from amqbroker.auth.passwords import SALT_SIZE, hash_password, verify
 from amqbroker.core.broker import Broker
-from amqbroker.management import parameters, policies, users, vhosts
+from amqbroker.management import parameters, policies
+from amqbroker.management.access import users, vhosts
 from amqbroker.management.definitions.export import (
     SECTIONS,
     export_items,

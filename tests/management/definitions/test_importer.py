@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.auth.passwords import verify
-from amqbroker.management import vhosts
+from amqbroker.management.access import vhosts
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.server.definitions_file import log_import
 from tests.management.imports import binding, check, done

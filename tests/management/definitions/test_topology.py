@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amqbroker.management import vhosts
+from amqbroker.management.access import vhosts
 from tests.management.imports import binding, check, done
 from tests.support.node import MemoryNode
 

@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.errors import DiskFullError
-from amqbroker.queues.paging import READ_ATTEMPTS_MAX
+from amqbroker.queues.paging.page_in import READ_ATTEMPTS_MAX
 from amqbroker.queues.streams.reader import Reader as StreamReader
 from tests.support.end_checks import check_accounts
 from tests.support.node import items

@@ -8,16 +8,21 @@ from pamqp.commands import Basic
 from amqbroker.errors import AmqpError, DiskError
 from amqbroker.management.actions import purge_queue
 from amqbroker.management.errors import ManagementError
-from amqbroker.queues.memory import SEGMENT_MESSAGES_MIN
-from amqbroker.queues.placement import OFFSETS_PER_RESERVATION
-from amqbroker.queues.settings import Settings
+from amqbroker.message import LateTimestamp
+from amqbroker.queues.paging.memory import SEGMENT_MESSAGES_MIN
+from amqbroker.queues.replication.placement import OFFSETS_PER_RESERVATION
+from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.streams.stream import CURSORS_PER_WORK_UNIT
 from amqbroker.queues.streams.subscription import Subscription, check_subscription
 from amqbroker.store.directory import open_directory
-from amqbroker.store.features import STREAMS
-from amqbroker.store.records import BLOCK_BYTES, BLOCK_HEADER_BYTES, BLOCK_MARKER, JOURNAL_PREFIX
+from amqbroker.store.format.features import STREAMS
+from amqbroker.store.format.records import (
+    BLOCK_BYTES,
+    BLOCK_HEADER_BYTES,
+    BLOCK_MARKER,
+    JOURNAL_PREFIX,
+)
 from amqbroker.transfer.leases import Leases
-from amqbroker.values import LateTimestamp
 from tests.support.census import recount
 from tests.support.disk_nodes import PowerCutNode
 from tests.support.messages import PERSISTENT

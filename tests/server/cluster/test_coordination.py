@@ -13,10 +13,10 @@ from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.cluster.membership.register import Member, decode
 from amqbroker.config import Config
-from amqbroker.core import definitions
+from amqbroker.core.definitions import encoding
 from amqbroker.node import Node
 from amqbroker.server.cluster.coordination import ERROR_GRACE_S, Coordination
-from amqbroker.store.journal import Journal
+from amqbroker.store.journal.journal import Journal
 
 MEMBER = Member("a", "node-a", "a:1", 1)
 
@@ -172,7 +172,7 @@ def test_a_damaged_node_without_its_id_is_recognized_by_its_name(store, name, ma
         await sync(make_coordination(Runner("a"), store), 2)
         other = Runner("b")
         other.node.cluster.election.own_member.name = name
-        other.node.broker.journal.define(definitions.vhost_key("salvaged"), b"")
+        other.node.broker.journal.define(encoding.vhost_key("salvaged"), b"")
         other.node.cluster.commits.log.newest_version = DAMAGED
         assert await sync(make_coordination(other, store)) == [may_join]
 
@@ -183,7 +183,7 @@ def test_a_new_node_with_its_own_definitions_cannot_join(store):
     async def test():
         await sync(make_coordination(Runner("a"), store), 2)
         other = Runner("b")
-        other.node.broker.journal.define(definitions.vhost_key("mine"), b"")
+        other.node.broker.journal.define(encoding.vhost_key("mine"), b"")
         refused = make_coordination(other, store)
         assert await sync(refused) == [False]
         assert "the data directory has its own definitions" in refused.join_error

@@ -5,7 +5,7 @@ import pytest
 from amqbroker.errors import DiskError
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.store.directory import ID_FILE_NAME
-from amqbroker.store.recovery import Recovered
+from amqbroker.store.recovery.replay import Recovered
 from tests.support.cluster.identity import recovered_with
 
 

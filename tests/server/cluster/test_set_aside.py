@@ -12,8 +12,8 @@ from amqbroker.server.cluster import set_aside
 from amqbroker.server.cluster.service import Environment
 from amqbroker.server.startup import serve
 from amqbroker.store.directory import REASON_NAME
-from amqbroker.store.files import RealDisk
-from amqbroker.store.inspect import inspect_directory
+from amqbroker.store.io.files import RealDisk
+from amqbroker.store.recovery.inspect import inspect_directory
 from tests.support.cluster.processes import SECRET
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT

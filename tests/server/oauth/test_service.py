@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from amqbroker.cli.serve import check_config
-from amqbroker.server.listeners import StartConfigError
+from amqbroker.server.sockets.listeners import StartConfigError
 from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.auth.provider import API_ONLY

@@ -5,9 +5,9 @@ from amqbroker.cluster.definitions import disk_versions, log
 from amqbroker.cluster.membership import election, register, witnesses
 from amqbroker.cluster.replication import catch_up, follow, mirror, placement, repair, succession
 from amqbroker.cluster.replication.replica_states import UNVERIFIED
-from amqbroker.queues import damage, paging
+from amqbroker.queues.paging import damage, page_in
 from amqbroker.queues.streams import stream
-from amqbroker.store import journal
+from amqbroker.store.journal import journal
 from tests.sim.bad_disks import scripted
 from tests.support.cluster import memory as nodes
 
@@ -58,7 +58,7 @@ def _incarnation_from_disk(patch):
 
 def _skip_damage(patch):
     """A replica skips damaged messages although another replica has them."""
-    for module in (catch_up, damage, paging, repair):
+    for module in (catch_up, damage, page_in, repair):
         patch(module, "has_other_source", lambda queue: False)
 
 

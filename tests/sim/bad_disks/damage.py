@@ -6,9 +6,9 @@ The ids of a deduplicating queue have no file of their own: their log is in the 
 from dataclasses import dataclass
 
 from amqbroker.store.directory import ID_FILE_NAME
-from amqbroker.store.mark import MARK_NAME, read_mark
-from amqbroker.store.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_number
-from amqbroker.store.segments import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.format.mark import MARK_NAME, read_mark
+from amqbroker.store.format.records import FILE_HEADER_BYTES, SNAPSHOT_NAME, journal_number
+from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE, IoError
 from tests.support.store.keys import blocks_of
 

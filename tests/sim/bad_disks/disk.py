@@ -1,7 +1,7 @@
 """A fake disk that can return I/O errors, lie about syncs, and go back in time."""
 
 from amqbroker.errors import DiskError
-from amqbroker.store.open_file import LINK_CHECK_INTERVAL_S
+from amqbroker.store.io.open_file import LINK_CHECK_INTERVAL_S
 from tests.support.store.fake_disk import FakeDisk
 
 READ, WRITE, SYNC = "read", "write to", "sync"
@@ -44,7 +44,7 @@ class BadDisk(FakeDisk):
 
     def sync_inode(self, name, inode):
         if self._clock() - self._deleted_at.get(inode, self._clock()) >= LINK_CHECK_INTERVAL_S:
-            # Restore the file, as store/open_file.py does.
+            # Restore the file, as store/io/open_file.py does.
             del self._deleted_at[inode]
             self._names[name] = self._synced_names[name] = inode
         if self.error is not None and self.error.strikes(SYNC, name):

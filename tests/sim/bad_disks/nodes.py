@@ -16,8 +16,8 @@ from amqbroker.node import Node
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.service import first_connection_id
 from amqbroker.store.directory import ID_FILE_NAME, open_directory
-from amqbroker.store.records import SEED_BYTES
-from amqbroker.store.writer import MARK_DELAY_S, JournalWriter
+from amqbroker.store.format.records import SEED_BYTES
+from amqbroker.store.io.writer import MARK_DELAY_S, JournalWriter
 from tests.sim.bad_disks.disk import BadDisk
 from tests.support.cluster.memory import ClusterNode
 from tests.support.transports import WALL_AT_ZERO, NodeTransport
@@ -218,7 +218,9 @@ class DiskNode(ClusterNode):
             self._admit_clients()
 
     def _watch_damage(self):
-        """Record any damage, and repair the node id file as server/damage_watch.py does."""
+        """Record any damage, and repair the node id file as server/resources/damage_watch.py
+        does.
+        """
         damage = self.node.broker.turn.damage
         self.has_found_damage = self.has_found_damage or damage.found_count > 0
         if damage.is_id_file_damaged:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import contextmanager
 from typing import NamedTuple
 
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.sim.bad_disks.damage import DAMAGED_FILES, IO_ERRORS, LOST_WRITES, Damager
 from tests.sim.bad_disks.definitions import Definitions
 from tests.sim.bad_disks.disk import READ, SYNC, WRITE

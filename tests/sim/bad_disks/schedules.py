@@ -5,7 +5,7 @@ method of `Damager`, and leaves all nodes started. Only the disk of the node `ba
 """
 
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
-from amqbroker.store.segments import SEGMENT_SUFFIX
+from amqbroker.store.format.segment_file import SEGMENT_SUFFIX
 from tests.sim.bad_disks.damage import NEED_A_STOP, WRITE_ERRORS, Damager, line_of
 from tests.sim.features.faults import SHORT_TICKS, TICKS, Faults
 

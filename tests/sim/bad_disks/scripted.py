@@ -6,8 +6,8 @@ from amqbroker.cluster.replication.catch_up import IN_FLIGHT_BYTES_MAX
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.damage import report_damaged_segment
-from amqbroker.queues.replica import attach
+from amqbroker.queues.paging.damage import report_damaged_segment
+from amqbroker.queues.replication.replica import attach
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import (
     HEAL_S,

@@ -3,7 +3,7 @@
 from collections import defaultdict
 
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
-from amqbroker.queues.turn import OVERRUN_FACTOR
+from amqbroker.queues.context import OVERRUN_FACTOR
 from tests.support.peer import Peer
 
 KEY = "announcement"

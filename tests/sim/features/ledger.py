@@ -5,7 +5,7 @@ from collections import Counter, defaultdict
 
 from pamqp.commands import Basic
 
-from amqbroker.store.records import journal_name
+from amqbroker.store.format.records import journal_name
 from tests.sim.features.queues import DEAD, GROUP, ID, MOVED
 from tests.support.transports import MemoryDisk
 

@@ -4,7 +4,7 @@ from contextlib import suppress
 from contextvars import Context
 
 from amqbroker.admin import audit
-from amqbroker.core.audit import Actor
+from amqbroker.core.events.audit import Actor
 from amqbroker.management.errors import ManagementError
 from tests.sim.administrators import GoneError, commands_of
 from tests.sim.features.queues import DEAD, GROUP, MOVED

@@ -4,8 +4,8 @@ from typing import NamedTuple
 
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.sessions.remote_sessions import term_of
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.remote.remote_sessions import term_of
 from tests.sim.features.operator import Operator
 from tests.support.peer import Peer
 

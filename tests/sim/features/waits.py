@@ -4,8 +4,8 @@ A failure can postpone any delivery, so clients cannot check these bounds exactl
 the times at which the nodes intend to release the messages instead.
 """
 
-from amqbroker.queues.delay_headers import deadline_ms
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.delayed_exchange.delay_headers import deadline_ms
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 
 # Deadlines are rounded to milliseconds.
 ROUNDING_S = 0.002

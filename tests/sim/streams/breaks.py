@@ -3,7 +3,7 @@
 from functools import partial
 
 from amqbroker.cluster import new_leader
-from amqbroker.queues.placement import OffsetRange
+from amqbroker.queues.replication.placement import OffsetRange
 from amqbroker.queues.streams import cursors, progress, stream
 from tests.sim.streams import runs
 

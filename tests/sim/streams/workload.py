@@ -1,7 +1,7 @@
 """Streams with random options, their clients, and the checks at the end of a run."""
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.placement import LEADER
+from amqbroker.queues.replication.placement import LEADER
 from tests.sim.features.ledger import RecordingDisk
 from tests.sim.parts import Part
 from tests.sim.streams.clients import (

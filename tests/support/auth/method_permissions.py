@@ -10,7 +10,7 @@ from pamqp.commands import Basic, Exchange, Queue
 
 from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.core.broker import Broker
-from amqbroker.management import users
+from amqbroker.management.access import users
 from tests.support.node import MemoryNode, core
 from tests.support.peer import Channel
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 from amqbroker.auth.decisions import DecisionCache
 from amqbroker.auth.http_grants import login_query
 from amqbroker.auth.sasl import Credentials
-from amqbroker.server.http_backend import SOURCE, HttpBackend
+from amqbroker.server.auth.http_backend import SOURCE, HttpBackend
 
 KINDS = ("user", "vhost", "resource", "topic")
 CACHE_S = 60.0

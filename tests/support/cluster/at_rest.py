@@ -13,10 +13,10 @@ from amqbroker.cluster.new_leader import RemoteClaim, Settlement, Takeover
 from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
-from amqbroker.queues.discard import DiscardBatch
-from amqbroker.queues.placement import REMOTE_LEADER
-from amqbroker.sessions.leader_changes import Claim
-from amqbroker.sessions.remote_sessions import RemoteCommand
+from amqbroker.queues.dead_letters.discard import DiscardBatch
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.sessions.remote.leader_changes import Claim
+from amqbroker.sessions.remote.remote_sessions import RemoteCommand
 from amqbroker.store.ranges import merged
 from amqbroker.wire.properties import IS_PERSISTENT, check_properties
 

@@ -4,7 +4,7 @@ from copy import deepcopy
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.replica import attach
+from amqbroker.queues.replication.replica import attach
 from tests.support.cluster.access import channel, queue
 
 # A stopped node has left the register and all in-sync sets after this time.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.transport.packing import Packer
-from amqbroker.store.local_records import local_key
-from amqbroker.store.recovery import Recovered
+from amqbroker.store.journal.local_records import local_key
+from amqbroker.store.recovery.replay import Recovered
 
 
 def recovered_with(*ids: str) -> Recovered:

@@ -7,7 +7,7 @@ from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.register import Member
 from amqbroker.cluster.pace import STEPS_PER_TURN
 from amqbroker.node import Node
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.store.keys import DiskKeys
 from tests.support.transports import WALL_AT_ZERO, Broker, NodeBroker
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from amqbroker.errors import DiskError
 from amqbroker.management.search.collectors import FirstMatches
 from amqbroker.management.search.walk import AWAIT_WRITE, Search
-from amqbroker.store.backlog import SegmentSlice
+from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.transfer.selection import Selection
 
 

@@ -3,7 +3,7 @@
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from amqbroker.store.local_records import write_local_record
+from amqbroker.store.journal.local_records import write_local_record
 from amqbroker.wire.tables import encode_table
 from tests.support.node import items
 

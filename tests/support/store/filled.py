@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from amqbroker.store.directory import read_directory
 from amqbroker.store.disk import Disk
-from amqbroker.store.inspect import stored_messages
-from amqbroker.store.keyring import Keyring
+from amqbroker.store.encryption.keyring import Keyring
+from amqbroker.store.recovery.inspect import stored_messages
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.segments import SegmentStore
 

@@ -8,9 +8,9 @@ import pytest
 from amqbroker.errors import DiskFullError
 from amqbroker.message import Entry, Message
 from amqbroker.store.directory import JournalFiles, open_directory
-from amqbroker.store.journal import JOURNAL_FILE_BYTES, Batch, Journal
-from amqbroker.store.recovery import Recovered
-from amqbroker.store.writer import JournalWriter
+from amqbroker.store.io.writer import JournalWriter
+from amqbroker.store.journal.journal import JOURNAL_FILE_BYTES, Batch, Journal
+from amqbroker.store.recovery.replay import Recovered
 from tests.support.store.fake_disk import FakeDisk, leave_room
 
 SEED = b"\x01\x02\x03\x04\x05\x06\x07\x08"

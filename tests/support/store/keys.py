@@ -8,12 +8,17 @@ from __future__ import annotations
 import os
 from random import Random
 
-from amqbroker.server.aes import AesPrimitives
-from amqbroker.store.checksum import crc32
-from amqbroker.store.journal import Journal
-from amqbroker.store.keyring import KEY_BYTES, FileCipher, Keyring
-from amqbroker.store.records import BLOCK_HEADER_BYTES, BLOCK_MARKER, FILE_HEADER_BYTES, header_crc
-from amqbroker.store.segments import SEGMENT_BLOCK_HEADER_BYTES, SEGMENT_MARKER
+from amqbroker.server.encryption.aes import AesPrimitives
+from amqbroker.store.encryption.keyring import KEY_BYTES, FileCipher, Keyring
+from amqbroker.store.format.checksum import crc32
+from amqbroker.store.format.records import (
+    BLOCK_HEADER_BYTES,
+    BLOCK_MARKER,
+    FILE_HEADER_BYTES,
+    header_crc,
+)
+from amqbroker.store.format.segment_file import SEGMENT_BLOCK_HEADER_BYTES, SEGMENT_MARKER
+from amqbroker.store.journal.journal import Journal
 
 ALWAYS_ENCRYPTED = bool(os.environ.get("TEST_ENCRYPTION"))
 HEADER_BYTES_BY_MARKER = {

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from amqbroker.message import VOLATILE, WRITTEN, Entry
-from amqbroker.store.backlog import Backlog
-from amqbroker.store.queue_log import QueueLog
-from amqbroker.store.segments import FLAG_DURABLE, SegmentWriter, segment_name
+from amqbroker.store.format.segment_file import FLAG_DURABLE, SegmentWriter, segment_name
+from amqbroker.store.journal.queue_log import QueueLog
+from amqbroker.store.segments.backlog import Backlog
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store, make_message
 

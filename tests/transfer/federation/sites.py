@@ -4,7 +4,7 @@ from pamqp.commands import Basic
 
 from amqbroker.management.parameters import set_global_parameter
 from amqbroker.management.policies import clear_policy, set_policy
-from amqbroker.queues.placement import REMOTE_LEADER
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.links.network import Network, controller_of, nodes_of
 from tests.support.messages import Message
 from tests.support.node import items

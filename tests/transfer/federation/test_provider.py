@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from amqbroker.core.cluster_name import cluster_name
+from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.parameters import import_parameter, set_global_parameter, set_parameter
 from amqbroker.management.policies import set_policy

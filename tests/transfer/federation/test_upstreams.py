@@ -5,9 +5,9 @@ import json
 import pytest
 
 from amqbroker.auth.users import SOURCE_SEPARATOR
-from amqbroker.core.parameters import Parameter
+from amqbroker.core.definitions.parameters import Parameter
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.queues.policies import Policy
+from amqbroker.queues.rules.policies import Policy
 from amqbroker.transfer.federation.upstreams import (
     UPSTREAM,
     UPSTREAM_SET,

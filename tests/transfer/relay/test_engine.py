@@ -3,8 +3,9 @@
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.core import definitions
-from amqbroker.management import policies, vhosts
+from amqbroker.core.definitions import encoding
+from amqbroker.management import policies
+from amqbroker.management.access import vhosts
 from amqbroker.management.definitions.export import export_items
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
@@ -49,8 +50,8 @@ def test_a_deleted_virtual_host_stops_its_links(sites):
 def test_a_parameter_from_an_older_release_waits_to_be_resumed(sites):
     here = sites.sites["here"]
     value = '{"src-uri": "amqp://far", "src-queue": "in", "dest-uri": "amqp://"}'
-    key = definitions.parameter_key("/", "shovel", "s")
-    here.node.broker.journal.define(key, definitions.parameter_value(value))
+    key = encoding.parameter_key("/", "shovel", "s")
+    here.node.broker.journal.define(key, encoding.parameter_value(value))
     here.restart(clean=True)
     sites.push(src_uri="amqp://far", dest_uri="amqp://", dest_queue=None, reconnect_delay=None)
     assert (sites.status.state, sites.wires) == ("paused", [])

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from amqbroker.config.model import Links
-from amqbroker.core.parameters import Parameter
-from amqbroker.management import users
+from amqbroker.core.definitions.parameters import Parameter
+from amqbroker.management.access import users
 from amqbroker.management.definitions.export import export_items
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError

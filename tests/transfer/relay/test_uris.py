@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.redaction import without_secrets
+from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.relay.uris import InvalidUriError, TlsOptions, local_uri, parse_uri
 
 

@@ -1,0 +1,525 @@
+"""Handlers for virtual hosts, users, permissions, policies, parameters and limits.
+
+Sources: RabbitMQ's `rabbit_mgmt_wm_vhost`, `_user`, `_permission`, `_policy`, `_parameter` and
+`_limit`, and the management plugin's API reference.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from amqbroker.api.api import Api
+from amqbroker.api.auth import access
+from amqbroker.api.http import (
+    Item,
+    JsonFields,
+    Request,
+    Response,
+    bad_request,
+    created,
+    no_content,
+    not_found,
+)
+from amqbroker.api.listings.columns import select_columns
+from amqbroker.api.listings.lists import render_list
+from amqbroker.api.listings.samples import (
+    add_message_totals,
+    queue_length_stats,
+    stats,
+    sum_series,
+    vhost_totals,
+)
+from amqbroker.auth.users import INTERNAL
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.management.definitions.export import user_item
+from amqbroker.management.listings.statistics import CHANNEL_COUNTERS
+from amqbroker.management.parameters import VHOST_LIMITS, link_author, parameter_as_seen_by
+
+MATCH_ALL_PATTERN: Final = ".*"
+LIMITS_PARAMETER_NAME: Final = "limits"
+
+
+def _created_or_no_content(is_new: bool) -> Response:
+    return created() if is_new else no_content()
+
+
+# Virtual hosts.
+
+
+async def _visible_vhost_items(api: Api, request: Request) -> list[Item]:
+    wanted = request.path_param("vhost")
+    nodes = await api.rows("list_nodes")
+
+    def item(name: str) -> Item | None:
+        vhost = api.broker.vhosts.get(name)
+        is_shown = wanted in ("", name) and access.may_see(request.user, name)
+        return _vhost_item(vhost, nodes, request) if vhost is not None and is_shown else None
+
+    rows = await api.rows("list_vhosts", columns=[])
+    return await api.pacer.collect(item(str(row["name"])) for row in rows)
+
+
+def _vhost_item(vhost: VirtualHost, nodes: list[Item], request: Request) -> Item:
+    name = vhost.name
+    item: Item = {
+        "name": name,
+        "description": vhost.description,
+        "tags": list(vhost.tags),
+        "default_queue_type": vhost.default_queue_type,
+        "metadata": {
+            "description": vhost.description,
+            "tags": list(vhost.tags),
+            "default_queue_type": vhost.default_queue_type,
+        },
+        "tracing": vhost.is_traced,
+        "cluster_state": {str(node["name"]): "running" for node in nodes},
+    }
+    parts = [node["facts"]["vhosts"].get(name) for node in nodes]
+    series = sum_series([part for part in parts if part])
+    if series:
+        totals = vhost_totals((node["facts"] for node in nodes), [name])
+        item.update(add_message_totals(queue_length_stats(series, request), totals))
+        counts = stats(series, CHANNEL_COUNTERS, request)
+        if any(value for value in counts.values() if isinstance(value, int)):
+            item["message_stats"] = counts
+    return item
+
+
+async def vhosts(api: Api, request: Request) -> Response:
+    """List the virtual hosts that the user may see."""
+    return Response(await render_list(api.pacer, await _visible_vhost_items(api, request), request))
+
+
+async def vhost(api: Api, request: Request) -> Response:
+    """Return one virtual host."""
+    items = await _visible_vhost_items(api, request)
+    if not items:
+        raise not_found()
+    return Response(select_columns(items[0], request))
+
+
+async def put_vhost(api: Api, request: Request) -> Response:
+    """Create or update a virtual host. Its creator is granted full permissions in it."""
+    fields, name = request.document(), request.path_param("name")
+    is_new = name not in api.broker.vhosts
+    await api.run(
+        "add_vhost",
+        name=name,
+        description=fields.text("description") if fields.has("description") else None,
+        tags=fields.strings("tags") if fields.has("tags") else None,
+        # Older clients spell this field without underscores.
+        default_queue_type=fields.text("default_queue_type")
+        or fields.text("defaultqueuetype")
+        or None,
+    )
+    if fields.has("tracing"):
+        await api.run("trace_on" if fields.flag("tracing") else "trace_off", vhost=name)
+    # An external user's permissions are managed by the authentication back end.
+    if is_new and request.user.source == INTERNAL:
+        everything = dict.fromkeys(("configure", "write", "read"), MATCH_ALL_PATTERN)
+        await api.run("set_permissions", vhost=name, name=request.user.name, **everything)
+    return _created_or_no_content(is_new)
+
+
+async def delete_vhost(api: Api, request: Request) -> Response:
+    """Delete a virtual host and everything in it."""
+    await api.run("delete_vhost", name=request.path_param("name"))
+    return no_content()
+
+
+# Users.
+
+
+def _user_item_or_404(api: Api, name: str) -> Item:
+    user = api.broker.users.get(name)
+    if user is None:
+        raise not_found()
+    return user_item(user)
+
+
+async def users(api: Api, request: Request) -> Response:
+    """List all users."""
+    found = [user_item(user) for _, user in sorted(api.broker.users.users.items())]
+    return Response(await render_list(api.pacer, found, request))
+
+
+async def users_without_permissions(api: Api, request: Request) -> Response:
+    """List the users who have no permissions in any virtual host."""
+    all_users = sorted(api.broker.users.users.items())
+    return Response(
+        await render_list(
+            api.pacer, [user_item(user) for _, user in all_users if not user.permissions], request
+        )
+    )
+
+
+async def user(api: Api, request: Request) -> Response:
+    """Return one user."""
+    return Response(select_columns(_user_item_or_404(api, request.path_param("name")), request))
+
+
+async def put_user(api: Api, request: Request) -> Response:
+    """Create a user, or update an existing user's password and tags."""
+    fields, name = request.document(), request.path_param("name")
+    if "tags" not in fields.data:
+        raise bad_request("tags_not_present")
+    password, stored = fields.text("password"), fields.text("password_hash")
+    tags = fields.strings("tags")
+    is_new = api.broker.users.get(name) is None
+    if is_new:
+        await api.run(
+            "add_user",
+            name=name,
+            password="" if stored else password,
+            password_hash=stored,
+            no_password=not (password or stored),
+            tags=tags,
+        )
+        return created()
+    if stored:
+        await api.run("change_password", name=name, password_hash=stored)
+    elif password:
+        await api.run("change_password", name=name, password=password)
+    elif fields.has("password_hash"):
+        await api.run("clear_password", name=name)
+    await api.run("set_user_tags", name=name, tags=tags)
+    return no_content()
+
+
+async def delete_user(api: Api, request: Request) -> Response:
+    """Delete a user."""
+    await api.run("delete_user", name=request.path_param("name"))
+    return no_content()
+
+
+async def delete_users(api: Api, request: Request) -> Response:
+    """Delete several users, ignoring unknown names."""
+    for name in request.document().strings("users"):
+        if api.broker.users.get(name) is not None:
+            await api.run("delete_user", name=name)
+    return no_content()
+
+
+async def whoami(_api: Api, request: Request) -> Response:
+    """Return the authenticated user's name and tags."""
+    return Response({"name": request.user.name, "tags": list(request.user.tags)})
+
+
+# Permissions.
+
+
+async def permissions(api: Api, request: Request) -> Response:
+    """List all permissions, or those of one virtual host or user."""
+    return Response(
+        await render_list(
+            api.pacer, await _list_permissions(api, request, "list_permissions"), request
+        )
+    )
+
+
+async def topic_permissions(api: Api, request: Request) -> Response:
+    """List all topic permissions, or those of one virtual host or user."""
+    return Response(
+        await render_list(
+            api.pacer, await _list_permissions(api, request, "list_topic_permissions"), request
+        )
+    )
+
+
+async def _list_permissions(api: Api, request: Request, command: str) -> list[Item]:
+    name = request.path_param("user")
+    if name:
+        _user_item_or_404(api, name)
+    columns = ["user", "vhost", "configure", "write", "read"]
+    if command == "list_topic_permissions":
+        columns[2] = "exchange"
+    rows = await api.rows(command, columns=columns, vhost=request.path_param("vhost"))
+    return [row for row in rows if not name or row["user"] == name]
+
+
+async def permission(api: Api, request: Request) -> Response:
+    """Return a user's permissions in a virtual host."""
+    found = await _list_permissions(api, request, "list_permissions")
+    if not found:
+        raise not_found()
+    return Response(select_columns(found[0], request))
+
+
+async def put_permission(api: Api, request: Request) -> Response:
+    """Set a user's permissions in a virtual host."""
+    fields = request.document()
+    fields.require("configure", "write", "read")
+    name, vhost = request.path_param("user"), request.path_param("vhost")
+    user = api.broker.users.get(name)
+    if user is None:
+        raise bad_request(f"there is no user '{name}'")
+    is_new = vhost not in user.permissions
+    allowed = {each: fields.text(each) for each in ("configure", "write", "read")}
+    await api.run("set_permissions", vhost=vhost, name=name, **allowed)
+    return _created_or_no_content(is_new)
+
+
+async def delete_permission(api: Api, request: Request) -> Response:
+    """Revoke a user's permissions in a virtual host."""
+    await api.run(
+        "clear_permissions", vhost=request.path_param("vhost"), name=request.path_param("user")
+    )
+    return no_content()
+
+
+async def put_topic_permission(api: Api, request: Request) -> Response:
+    """Set the routing keys that a user may use with a topic exchange."""
+    fields = request.document()
+    fields.require("exchange", "write", "read")
+    name, vhost = request.path_param("user"), request.path_param("vhost")
+    user = api.broker.users.get(name)
+    is_new = user is None or vhost not in user.topic_permissions
+    allowed = {each: fields.text(each) for each in ("exchange", "write", "read")}
+    await api.run("set_topic_permissions", vhost=vhost, name=name, **allowed)
+    return _created_or_no_content(is_new)
+
+
+async def delete_topic_permission(api: Api, request: Request) -> Response:
+    """Remove a user's topic permissions for one exchange, or for all exchanges."""
+    vhost, name = request.path_param("vhost"), request.path_param("user")
+    exchange = request.path_params.get("exchange")
+    await api.run("clear_topic_permissions", vhost=vhost, name=name, exchange=exchange)
+    return no_content()
+
+
+# Policies and parameters.
+
+
+async def _matching_policies(api: Api, request: Request, command: str) -> list[Item]:
+    rows = await api.iter_visible_rows(command, request, columns=[])
+    name = request.path_param("name")
+    return [row for row in rows if not name or row["name"] == name]
+
+
+def _first_or_404(rows: list[Item], request: Request) -> Response:
+    if not rows:
+        raise not_found()
+    return Response(select_columns(rows[0], request))
+
+
+async def policies(api: Api, request: Request) -> Response:
+    """List all policies, or those of one virtual host."""
+    return Response(
+        await render_list(
+            api.pacer, await _matching_policies(api, request, "list_policies"), request
+        )
+    )
+
+
+async def operator_policies(api: Api, request: Request) -> Response:
+    """List all operator policies, or those of one virtual host."""
+    return Response(
+        await render_list(
+            api.pacer, await _matching_policies(api, request, "list_operator_policies"), request
+        )
+    )
+
+
+async def policy(api: Api, request: Request) -> Response:
+    """Return one policy."""
+    return _first_or_404(await _matching_policies(api, request, "list_policies"), request)
+
+
+async def operator_policy(api: Api, request: Request) -> Response:
+    """Return one operator policy."""
+    return _first_or_404(await _matching_policies(api, request, "list_operator_policies"), request)
+
+
+async def put_policy(api: Api, request: Request) -> Response:
+    """Create or replace a policy."""
+    is_new = not await _matching_policies(api, request, "list_policies")
+    await api.run("set_policy", **_policy_arguments(request))
+    return _created_or_no_content(is_new)
+
+
+async def put_operator_policy(api: Api, request: Request) -> Response:
+    """Create or replace an operator policy."""
+    is_new = not await _matching_policies(api, request, "list_operator_policies")
+    await api.run("set_operator_policy", **_policy_arguments(request))
+    return _created_or_no_content(is_new)
+
+
+def _policy_arguments(request: Request) -> Item:
+    fields = request.document()
+    fields.require("pattern", "definition")
+    return {
+        "vhost": request.path_param("vhost"),
+        "name": request.path_param("name"),
+        "pattern": fields.text("pattern"),
+        "definition": fields.table("definition"),
+        "priority": fields.number("priority", 0),
+        "apply_to": fields.text("apply-to", "all"),
+    }
+
+
+async def delete_policy(api: Api, request: Request) -> Response:
+    """Remove a policy."""
+    await api.run(
+        "clear_policy", vhost=request.path_param("vhost"), name=request.path_param("name")
+    )
+    return no_content()
+
+
+async def delete_operator_policy(api: Api, request: Request) -> Response:
+    """Remove an operator policy."""
+    await api.run(
+        "clear_operator_policy", vhost=request.path_param("vhost"), name=request.path_param("name")
+    )
+    return no_content()
+
+
+async def _matching_parameters(api: Api, request: Request) -> list[Item]:
+    columns = ["component", "name", "value", "vhost"]
+    name = request.path_param("name") or None
+    found = await api.iter_visible_rows("list_parameters", request, columns=columns, name=name)
+    rows = await api.pacer.collect(
+        parameter_as_seen_by(api.broker, request.user, row) for row in found
+    )
+    limits = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
+    rows += [
+        {
+            "component": VHOST_LIMITS,
+            "name": LIMITS_PARAMETER_NAME,
+            "value": row["limits"],
+            "vhost": row["vhost"],
+        }
+        for row in limits
+    ]
+    for part in ("component", "name"):
+        wanted = request.path_param(part)
+        rows = [row for row in rows if not wanted or row[part] == wanted]
+    return rows
+
+
+async def parameters(api: Api, request: Request) -> Response:
+    """List the runtime parameters, optionally filtered by component and virtual host."""
+    return Response(await render_list(api.pacer, await _matching_parameters(api, request), request))
+
+
+async def parameter(api: Api, request: Request) -> Response:
+    """Return one runtime parameter."""
+    return _first_or_404(await _matching_parameters(api, request), request)
+
+
+def _required_value(fields: JsonFields) -> object:
+    fields.require("value")
+    return fields.data["value"]
+
+
+async def put_parameter(api: Api, request: Request) -> Response:
+    """Create or replace a runtime parameter."""
+    is_new = not await _matching_parameters(api, request)
+    value, vhost = _required_value(request.document()), request.path_param("vhost")
+    component = request.path_param("component")
+    if component == VHOST_LIMITS:
+        await api.run("set_vhost_limits", name=vhost, limits=value)
+    else:
+        name = request.path_param("name")
+        author = link_author(request.user)
+        await api.run(
+            "set_parameter", vhost=vhost, component=component, name=name, value=value, author=author
+        )
+    return _created_or_no_content(is_new)
+
+
+async def delete_parameter(api: Api, request: Request) -> Response:
+    """Remove a parameter."""
+    vhost, component = request.path_param("vhost"), request.path_param("component")
+    if component == VHOST_LIMITS:
+        await api.run("clear_vhost_limits", name=vhost)
+    else:
+        name = request.path_param("name")
+        await api.run("clear_parameter", vhost=vhost, component=component, name=name)
+    return no_content()
+
+
+async def global_parameters(api: Api, request: Request) -> Response:
+    """List all global parameters."""
+    return Response(
+        await render_list(api.pacer, await api.rows("list_global_parameters", columns=[]), request)
+    )
+
+
+async def global_parameter(api: Api, request: Request) -> Response:
+    """Return one global parameter."""
+    rows = await api.rows("list_global_parameters", columns=[], name=request.path_param("name"))
+    return _first_or_404(rows, request)
+
+
+async def put_global_parameter(api: Api, request: Request) -> Response:
+    """Create or replace a global parameter."""
+    name = request.path_param("name")
+    is_new = name not in api.broker.global_parameters
+    await api.run("set_global_parameter", name=name, value=_required_value(request.document()))
+    return _created_or_no_content(is_new)
+
+
+async def delete_global_parameter(api: Api, request: Request) -> Response:
+    """Remove a global parameter."""
+    await api.run("clear_global_parameter", name=request.path_param("name"))
+    return no_content()
+
+
+# Limits.
+
+
+async def vhost_limits(api: Api, request: Request) -> Response:
+    """List the limits of all virtual hosts, or of one."""
+    rows = await api.iter_visible_rows("list_vhost_limits", request, columns=[])
+    found: list[Item] = [{"vhost": row["vhost"], "value": row["limits"]} for row in rows]
+    return Response(await render_list(api.pacer, found, request))
+
+
+async def _limits_of_vhost(api: Api, vhost: str) -> Item:
+    for row in await api.rows("list_vhost_limits", columns=[], vhost=vhost):
+        limits = row["limits"]
+        assert isinstance(limits, dict), limits
+        return dict(limits)
+    return {}
+
+
+async def put_vhost_limit(api: Api, request: Request) -> Response:
+    """Set one limit of a virtual host."""
+    vhost = request.path_param("vhost")
+    limits = await _limits_of_vhost(api, vhost)
+    limits[request.path_param("name")] = request.document().number("value", -1)
+    await api.run("set_vhost_limits", name=vhost, limits=limits)
+    return no_content()
+
+
+async def delete_vhost_limit(api: Api, request: Request) -> Response:
+    """Remove one limit of a virtual host."""
+    vhost = request.path_param("vhost")
+    limits = await _limits_of_vhost(api, vhost)
+    limits.pop(request.path_param("name"), None)
+    await api.run("set_vhost_limits", name=vhost, limits=limits)
+    return no_content()
+
+
+async def user_limits(api: Api, request: Request) -> Response:
+    """List the limits of all users, or of one."""
+    rows = await api.rows("list_user_limits", user=request.path_param("user"))
+    found: list[Item] = [
+        {"user": row["user"], "value": row["limits"]} for row in rows if row["limits"]
+    ]
+    return Response(await render_list(api.pacer, found, request))
+
+
+async def put_user_limit(api: Api, request: Request) -> Response:
+    """Set one limit of a user."""
+    limits = {request.path_param("name"): request.document().number("value", -1)}
+    await api.run("set_user_limits", name=request.path_param("user"), limits=limits)
+    return no_content()
+
+
+async def delete_user_limit(api: Api, request: Request) -> Response:
+    """Remove one limit of a user."""
+    await api.run(
+        "clear_user_limits", name=request.path_param("user"), limit=request.path_param("name")
+    )
+    return no_content()

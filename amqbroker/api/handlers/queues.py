@@ -1,0 +1,212 @@
+"""Handlers for listing, inspecting and changing queues.
+
+Sources: RabbitMQ's `rabbit_mgmt_wm_queues` and `_queue`, and the management plugin's API reference.
+"""
+
+from __future__ import annotations
+
+from operator import itemgetter
+from typing import Final
+
+from amqbroker.api.api import Api
+from amqbroker.api.auth import access
+from amqbroker.api.handlers.topology import consumer_details
+from amqbroker.api.http import Item, Request, Response, bad_request, created, no_content, not_found
+from amqbroker.api.listings.columns import select_columns
+from amqbroker.api.listings.lists import (
+    is_paged,
+    render_list,
+)
+from amqbroker.api.listings.queue_documents import all_queues, format_queue
+from amqbroker.api.listings.queue_pages import FILTERS, apply_filters, select_page
+from amqbroker.api.listings.samples import add_samples, rate_details, requested_range
+from amqbroker.management.columns import ApiVisibility
+from amqbroker.management.listings.down_queues import DOWN
+from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
+from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
+from amqbroker.sessions.access.permissions import locked_error
+
+BASIC_FIELDS: Final = tuple(
+    each.name for each in QUEUE_COLUMNS if each.in_api is ApiVisibility.ALWAYS
+)
+QUEUE_FIELDS: Final = tuple(
+    each.name for each in QUEUE_COLUMNS if each.in_api is not ApiVisibility.NEVER
+)
+# The query parameters that select or order queues or their fields.
+LIST_PARAMETERS: Final = ("page", "page_size", "sort", "sort_reverse", "columns", *FILTERS)
+# The default `count` when listing unacknowledged messages or blocked message groups.
+DEFAULT_COUNT: Final = 100
+COUNT_MAX: Final = 1000
+# Maps values of `?sort=` to the column to sort by. With these values, a page can be selected
+# without fetching every queue's statistics.
+SORT_COLUMNS: Final = {
+    "": "vhost",
+    **{each.sort_key: each.name for each in QUEUE_COLUMNS if each.sort_key},
+}
+
+
+async def queues(api: Api, request: Request) -> Response:
+    """List all queues, or those of one virtual host."""
+    columns = BASIC_FIELDS if request.flag("disable_stats") else QUEUE_FIELDS
+    sort_column = SORT_COLUMNS.get(request.query.get("sort", ""))
+    if sort_column is not None and is_paged(request):
+        return Response(await _page_of_queues(api, request, columns, sort_column))
+    if not any(request.query.get(name) for name in LIST_PARAMETERS):
+        return Response(await all_queues(api, request, columns))
+    rows = await api.iter_visible_rows("list_queues", request, columns=list(columns))
+    items = (row and format_queue(row) for row in apply_filters(rows, request))
+    return Response(await render_list(api.pacer, items, request, itemgetter("vhost", "name")))
+
+
+async def _page_of_queues(
+    api: Api, request: Request, columns: tuple[str, ...], sort_column: str
+) -> Item:
+    """Return one page of queues. The full statistics are fetched just for the queues on it."""
+    page = await select_page(api, request, sort_column)
+    keys, known = page["items"], {}
+    intervals, step = requested_range(request, "lengths")
+    at_ms = int(api.broker.turn.sample_number) * SAMPLE_INTERVAL_S * 1000
+    all_columns = [*columns, *(["ready_samples"] if intervals else [])]
+    for vhost in dict.fromkeys(vhost for vhost, _ in keys):
+        names = [name for key_vhost, name in keys if key_vhost == vhost]
+        for row in await api.rows("list_queues", columns=all_columns, vhost=vhost, names=names):
+            samples = row.pop("ready_samples", None)
+            if samples and row["state"] != DOWN:
+                row["messages_ready_details"] = rate_details(samples, at_ms, intervals, step)
+            known[vhost, row["name"]] = format_queue(row)
+    # A queue may have been deleted between the two listings.
+    items = [select_columns(known[key], request) for key in keys if key in known]
+    return {**page, "items": items, "item_count": len(items)}
+
+
+async def queue(api: Api, request: Request) -> Response:
+    """Return one queue with its consumers."""
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    rows = await api.rows("list_queues", columns=list(QUEUE_FIELDS), vhost=vhost, name=name)
+    if not rows:
+        raise not_found()
+    found = format_queue(rows[0])
+    found["consumer_details"] = await api.pacer.collect(
+        each if each["queue"]["name"] == name else None
+        for each in await consumer_details(api, request)
+    )
+    found["incoming"] = found["deliveries"] = []
+    if found["state"] != DOWN:
+        await add_samples(api, request, found, vhost, name)
+    return Response(select_columns(found, request))
+
+
+async def list_unacknowledged_messages(api: Api, request: Request) -> Response:
+    """List a queue's unacknowledged messages, oldest first."""
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    count = request.number("count", DEFAULT_COUNT, COUNT_MAX)
+    return Response(await api.rows("list_unacknowledged", vhost=vhost, name=name, count=count))
+
+
+async def blocked_groups(api: Api, request: Request) -> Response:
+    """List the message groups that have blocked messages in a queue, largest first.
+
+    This requires read permission on the queue, because the group keys come from the messages.
+    """
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    count = request.number("count", DEFAULT_COUNT, COUNT_MAX)
+    return Response(await api.rows("list_blocked_groups", vhost=vhost, name=name, count=count))
+
+
+async def declare_queue(api: Api, request: Request) -> Response:
+    """Declare a queue. Respond with 201, or 204 if an equivalent queue exists."""
+    fields = request.document()
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    is_new = name not in api.broker.vhosts[vhost].queues
+    arguments = fields.table("arguments")
+    await api.run(
+        "declare_queue",
+        vhost=vhost,
+        name=name,
+        durable=fields.flag("durable"),
+        auto_delete=fields.flag("auto_delete"),
+        arguments=arguments,
+        user=request.user.qualified_name(),
+        node=fields.text("node"),
+    )
+    return created() if is_new else no_content()
+
+
+def check_not_exclusive(api: Api, vhost: str, name: str) -> None:
+    """Raise 400 if the queue is exclusive: only the connection that declared it may use it."""
+    queue = api.broker.vhosts[vhost].queues.get(name)
+    if queue is not None and queue.owner != 0:
+        raise bad_request(locked_error(name, vhost).explanation)
+
+
+async def delete_queue(api: Api, request: Request) -> Response:
+    """Delete a queue, honouring the `if-empty` and `if-unused` query parameters."""
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "configure", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
+    result = await api.run(
+        "delete_queue",
+        vhost=vhost,
+        name=name,
+        if_empty=request.flag("if-empty"),
+        if_unused=request.flag("if-unused"),
+    )
+    return _dropped_response(result, request)
+
+
+async def purge(api: Api, request: Request) -> Response:
+    """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
+    return _dropped_response(await api.run("purge_queue", vhost=vhost, name=name), request)
+
+
+def _dropped_response(result: Item, request: Request) -> Response:
+    """Return the response to a purge or a queue deletion.
+
+    The default is 204, as in RabbitMQ. With `report=true`, the body gives the number of dropped
+    messages.
+    """
+    return Response(result) if request.flag("report") else no_content()
+
+
+async def retry_now(api: Api, request: Request) -> Response:
+    """Make a queue's delayed messages ready now, and report how many there were."""
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "read", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
+    return Response(await api.run("retry_now", vhost=vhost, name=name))
+
+
+async def change_queue(api: Api, request: Request) -> Response:
+    """Update a queue's arguments from the body. A null value removes the argument."""
+    return await _run_configure_command(
+        api,
+        request,
+        "change_queue",
+        arguments=request.document().data,
+        user=request.user.qualified_name(),
+    )
+
+
+async def pause(api: Api, request: Request) -> Response:
+    """Pause delivery from a queue."""
+    return await _run_configure_command(api, request, "pause_queue")
+
+
+async def resume(api: Api, request: Request) -> Response:
+    """Resume delivery from a paused queue."""
+    return await _run_configure_command(api, request, "resume_queue")
+
+
+async def _run_configure_command(
+    api: Api, request: Request, command: str, **arguments: object
+) -> Response:
+    vhost, name = request.path_param("vhost"), request.path_param("name")
+    access.check_permission(request.user, "configure", "queue", name, vhost)
+    check_not_exclusive(api, vhost, name)
+    await api.run(command, vhost=vhost, name=name, **arguments)
+    return no_content()

@@ -1,0 +1,89 @@
+"""The log lines that explain why dead letters wait or skip a target. Each is logged once,
+and at a bounded rate.
+
+The counts of dropped dead letters are logged by queues/statistics/drops.py.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.core.names import queue_resource
+from amqbroker.queues.rules.effective import DROP_HEAD
+from amqbroker.queues.statistics.drops import LineBudget
+from amqbroker.runtime import log
+
+if TYPE_CHECKING:
+    from amqbroker.queues.dead_letters.headers import DeadLetter
+    from amqbroker.queues.queue import Queue
+
+# The maximum number of warnings that are remembered to avoid repeating them.
+WARNINGS_MAX: Final = 1_000
+
+
+@final
+class DeadLetterWarnings:
+    """The warnings that one node has logged about dead letters."""
+
+    def __init__(self) -> None:
+        self._logged: dict[str, bool] = {}
+        self._budget = LineBudget()
+
+    def target_refuses(self, queue: Queue, target: Queue) -> None:
+        """Warn that a queue's dead letters wait for a target."""
+        if self._is_due(queue, str(target.id)):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are held, because {_resource(target)} is full "
+                "or cannot be reached. Consume from that queue, raise its limit, or start the "
+                "nodes of its replicas",
+            )
+
+    def no_route(self, queue: Queue, keys: list[str]) -> None:
+        """Warn that a queue's dead letters wait for a route."""
+        if self._is_due(queue, "unroutable"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are held, because exchange "
+                f"'{queue.rules.dead_letter_exchange}' routes them to no queue (routing key: "
+                f"'{', '.join(keys)}'). Declare and bind their target, or purge the queue",
+            )
+
+    def overflow_lost(self, queue: Queue) -> None:
+        """Warn if a queue that asks for `at-least-once` has lost a message to its length limit."""
+        rules = queue.rules
+        is_surprising = rules.keeps_dead_letters and rules.overflow == DROP_HEAD
+        if is_surprising and self._is_due(queue, "overflow"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are dropped despite at-least-once, because "
+                "messages over a length limit cannot wait for their target. Set overflow to "
+                "reject-publish",
+            )
+
+    def cycle(self, queue: Queue, letter: DeadLetter, target: Queue) -> None:
+        """Warn that a target gets no copy of a dead letter that has died there before."""
+        path = ", ".join([target.name, *letter.deaths.queues()])
+        if self._is_due(queue, f"cycle {path}"):
+            queue.turn.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are not sent to queue '{target.name}', "
+                f"because they would form a cycle and no consumer rejected them (most recent "
+                f"first: {path}). Change the dead-letter exchange of one of these queues. If "
+                "clients republish messages with their x-death header, set "
+                "dead_letters.published_history to ignored",
+            )
+
+    def _is_due(self, queue: Queue, subject: str) -> bool:
+        key = f"{queue.id} {subject}"
+        if key in self._logged or not self._budget.try_spend(queue.turn.now):
+            return False
+        if len(self._logged) >= WARNINGS_MAX:
+            self._logged = {}
+        self._logged[key] = True
+        return True
+
+
+def _resource(queue: Queue) -> str:
+    assert queue.vhost is not None, queue.name
+    return queue_resource(queue.name, queue.vhost.name)

@@ -1,0 +1,85 @@
+"""A runtime parameter of a virtual host, and its encoding in the journal."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, encode, parameter_key
+from amqbroker.exchanges.base import Table
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.core.vhost import VirtualHost
+
+# The first release that runs the links that parameters describe.
+LINKS_RELEASE: Final = 4
+
+
+@final
+class Parameter:
+    """A parameter of a virtual host: a shovel, a federation upstream or a set of upstreams.
+
+    `text` is the value as JSON. `author` is the qualified name of the user whose rights limit the
+    parameter's links, or "" if an administrator set it.
+
+    A parameter that `is_legacy` was stored by a release without links, or while such a release was
+    in the cluster. It is paused and may be invalid. It probably came with imported definitions, and
+    starting it after an upgrade would take messages from the broker that they came from.
+
+    `token` is random, and distinguishes the parameter from one with the same name in another
+    cluster or at another time. `progress` is written by its link (transfer/relay/progress.py). Both
+    outlast changes of the value, and are not exported.
+    """
+
+    def __init__(
+        self, text: str, author: str = "", is_paused: bool = False, is_legacy: bool = False
+    ) -> None:
+        self.text = text
+        self.author = author
+        self.is_paused = is_paused or is_legacy
+        self.is_legacy = is_legacy
+        self.token = ""
+        self.progress: Table = {}
+        # What the link engine has derived from the value, which is expensive to parse.
+        self.parsed: object = None
+
+    def differs_only_in_progress(self, other: Parameter) -> bool:
+        """Return whether both parameters define the same links."""
+        return (self.text, self.author, self.token) == (other.text, other.author, other.token) and (
+            self.is_paused == other.is_paused and self.is_legacy == other.is_legacy
+        )
+
+    def encode(self) -> bytes:
+        """Return the parameter's value in the journal."""
+        table: Table = {"json": self.text}
+        if not self.is_legacy:
+            table["user"] = self.author
+            table["paused"] = self.is_paused
+            table["token"] = self.token
+            table["progress"] = self.progress
+            table[REQUIRED_RELEASE_FIELD] = LINKS_RELEASE
+        return encode(table)
+
+
+def read_parameter(table: Table) -> Parameter:
+    """Decode a parameter from its value in the journal."""
+    parameter = Parameter(
+        str(table["json"]),
+        str(table.get("user", "")),
+        table.get("paused") is True,
+        REQUIRED_RELEASE_FIELD not in table,
+    )
+    parameter.token = str(table.get("token", ""))
+    progress = table.get("progress")
+    if isinstance(progress, dict):
+        parameter.progress = progress
+    return parameter
+
+
+def remove_parameter(broker: Broker, vhost: VirtualHost, component: str, name: str) -> int:
+    """Remove an existing parameter, and return the journal position to wait for."""
+    del vhost.parameters[(component, name)]
+    broker.link_definitions_version += 1
+    event: Table = {"component": component, "name": name, "vhost": vhost.name}
+    broker.events.emit("parameter.cleared", event)
+    return broker.journal.undefine(parameter_key(vhost.name, component, name))

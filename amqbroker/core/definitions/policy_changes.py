@@ -1,0 +1,142 @@
+"""Updates the affected queues and exchanges when a policy is set or cleared.
+
+A new policy is matched once against each name. The other policies are matched only against the
+queues to which the replaced or removed policy applied. Setting fifty policies over ten thousand
+queues thus costs half a million pattern searches instead of twelve million.
+
+Source: RabbitMQ's `rabbit_policy:update_matched_objects`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.settings_changes import record_priorities
+from amqbroker.exchanges.base import Table
+from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.rules.policies import Policies, Policy
+from amqbroker.runtime.scheduler import Work
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.core.vhost import VirtualHost
+    from amqbroker.queues.queue import Queue
+
+
+# The maximum number of queues that a policy change is applied to in one turn.
+QUEUES_PER_TURN: Final = 256
+
+
+def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: bool) -> i64:
+    """Create or replace a policy, and return the journal position to wait for."""
+    replaced = _policies(vhost, operator).put(policy)
+    PolicyChange(broker, vhost, policy, replaced, operator).begin()
+    vhost.update_alternate_exchanges()
+    broker.link_definitions_version += 1
+    fields: Table = {
+        "name": policy.name,
+        "vhost": vhost.name,
+        "pattern": policy.pattern,
+        "apply-to": policy.apply_to,
+        "priority": int(policy.priority),
+        "definition": dict(policy.definition),
+    }
+    broker.events.emit("operator_policy.set" if operator else "policy.set", fields)
+    return broker.journal.define(
+        encoding.policy_key(vhost.name, policy.name, operator), encoding.policy_value(policy)
+    )
+
+
+def clear_policy(broker: Broker, vhost: VirtualHost, name: str, operator: bool) -> i64:
+    """Remove an existing policy, and return the journal position to wait for."""
+    removed = _policies(vhost, operator).remove(name)
+    assert removed is not None, name
+    PolicyChange(broker, vhost, None, removed, operator).begin()
+    vhost.update_alternate_exchanges()
+    broker.link_definitions_version += 1
+    event = "operator_policy.cleared" if operator else "policy.cleared"
+    broker.events.emit(event, {"name": name, "vhost": vhost.name})
+    return broker.journal.undefine(encoding.policy_key(vhost.name, name, operator))
+
+
+def apply_all_policies(broker: Broker, vhost: VirtualHost) -> None:
+    """Apply the policies loaded at startup to all queues and exchanges of a virtual host."""
+    for queue in vhost.queues.values():
+        broker.change_rules(vhost, queue, vhost.rules_for(queue))
+    vhost.update_alternate_exchanges()
+
+
+@final
+class PolicyChange(Work):
+    """A job that updates the queues of a virtual host after a policy is set or cleared.
+
+    With many queues, the job takes several turns. Jobs run one at a time, in order.
+    """
+
+    def __init__(
+        self,
+        broker: Broker,
+        vhost: VirtualHost,
+        policy: Policy | None,
+        removed: Policy | None,
+        operator: bool,
+    ) -> None:
+        self._broker = broker
+        self._vhost = vhost
+        self._policy = policy
+        self._old_policy = removed
+        self._is_operator_policy = operator
+        self._queues = list(vhost.queues.values())
+        self._next_queue_index = 0
+
+    def begin(self) -> None:
+        """Start this job now, or queue it behind the policy changes that are still in progress."""
+        changes = self._vhost.policy_changes
+        changes.append(self)
+        if len(changes) == 1:
+            self.resume()
+
+    def resume(self) -> None:
+        """Update the next batch of queues."""
+        end = min(self._next_queue_index + QUEUES_PER_TURN, len(self._queues))
+        for queue in self._queues[self._next_queue_index : end]:
+            if not queue.deleted:
+                self._update_queue(queue)
+        self._broker.turn.add_work(end - self._next_queue_index)
+        self._next_queue_index = end
+        changes = self._vhost.policy_changes
+        if end == len(self._queues):
+            del changes[0]
+        if changes:
+            self._broker.deferred_jobs.append(changes[0])
+
+    def _update_queue(self, queue: Queue) -> None:
+        policy = self._policy
+        rules = queue.rules
+        current = rules.operator_policy if self._is_operator_policy else rules.policy
+        if current is not None and current is self._old_policy:
+            effective = _policies(self._vhost, self._is_operator_policy).for_queue(
+                queue.name, queue.type
+            )
+        elif (
+            policy is not None
+            and (current is None or policy.precedes(current))
+            and policy.matches_queue(queue.name, queue.type)
+        ):
+            effective = policy
+        else:
+            return
+        if self._is_operator_policy:
+            changed = Rules(queue.arguments, rules.policy, effective)
+        else:
+            changed = Rules(queue.arguments, effective, rules.operator_policy)
+        self._broker.change_rules(self._vhost, queue, changed)
+        if changed.has_strict_priorities != rules.has_strict_priorities:
+            record_priorities(self._broker, queue)
+
+
+def _policies(vhost: VirtualHost, operator: bool) -> Policies:
+    return vhost.operator_policies if operator else vhost.policies

@@ -1,0 +1,181 @@
+"""Frees old journal files by rewriting their live entries or moving them to segments.
+
+The journal only counts the live entries of a file. To find them, a search visits every queue and
+every holder of messages, which takes several turns on a large node. An entry that moves from one
+owner to another meanwhile may be missed. That is safe, because its file then stays on disk, and the
+search is repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.message import WRITTEN, Entry
+from amqbroker.queues.paging.memory import SEGMENT_MESSAGES_MIN, SPILL_WRITES_MAX
+from amqbroker.queues.replication.replica import Replica, sole_owner
+from amqbroker.runtime.scheduler import Work
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.queues.line import Line
+
+# The number of entries that a search visits in one turn.
+VISITS_PER_TURN: Final = 65_536
+# Visiting a queue or a holder costs as much as visiting this many entries.
+OWNER_VISITS: Final = 16
+# A file that has outlasted this many searches gets one that takes a single turn, and so misses
+# nothing.
+PACED_SEARCHES_MAX: Final = 3
+UNLIMITED_VISITS: Final = 1 << 60
+
+
+@final
+class Compaction:
+    """Runs one search at a time, and passes its result to the journal."""
+
+    def __init__(self, broker: Broker) -> None:
+        self._broker = broker
+        self.visits_per_turn = VISITS_PER_TURN
+        self.search: EntrySearch | None = None
+        # The oldest file at the last search of excess files, and how often it has been searched.
+        self._oldest_file = 0
+        self._search_count = 0
+
+    def prepare_batch(self) -> None:
+        """Start a search if a file needs compaction, and schedule the rewrites once it has ended.
+
+        The journal must be idle.
+        """
+        if self.search is None:
+            self._start_search()
+        search, journal = self.search, self._broker.journal
+        if search is None or not search.is_finished:
+            return
+        self.search = None
+        policy = journal.compaction_policy
+        if not search.is_sparse and search.turn_count > 1:
+            policy.reconsider_excess_files()
+        if not search.is_sparse or search.found_bytes <= policy.sparse_bytes(
+            journal.file_bytes_max
+        ):
+            journal.rewrite(list(search.found))
+
+    def _start_search(self) -> None:
+        broker, visits = self._broker, self.visits_per_turn
+        last = broker.journal.excess_file(broker.memory_bytes)
+        is_sparse = last == 0
+        if is_sparse:
+            last = broker.journal.sparse_file()
+        else:
+            oldest = min(broker.journal.files_by_number)
+            self._search_count = self._search_count + 1 if oldest == self._oldest_file else 1
+            self._oldest_file = oldest
+            if self._search_count > PACED_SEARCHES_MAX:
+                visits = UNLIMITED_VISITS
+        if last != 0:
+            self.search = EntrySearch(broker, last, visits, is_sparse=is_sparse)
+            self.search.resume()
+
+    def release(self) -> None:
+        """Drop all references to entries, because the node will not run again."""
+        if self.search is not None:
+            self.search.finish()
+            self.search.found = {}
+
+
+@final
+class EntrySearch(Work):
+    """Collects the in-memory entries that are stored in the journal files up to `last_file`.
+
+    Long queues and streams are moved to segments, so that they need not be rewritten again.
+    """
+
+    def __init__(
+        self, broker: Broker, last_file: int, visits_per_turn: int, *, is_sparse: bool
+    ) -> None:
+        self._broker = broker
+        self._last_file = last_file
+        self._visits_per_turn = visits_per_turn
+        # Whether the file is compacted early, which is worthwhile only if little must be rewritten.
+        self.is_sparse = is_sparse
+        self.is_finished = False
+        self.turn_count = 0
+        # Some of these entries may have been settled or paged out since. The journal skips those.
+        self.found: dict[Entry, None] = {}
+        self.found_bytes = 0
+        self._stream_writes = 0
+        self._steps: Iterator[int] = self._visit_all()
+
+    def resume(self) -> None:
+        """Perform one turn's share of the visits."""
+        self.turn_count += 1
+        self._stream_writes = 0
+        visits = 0
+        while visits < self._visits_per_turn:
+            count = next(self._steps, None)
+            if count is None:
+                self.finish()
+                return
+            visits += count
+        self._broker.deferred_jobs.append(self)
+
+    def finish(self) -> None:
+        """End the search."""
+        self.is_finished = True
+        self._steps = iter(())
+
+    def _visit_all(self) -> Iterator[int]:
+        """Visit all owners of entries, and yield the number of visits after each step."""
+        broker = self._broker
+        for queue in broker.all_queues():
+            visits = OWNER_VISITS
+            for line in queue.lines():
+                visits += self._visit_line(line)
+            if queue.deduplication is not None:
+                visits += self._collect(queue.deduplication.entries())
+            yield visits
+            if queue.dead_letters is not None and queue.dead_letters.loader is not None:
+                for letters in queue.dead_letters.loader.slices():
+                    yield self._collect(letters)
+        yield self._collect(broker.dead_letters.entries())
+        for holder in broker.holders():
+            yield OWNER_VISITS
+            for entries in holder.held_slices():
+                yield self._collect(entries)
+
+    def _visit_line(self, line: Line) -> int:
+        log = line.log
+        if log is None or not log.live or min(log.live) > self._last_file:
+            return 0
+        if line.queue.type.retains_messages:
+            self._page_out_stream(line)
+        is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
+        if is_long and (len(log.live) == 1 or not self.is_sparse):
+            line.memory.spill(line, 0)
+            if self.is_sparse:
+                return 0
+        visits = OWNER_VISITS + self._collect(line.ready.entries())
+        if isinstance(log.observer, Replica):
+            # On a mirror, these entries are in neither the ready list nor any channel.
+            visits += self._collect(list(log.observer.entries.values()))
+        return visits
+
+    def _page_out_stream(self, line: Line) -> None:
+        """Move a long stream's messages to segments, because they are unlikely to leave soon."""
+        broker, replica = self._broker, sole_owner(line)
+        if broker.journal.broken or broker.alarms.is_disk_low_or_full():
+            return
+        is_long = replica is not None and len(replica.entries) >= SEGMENT_MESSAGES_MIN
+        if replica is not None and is_long and self._stream_writes < SPILL_WRITES_MAX:
+            replica.move_to_segments(0)
+            self._stream_writes += 1
+
+    def _collect(self, entries: Sequence[Entry]) -> int:
+        """Keep those entries that are in the files. Return the number of entries visited."""
+        found = self.found
+        for entry in entries:
+            if entry.state == WRITTEN and 0 < entry.file <= self._last_file and entry not in found:
+                found[entry] = None
+                self.found_bytes += entry.message.cost
+        return len(entries)

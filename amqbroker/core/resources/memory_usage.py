@@ -1,0 +1,149 @@
+"""Estimates the broker's memory usage by category.
+
+Messages are tracked exactly as they are added and removed (queues/paging/memory.py). Everything
+else is estimated on demand, as the number of objects times the size of one. The sizes were measured
+with benchmarks/memory.py on CPython 3.11 with compiled modules, and include the overhead of asyncio
+and uvloop.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.core.names import queue_resource
+from amqbroker.message import ENTRY_OVERHEAD_BYTES
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.queues.deduplication.cache import DeduplicationCache
+
+CONNECTION_BYTES: Final = 4_500
+# The memory that OpenSSL uses for one TLS connection.
+TLS_BYTES: Final = 24_000
+CHANNEL_BYTES: Final = 600
+CONSUMER_BYTES: Final = 600
+BINDING_BYTES: Final = 900
+ROUTE_BYTES: Final = 400
+# The memory that a channel uses to track one unacknowledged delivery, excluding the message.
+UNACKED_BYTES: Final = 10
+CONNECTIONS_PER_STEP: Final = 512
+
+
+@final
+class MemoryUsage:
+    """Memory usage in bytes, by category. `base` is the process's own overhead at startup."""
+
+    def __init__(self, base: i64) -> None:
+        self.base: i64 = base
+        self.messages: i64 = 0
+        self.unacked: i64 = 0
+        # The memory used by the deduplication ids of all queues.
+        self.deduplication_ids: i64 = 0
+        # The queue whose deduplication ids use the most memory.
+        self.top_deduplication_queue = ""
+        self._top_id_bytes: i64 = 0
+        self.queues: i64 = 0
+        self.bindings: i64 = 0
+        self.routes: i64 = 0
+        self.connections: i64 = 0
+        self.channels: i64 = 0
+        self.consumers: i64 = 0
+        # Buffered data: unsent output, incomplete frames, deferred commands and pending disk
+        # writes.
+        self.buffers: i64 = 0
+        # Freed memory that allocators probably retain for reuse.
+        self.retained_by_allocator: i64 = 0
+
+    def add_connection(self, tls: bool, buffered: i64) -> None:
+        """Add the memory of one connection, which has `buffered` bytes in its buffers."""
+        self.connections += CONNECTION_BYTES + TLS_BYTES if tls else CONNECTION_BYTES
+        self.buffers += buffered
+
+    def add_channel(self, consumers: i64, unacked: i64) -> None:
+        """Add the memory of one channel, its consumers and its unacknowledged deliveries."""
+        self.channels += CHANNEL_BYTES
+        self.consumers += consumers * CONSUMER_BYTES
+        self.unacked += unacked * UNACKED_BYTES
+
+    def add_deduplication_ids(self, cache: DeduplicationCache, queue: str, vhost: str) -> None:
+        """Add the memory of one queue's deduplication ids.
+
+        The id records were already counted as messages, so their size is subtracted from
+        `messages`.
+        """
+        size = cache.log_bytes + cache.lookup_table_bytes()
+        self.messages -= cache.log_bytes
+        self.deduplication_ids += size
+        if size > self._top_id_bytes:
+            self._top_id_bytes = size
+            self.top_deduplication_queue = queue_resource(queue, vhost)
+
+    def by_category(self) -> dict[str, int]:
+        """Return the usage by category name."""
+        return {
+            "base": self.base,
+            "messages": self.messages,
+            "unacked": self.unacked,
+            "deduplication_ids": self.deduplication_ids,
+            "queues": self.queues,
+            "bindings": self.bindings,
+            "routes": self.routes,
+            "connections": self.connections,
+            "channels": self.channels,
+            "consumers": self.consumers,
+            "buffers": self.buffers,
+            "unused": self.retained_by_allocator,
+        }
+
+    def total(self) -> int:
+        return sum(self.by_category().values())
+
+    def used_bytes(self) -> int:
+        """Return the total usage, excluding freed memory that the allocator retains."""
+        return self.total() - int(self.retained_by_allocator)
+
+
+@final
+class UsageMeasurement:
+    """One estimate of the memory usage, in steps, because each connection takes up to 2 µs."""
+
+    def __init__(self, broker: Broker, base: i64) -> None:
+        self.usage = MemoryUsage(base)
+        self._broker = broker
+        self._clients = list(broker.clients.values())
+
+    def step(self) -> bool:
+        """Add more connections to `usage`. Return False once it is complete."""
+        for _ in range(min(len(self._clients), CONNECTIONS_PER_STEP)):
+            self._clients.pop().add_memory_usage(self.usage)
+        if self._clients:
+            return True
+        _add_shared_usage(self._broker, self.usage)
+        return False
+
+
+def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
+    """Estimate the memory usage at once."""
+    measurement = UsageMeasurement(broker, base)
+    while measurement.step():
+        pass
+    return measurement.usage
+
+
+def _add_shared_usage(broker: Broker, usage: MemoryUsage) -> None:
+    usage.messages = broker.memory.bytes
+    usage.unacked += broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
+    usage.buffers += broker.journal.encoded_bytes()
+    usage.queues = broker.turn.census.queue_bytes
+    for queue in broker.turn.census.deduplicating:
+        if queue.deduplication is not None and queue.vhost is not None:
+            usage.add_deduplication_ids(queue.deduplication, queue.name, queue.vhost.name)
+    for vhost in broker.vhosts.values():
+        bindings: i64 = 0
+        for exchange in vhost.exchanges.values():
+            bindings += exchange.binding_count()
+        usage.bindings += bindings * BINDING_BYTES
+        usage.routes += (i64(len(vhost.routes)) + vhost.class_routes.count) * ROUTE_BYTES
+    usage.retained_by_allocator = broker.alarms.retained_bytes(usage.total())

@@ -1,0 +1,74 @@
+"""The kinds of findings, and their severities."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from amqbroker.management.findings.idle_consumers import PAUSED
+
+# A non-empty queue has at most one of the first six kinds.
+UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
+IDLE: Final = "idle"  # The queue is paused, or its consumers have stalled.
+BLOCKED: Final = "blocked"  # A message has been blocked for a minute, or all groups are stalled.
+GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
+SLOW: Final = "slow"  # Messages wait long, although the backlog is not growing.
+THROTTLED: Final = "throttled"  # A rate limit keeps messages waiting, but not for long.
+UNACKNOWLEDGED: Final = "unacknowledged"  # A consumer has held a message for a long time.
+RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
+NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
+HELD_DEAD_LETTERS: Final = "held_dead_letters"  # Dead letters wait for a route or for room.
+UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
+BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
+LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
+LINK_BLOCKED: Final = "link_blocked"  # The destination of a link does not accept messages.
+OVERTAKEN: Final = "overtaken"  # A stream's consumers have missed messages. Only in the metrics.
+# Findings about disks (see disk_health.py). For the first two, `reason` is the node's name.
+DAMAGED_QUEUE: Final = "damaged_queue"  # `count` segments are damaged, and have no other replica.
+AWAITING_REPAIR: Final = "awaiting_repair"  # A replica lacks data that another replica has.
+DISK_DAMAGE: Final = "disk_damage"  # A node has found `count` damaged files since its start.
+MESSAGES_LOST: Final = "messages_lost"  # A node has skipped `count` unreadable messages.
+RECORDS_LOST: Final = "records_lost"  # A node with unreplicated data started on a damaged journal.
+SET_ASIDE: Final = "set_aside"  # A node's directory `reason` holds data that its cluster lacks.
+PLAINTEXT: Final = "plaintext"  # A node is not encrypted, although `reason` suggests it should be.
+CRITICAL_KINDS: Final = (LINK_FAILED, DAMAGED_QUEUE, MESSAGES_LOST, RECORDS_LOST, SET_ASIDE)
+INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
+# The kinds that the web UI of release 0.3 knows. It fails on others, which later ones ignore.
+OLDEST_KINDS: Final = (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS)
+UNKNOWN_KINDS_RELEASE: Final = 4
+
+# The `reason` of an UNCONSUMED finding if having no consumers is normal (queue_purposes.py).
+HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"
+HOLDS_REPLIES_REASON: Final = "the queue holds replies or results"
+DEAD_LETTERS: Final = "dead_letters"
+_VARIANTS_BY_REASON: Final = {
+    PAUSED: "paused",
+    HOLDS_DEAD_LETTERS_REASON: DEAD_LETTERS,
+    HOLDS_REPLIES_REASON: "replies",
+}
+# The `reason` of a BEHIND finding if the mirrors have left because of the node's disk.
+SLOW_DISK_REASON: Final = "the node's disk is slow"
+# The `reason` of a PLAINTEXT finding.
+EMPTY_KEY_SOURCE_REASON: Final = "its key source is empty"
+MIXED_CLUSTER_REASON: Final = "other nodes are encrypted"
+
+CRITICAL: Final = "critical"
+WARNING: Final = "warning"
+INFO: Final = "info"
+SEVERITIES: Final = (CRITICAL, WARNING, INFO)
+
+
+def severity(kind: str, reason: str) -> str:
+    """Return the severity of a finding: one of SEVERITIES."""
+    if kind in INFO_KINDS or reason in (HOLDS_DEAD_LETTERS_REASON, HOLDS_REPLIES_REASON):
+        return INFO
+    return CRITICAL if kind in CRITICAL_KINDS or (kind == IDLE and reason != PAUSED) else WARNING
+
+
+def rank(kind: str, reason: str, count: int) -> tuple[int, int]:
+    """Return a sort key that orders findings by severity, then by descending `count`."""
+    return SEVERITIES.index(severity(kind, reason)), -count
+
+
+def variant_of(kind: str, reason: str) -> str:
+    """Return the name of a finding in the metrics, where each name has a single severity."""
+    return _VARIANTS_BY_REASON.get(reason, kind) if kind in (IDLE, UNCONSUMED) else kind

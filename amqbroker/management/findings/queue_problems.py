@@ -1,0 +1,239 @@
+"""Judges one queue: which problems it has now, and whether time alone can change that.
+
+A backlog is judged by how long its oldest message has waited and by its trend, not by its length.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from amqbroker.core.broker import Broker
+from amqbroker.management.findings import kinds, queue_purposes
+from amqbroker.management.findings.idle_consumers import (
+    PAUSED,
+    idle_reason,
+    rate_limit_reason,
+    stall_reason,
+)
+from amqbroker.management.findings.long_holds import longest_hold
+from amqbroker.management.listings.listing import oldest_ready_s
+from amqbroker.management.listings.statistics import (
+    COUNTER_INDEXES,
+    DELIVERY_COUNTERS,
+    READY_COUNT_INDEX,
+)
+from amqbroker.queues import state_names, states
+from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules.effective import NO_LIMIT
+from amqbroker.queues.streams.stream import Stream
+from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
+from amqbroker.sessions.client import Client
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+
+# The period over which a queue's growth, idleness and blocking are measured.
+WINDOW_S: Final = 60
+# The period that confirms a trend, and shows the pace of slow consumers.
+LONG_WINDOW_S: Final = 600
+DEAD_LETTER_WINDOW_S: Final = 3600
+# The waiting times from which a growing backlog, and any backlog, is reported.
+GROWING_WAIT_MIN_S: Final = 30
+SLOW_WAIT_MIN_S: Final = 300
+# A delivery is reported after the first time if the queue has had no acknowledgement meanwhile,
+# and in any case after the second, which is RabbitMQ's default consumer timeout.
+SILENT_HOLD_MIN_S: Final = 300
+HOLD_MIN_S: Final = 1800
+# A few unread replies or results are normal.
+UNREAD_REPLIES_MIN: Final = 1000
+
+CONSUMPTION_COUNTERS: Final = (*DELIVERY_COUNTERS, "ack")
+
+
+class Problem(NamedTuple):
+    """A problem of one queue. The fields are columns of `list_findings`, from `count` on."""
+
+    kind: str
+    messages: int
+    growth: float = 0.0
+    oldest_message_s: float = 0.0
+    reason: str = ""
+    connection: str = ""
+    client: str = ""
+
+
+def problems_of(broker: Broker, queue: Queue) -> list[Problem]:
+    """Return the problems of a queue that this node leads, apart from those of its replicas."""
+    found: list[Problem | None] = []
+    # A stream keeps its messages on purpose, so they are no backlog.
+    if queue.ready_count() > 0 and not queue.type.retains_messages:
+        found.append(_backlog_problem(queue))
+    if not any(each is not None and each.kind == kinds.IDLE for each in found):
+        found.append(_long_hold(queue))
+    if queue.stream is not None:
+        found.append(_name_problem(queue.stream))
+    if queue.dead_letters is not None:
+        found.append(_held_dead_letters(broker, queue))
+    if count := _recent_dead_letters(queue):
+        found.append(Problem(kinds.RECENT_DEAD_LETTERS, count))
+    return [problem for problem in found if problem is not None]
+
+
+def depends_on_time(queue: Queue, problems: list[Problem]) -> bool:
+    """Return whether the queue's problems can change although the queue is not touched."""
+    if any(each.kind in (kinds.RECENT_DEAD_LETTERS, kinds.NAME_BEYOND_END) for each in problems):
+        return True
+    return queue.ready_count() > 0 and not queue.type.retains_messages and _is_consumed(queue)
+
+
+def _backlog_problem(queue: Queue) -> Problem | None:
+    growth = _change(queue, READY_COUNT_INDEX, WINDOW_S) / WINDOW_S
+    backlog = Problem("", int(queue.ready_count()), growth, oldest_ready_s(queue))
+    consumers = queue.consumers
+    if consumers.is_paused:
+        kind = kinds.IDLE if consumers.all else kinds.UNCONSUMED
+        return backlog._replace(kind=kind, reason=PAUSED)
+    if not _is_consumed(queue):
+        return _unconsumed(queue, backlog._replace(kind=kinds.UNCONSUMED))
+    had_backlog = _value_ago(queue, READY_COUNT_INDEX, WINDOW_S) > 0
+    # A new queue's history is shorter than the window, so it alone does not prove a stall.
+    has_waited = backlog.oldest_message_s >= WINDOW_S - SAMPLE_INTERVAL_S
+    # A queue that waits for its rate limit is neither stalled nor blocked.
+    throttling = rate_limit_reason(queue)
+    if had_backlog and has_waited and consumers.all and not throttling and _is_stalled(queue):
+        reason, connection, client = _first_idle_reason(consumers.all)
+        return backlog._replace(
+            kind=kinds.IDLE, reason=reason, connection=connection, client=client
+        )
+    blocked_s = states.oldest_age_s(queue, state_names.BLOCKED)
+    # At the limit on blocked messages, however, a throttled group holds up all others.
+    stall = stall_reason(queue)
+    if (stall and blocked_s >= SAMPLE_INTERVAL_S) or (blocked_s >= WINDOW_S and not throttling):
+        count = states.count_in(queue, state_names.BLOCKED)
+        return Problem(kinds.BLOCKED, count, growth, blocked_s, stall)
+    is_growing = growth > 0 and _change(queue, READY_COUNT_INDEX, LONG_WINDOW_S) > 0
+    if is_growing and backlog.oldest_message_s >= GROWING_WAIT_MIN_S:
+        return backlog._replace(kind=kinds.GROWING, reason=stall or throttling)
+    # A retry keeps its age. If it is ready for only a moment, the queue is not slow.
+    if had_backlog and backlog.oldest_message_s >= SLOW_WAIT_MIN_S:
+        return backlog._replace(kind=kinds.SLOW, reason=stall or throttling)
+    if throttling and backlog.oldest_message_s >= SAMPLE_INTERVAL_S:
+        return backlog._replace(kind=kinds.THROTTLED, reason=throttling)
+    return None
+
+
+def _is_consumed(queue: Queue) -> bool:
+    """Return whether the queue has consumers, or a client has lately polled it with basic.get."""
+    if queue.consumers.all:
+        return True
+    if queue.traffic.gets == queue.traffic.moved and queue.traffic.gets_no_ack == 0:
+        return False
+    if rate_limit_reason(queue) and _increase(queue, ("get_empty",), WINDOW_S) > 0:
+        return True
+    is_polled = (
+        _increase(queue, ("get",), WINDOW_S) > 0 and _increase(queue, ("ack",), WINDOW_S) > 0
+    )
+    return is_polled or _increase(queue, ("get_no_ack",), WINDOW_S) > 0
+
+
+def _is_stalled(queue: Queue) -> bool:
+    """Return whether consumption has stopped for longer than the consumers' pace explains.
+
+    Consumers that have lately finished less than a message a minute are slow, not stalled.
+    """
+    if _increase(queue, CONSUMPTION_COUNTERS, WINDOW_S) > 0:
+        return False
+    return not 0 < _increase(queue, ("ack",), LONG_WINDOW_S) < LONG_WINDOW_S // WINDOW_S
+
+
+def _unconsumed(queue: Queue, backlog: Problem) -> Problem | None:
+    was_parked = kinds.DEAD_LETTERS in queue.turn.census.watch_lists.variants_of(queue)
+    purpose = queue_purposes.purpose_of(queue, was_parked)
+    if purpose == queue_purposes.WORK:
+        return backlog
+    if purpose == queue_purposes.DEAD_LETTERS:
+        return backlog._replace(reason=kinds.HOLDS_DEAD_LETTERS_REASON)
+    if purpose == queue_purposes.REPLIES and backlog.messages >= UNREAD_REPLIES_MIN:
+        return backlog._replace(reason=kinds.HOLDS_REPLIES_REASON)
+    return None
+
+
+def _first_idle_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
+    """Return (idle reason, connection name, client name) for the first consumer that is idle."""
+    for consumer in consumers:
+        reason = idle_reason(consumer)
+        if reason:
+            if isinstance(consumer, ChannelConsumer):
+                client = consumer.channel.client
+                return reason, client.name, _chosen_name(client)
+            return reason, "", ""
+    return "", "", ""
+
+
+def _long_hold(queue: Queue) -> Problem | None:
+    """Find a consumer that hangs although no ready message waits for it.
+
+    The census recounts a queue for as long as it has unacknowledged messages, so it stays pending.
+    """
+    # With a consumer timeout, the operator has said how long a delivery may take.
+    if queue.unacked_count == 0 or queue.rules.consumer_timeout_ms != NO_LIMIT:
+        return None
+    # A message is at least as old as its delivery.
+    if states.oldest_age_s(queue, state_names.UNACKNOWLEDGED) < SILENT_HOLD_MIN_S:
+        return None
+    is_silent = _increase(queue, ("ack",), SILENT_HOLD_MIN_S) == 0
+    found = longest_hold(queue, SILENT_HOLD_MIN_S if is_silent else HOLD_MIN_S)
+    if found is None:
+        return None
+    held_s, client = found
+    count = int(queue.unacked_messages())
+    return Problem(kinds.UNACKNOWLEDGED, count, 0.0, held_s, "", client.name, _chosen_name(client))
+
+
+def _chosen_name(client: Client) -> str:
+    return "" if client.hello is None else client.hello.connection_name or client.hello.worker_name
+
+
+def _name_problem(stream: Stream) -> Problem | None:
+    found = stream.name_beyond_end()
+    if found is None:
+        return None
+    (name, offset), end = found, int(stream.end_offset())
+    reason = f"the name '{name}' is at offset {offset}, but the stream ends at offset {end}"
+    return Problem(kinds.NAME_BEYOND_END, offset - end, reason=reason)
+
+
+def _held_dead_letters(broker: Broker, queue: Queue) -> Problem | None:
+    exchange, key = queue.rules.dead_letter_exchange, queue.rules.dead_letter_key
+    if broker.dead_letters.unroutable.count_of(queue) == 0:
+        if not queue.rules.keeps_dead_letters or queue.blocked_dead_letters() == 0:
+            return None
+        reason = "their target is full or cannot be reached"
+    elif exchange is None:
+        reason = "the queue no longer has a dead-letter exchange"
+    else:
+        subject = "them" if key is None else f"the key '{key}'"
+        reason = f"exchange '{exchange}' routes {subject} to no queue, or only into a cycle"
+    count = states.count_in(queue, state_names.DEAD_LETTERING)
+    age = states.oldest_age_s(queue, state_names.DEAD_LETTERING)
+    return Problem(kinds.HELD_DEAD_LETTERS, count, 0.0, age, reason)
+
+
+def _recent_dead_letters(queue: Queue) -> int:
+    total = int(queue.traffic.dead_lettered)
+    if total == 0 or queue_purposes.is_for_delays(queue):
+        return 0
+    return total - _value_ago(queue, COUNTER_INDEXES["dead_letter"], DEAD_LETTER_WINDOW_S)
+
+
+def _increase(queue: Queue, counters: tuple[str, ...], seconds: int) -> int:
+    return sum(_change(queue, COUNTER_INDEXES[name], seconds) for name in counters)
+
+
+def _change(queue: Queue, index: int, seconds: int) -> int:
+    return _value_ago(queue, index, 0) - _value_ago(queue, index, seconds)
+
+
+def _value_ago(queue: Queue, index: int, seconds: int) -> int:
+    """Return a value of the sample that was taken `seconds` before the latest one."""
+    number = int(queue.turn.sample_number) - seconds // SAMPLE_INTERVAL_S
+    return int(queue.traffic.history.value_at(number, index))

@@ -1,0 +1,236 @@
+"""Dead letters that still belong to their source queue.
+
+A discarded message passes through up to three stages before it leaves its queue:
+
+1. If it was paged out, it waits for the `DeadLetterLoader` to read it (loader.py).
+2. It is *unrouted* until core/dead_letters/router.py publishes it at the end of a turn.
+3. It is *blocked* while a target queue is full or unreachable.
+
+An `at-least-once` queue also keeps dead letters that have no target
+(core/dead_letters/unroutable.py). They pass through these stages again when they get one.
+
+Too many unrouted or blocked dead letters stop deliveries from the source queue, so that consumers
+that reject everything cannot fill the memory.
+
+Before a handover, the backlog is *drained*, because the next leader would duplicate a dead letter
+in flight. The queue then delivers nothing, so that rejections come to an end. Messages that expire
+or overflow meanwhile stay unrouted, and the next leader discards them again. Refused publishes are
+not replicated, so the old leader routes them at the last moment.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
+from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN, DiscardBatch
+from amqbroker.queues.dead_letters.loader import DeadLetterLoader, any_paged_out
+from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.queue import Queue
+
+
+@final
+class DeadLetterBacklog:
+    """The pending dead letters of one queue. Created when the queue first dead-letters a
+    message.
+    """
+
+    __slots__ = (
+        "blocked_dead_letter_bytes",
+        "blocked_dead_letters",
+        "copies_position",
+        "is_draining",
+        "is_resuming",
+        "loader",
+        "postponed_count",
+        "queue",
+        "restored",
+        "unrouted_bytes",
+        "unrouted_count",
+    )
+
+    def __init__(self, queue: Queue) -> None:
+        self.queue = queue
+        self.loader: DeadLetterLoader | None = None
+        self.unrouted_count: i64 = 0
+        self.unrouted_bytes: i64 = 0
+        self.blocked_dead_letters: i64 = 0
+        self.blocked_dead_letter_bytes: i64 = 0
+        # The journal position at which the targets have stored all copies that were sent.
+        self.copies_position: i64 = 0
+        # The checkpoint that this node found when it began to serve the queue.
+        self.restored: DeadLetterCheckpoint | None = None
+        # Whether some ready messages may be dead letters according to that checkpoint.
+        self.is_resuming = False
+        self.is_draining = False
+        # The number of unrouted dead letters that are left to the next leader.
+        self.postponed_count: i64 = 0
+
+    def add(self, entries: list[QueueEntry], reason: int) -> None:
+        """Dead-letter entries in order."""
+        for entry in entries:
+            entry.line.add_dead_letter(entry)
+            if entry.line.traced is not None:
+                entry.line.traced.dead_lettering(entry, reason)
+        self.queue.turn.dead_letter_counts[reason] += len(entries)
+        self.queue.traffic.dead_lettered += len(entries)
+        self.route(entries, reason)
+
+    def route(self, entries: list[QueueEntry], reason: int) -> None:
+        """Have dead letters routed, for the first time or again. If earlier dead letters are still
+        being read from disk, these wait for them.
+        """
+        if self.loader is None and any_paged_out(entries):
+            self.loader = DeadLetterLoader(self)
+        if self.loader is not None:
+            self.loader.add(entries, reason)
+        else:
+            self.schedule(entries, reason)
+
+    def schedule(self, entries: list[QueueEntry], reason: int) -> None:
+        """Schedule entries whose messages are in memory for routing at the end of the turn."""
+        queue = self.queue
+        batch = DiscardBatch(queue, entries, reason)
+        if self.is_draining and reason in (EXPIRED, MAXLEN):
+            queue.turn.postponed_discards.setdefault(queue.id, []).append(batch)
+            self.postponed_count += len(entries)
+        else:
+            self._submit(batch)
+        self.unrouted_count += len(entries)
+        for entry in entries:
+            self.unrouted_bytes += entry.message.cost
+
+    def _submit(self, batch: DiscardBatch) -> None:
+        turn = self.queue.turn
+        turn.discards.append(batch)
+        turn.discarded_count += len(batch.entries)
+
+    def schedule_postponed(self) -> None:
+        """Schedule the postponed dead letters for routing on this node."""
+        for batch in self.queue.turn.postponed_discards.pop(self.queue.id, []):
+            self._submit(batch)
+        self.postponed_count = 0
+
+    def take_refused(self) -> list[QueueEntry]:
+        """Remove and return the refused publishes among the postponed dead letters."""
+        refused: list[QueueEntry] = []
+        batches = self.queue.turn.postponed_discards.get(self.queue.id, [])
+        for batch in batches:
+            refused.extend([each for each in batch.entries if each.delivery_tag == NEVER_ENQUEUED])
+            batch.entries = [each for each in batch.entries if each.delivery_tag != NEVER_ENQUEUED]
+        batches[:] = [batch for batch in batches if batch.entries]
+        self.postponed_count -= len(refused)
+        return refused
+
+    def stop_draining(self) -> None:
+        """Resume deliveries and routing, because the handover was cancelled."""
+        if self.is_draining:
+            self.is_draining = False
+            self.schedule_postponed()
+            self.queue.wake()
+
+    def allows_direct_delivery(self) -> bool:
+        """Return whether a new message may reach a consumer without a delivery pass."""
+        return self.unrouted_count == 0 and not self.is_draining
+
+    def stops_deliveries(self) -> bool:
+        """Return whether the queue must deliver nothing, because consumers may reject it."""
+        return self.is_draining or self.is_full()
+
+    def is_full(self) -> bool:
+        """Return whether the unrouted dead letters have reached their count or size limit."""
+        turn = self.queue.turn
+        return (
+            self.unrouted_count >= turn.unrouted_max
+            or self.unrouted_bytes >= turn.unrouted_bytes_max
+        )
+
+    def mark_routed(self, entry: QueueEntry) -> None:
+        """Stop counting an entry as unrouted, and resume deliveries if that frees capacity."""
+        was_full = self.is_full()
+        self.unrouted_count -= 1
+        self.unrouted_bytes -= entry.message.cost
+        if was_full and not self.is_full():
+            self.queue.wake()
+
+    def block(self, letter: Message) -> None:
+        """Count a dead letter that its target queue cannot accept yet."""
+        self.blocked_dead_letters += 1
+        self.blocked_dead_letter_bytes += letter.cost
+
+    def unblock(self, letter: Message) -> None:
+        """Stop counting a dead letter as blocked."""
+        self.blocked_dead_letters -= 1
+        self.blocked_dead_letter_bytes -= letter.cost
+
+    def is_blocked_limit_reached(self, count: i64, size: i64) -> bool:
+        """Return whether the blocked dead letters number at least `count` or occupy at least `size`
+        bytes.
+        """
+        return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
+
+    def restore(self, checkpoint: DeadLetterCheckpoint) -> None:
+        """Continue from the checkpoint of an earlier run or leader."""
+        self.restored = checkpoint
+        self.is_resuming = True
+        self.queue.enable_expiry_checks()
+        self.queue.wake()
+
+    def resume(self, count_max: i64) -> i64:
+        """Take the checkpoint's dead letters from the head of the queue, up to `count_max`, and
+        return their number. The pruner records whether a read or another turn is needed.
+        """
+        queue, checkpoint = self.queue, self.restored
+        count: i64 = 0
+        keeps = self._resumes_dead_letters()
+        while checkpoint is not None and keeps:
+            line = queue.first_line()
+            if not checkpoint.may_have_ready_dead_letters(line) or line.is_head_uncommitted():
+                break
+            if not line.is_head_loaded():
+                queue.ensure_pruner().needs_head_read = True
+                break
+            reasons = checkpoint.values_of(DIED, line.ready.head())
+            if not reasons:
+                break
+            if count >= count_max:
+                queue.ensure_pruner().is_overdue = True
+                break
+            self.add([line.ready.take()], reasons[0])
+            count += 1
+        self.is_resuming = False
+        if checkpoint is not None and keeps:
+            for line in queue.lines():
+                self.is_resuming = self.is_resuming or checkpoint.may_have_ready_dead_letters(line)
+        return count
+
+    def will_resume(self, line_id: i64, index: i64) -> bool:
+        """Return whether `resume` takes this message when it reaches the head of the queue."""
+        checkpoint = self.restored
+        if checkpoint is None or not self._resumes_dead_letters():
+            return False
+        return checkpoint.has_died(line_id, index, index)
+
+    def _resumes_dead_letters(self) -> bool:
+        # Dead letters outlive the policy that named their exchange.
+        rules = self.queue.rules
+        return rules.keeps_dead_letters or rules.dead_letter_exchange is None
+
+    def reset(self) -> None:
+        """Discard the accounting of pending dead letters, because the queue's next leader will
+        route them.
+        """
+        if self.loader is not None:
+            self.loader.close()
+        self.restored = None
+        self.is_resuming = False
+        self.is_draining = False
+        self.unrouted_count = 0
+        self.unrouted_bytes = 0
+        self.blocked_dead_letters = 0
+        self.blocked_dead_letter_bytes = 0

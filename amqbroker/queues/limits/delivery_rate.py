@@ -1,0 +1,265 @@
+"""Delivery rate limits: a token bucket for a whole queue, or one for each of its message groups.
+
+A delivery takes a token. A bucket holds up to `burst` tokens, and is refilled at the rate. Buckets
+exist only in the leader's memory. They outlast a handover or a clean restart
+(queues/waiting/saved_state.py), but are full after a failure.
+
+Time is measured in tokens: the *clock* counts the tokens that the rate has produced. A bucket is
+then a single number, the clock reading at which it is full again, and a change of the rate touches
+no bucket. For example, with a burst of 3 and three deliveries at clock 10, the bucket is full at
+13. At 11.5 it lacks 1.5 tokens, so it has one whole token, and the next arrives at 12.
+
+A timer always fires a little late. With a burst of 1, the bucket would be full during that time,
+and the mean rate would stay below the limit. A bucket for which a message has waited therefore
+keeps the tokens of up to LATENESS_MAX_S beyond its burst.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queue_options import per_second
+from amqbroker.runtime.log import WARNING
+from amqbroker.runtime.timers import Timer, TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+
+# The key of the only bucket of a limit for the whole queue. No message group has this key.
+WHOLE_QUEUE: Final = b""
+LATENESS_MAX_S: Final = 0.05
+# At high rates, each wake-up delivers several messages.
+TIMER_DELAY_MIN_S: Final = 0.001
+# The maximum number of groups that one timer wakes.
+WAKE_BATCH_SIZE: Final = 1024
+# The memory of one bucket without its key, and of all buckets of a queue.
+BUCKET_BYTES: Final = 300
+BUCKETS_BYTES_MAX: Final = 32 * 1024 * 1024
+# A limit counts as the cause of a backlog for at least this long after it has held a message back.
+RECENT_S: Final = 1.0
+# The fraction of a token that covers rounding errors.
+ROUNDING: Final = 1e-6
+
+
+@final
+class Rate:
+    """A rate such as `10/s`, and the number of messages that may be delivered at once."""
+
+    __slots__ = ("burst", "per_second", "text")
+
+    def __init__(self, text: str, burst: i64) -> None:
+        self.text = text
+        self.per_second: float = per_second(text)
+        self.burst: i64 = burst
+
+
+def read_rate(text: str, burst: i64) -> Rate | None:
+    """Return the rate for these option values, or None if the text is not a valid rate."""
+    return None if per_second(text) == 0.0 else Rate(text, max(burst, 1))
+
+
+def limit_for(queue: Queue, limit: RateLimit | None, rate: Rate | None) -> RateLimit | None:
+    """Return the limit that enforces `rate`. It keeps the tokens of `limit`."""
+    if limit is not None:
+        if rate is not None:
+            limit.change(rate)
+            return limit
+        limit.stop_waiting()
+    return None if rate is None else RateLimit(queue, rate)
+
+
+@final
+class Bucket:
+    """The tokens of one key. Both numbers are clock readings."""
+
+    __slots__ = ("catches_up_until", "full_at", "is_awaited")
+
+    def __init__(self, full_at: float) -> None:
+        self.full_at = full_at
+        self.is_awaited = False
+        # Until then, the bucket keeps the tokens that arrived while its timer was late.
+        self.catches_up_until = -1.0
+
+
+@final
+class RateLimit(TimerTarget):
+    """The buckets of one rate limit. A key without a bucket has all its tokens."""
+
+    def __init__(self, queue: Queue, rate: Rate) -> None:
+        self._queue = queue
+        self.rate = rate
+        # The clock read `_clock_base` at the monotonic time `_clock_since`.
+        self._clock_base = 0.0
+        self._clock_since = queue.turn.now
+        # The least recently used bucket comes first.
+        self._buckets: OrderedDict[bytes, Bucket] = OrderedDict()
+        self._bytes: i64 = 0
+        # A min-heap with the next token's clock reading and the key of each awaited bucket.
+        self._arrivals: list[tuple[float, bytes]] = []
+        self._timer: Timer | None = None
+        self._holds_back_until = -1.0
+        self._has_warned = False
+
+    def change(self, rate: Rate) -> None:
+        """Refill the buckets at another rate from now on.
+
+        A smaller burst size takes away the tokens that exceed it. A larger one adds the difference.
+        After a change of the size, the caller must try all waiting messages again.
+        """
+        if rate.burst != self.rate.burst:
+            self.stop_waiting()
+            # A smaller bucket with the same tokens is full that much earlier.
+            self._clock_base += float(max(self.rate.burst - rate.burst, 0))
+        if rate.per_second != self.rate.per_second:
+            self._clock_base, self._clock_since = self._clock(), self._queue.turn.now
+            self._holds_back_until = -1.0
+        self.rate = rate
+        self._set_timer()
+
+    def advance_clock(self, seconds: float) -> None:
+        """Add the tokens of this time, because the wall clock has jumped forward."""
+        self._clock_since -= seconds
+        self._wake_due()
+
+    def tokens(self, key: bytes) -> i64:
+        """Return how many messages with this key may be delivered now."""
+        bucket = self._buckets.get(key)
+        return self.rate.burst if bucket is None else self._tokens_in(bucket, self._clock())
+
+    def take(self, key: bytes) -> bool:
+        """Take a token for a delivery. Return False if there is none."""
+        clock = self._clock()
+        bucket = self._buckets.get(key)
+        if bucket is None:
+            self._make_room(clock)
+            self._buckets[key] = Bucket(clock + 1.0)
+            self._bytes += BUCKET_BYTES + len(key)
+            return True
+        if self._tokens_in(bucket, clock) == 0:
+            self._holds_back_until = self._queue.turn.now + max(RECENT_S, 1 / self.rate.per_second)
+            return False
+        bucket.full_at = clock + self._missing(bucket, clock) + 1.0
+        self._buckets.move_to_end(key)
+        return True
+
+    def wait(self, key: bytes) -> None:
+        """Wake the queue, and the group with this key, when the key's next token arrives."""
+        bucket = self._buckets.get(key)
+        if bucket is None or bucket.is_awaited:
+            return
+        absent = self.rate.burst - self._tokens_in(bucket, self._clock())
+        if absent > 0:
+            bucket.is_awaited = True
+            heapq.heappush(self._arrivals, (bucket.full_at - float(absent - 1), key))
+            self._set_timer()
+
+    def missing_tokens(self) -> list[tuple[bytes, float]]:
+        """Return the keys whose buckets are not full, each with the number of tokens it lacks."""
+        clock = self._clock()
+        return [(key, b.full_at - clock) for key, b in self._buckets.items() if b.full_at > clock]
+
+    def restore(self, key: bytes, missing: float, elapsed_s: float) -> None:
+        """Set a bucket that lacked `missing` tokens `elapsed_s` ago. It must not be awaited."""
+        missing = min(missing, float(self.rate.burst)) - elapsed_s * self.rate.per_second
+        if missing > 0:
+            if self._buckets.pop(key, None) is None:
+                self._bytes += BUCKET_BYTES + len(key)
+            self._buckets[key] = Bucket(self._clock() + missing)
+
+    def holds_back(self) -> bool:
+        """Return whether a message has lately found no token."""
+        return self._queue.turn.now <= self._holds_back_until
+
+    def stop_waiting(self) -> None:
+        """Cancel all wake-ups, because no message waits here any more. The tokens stay."""
+        for _, key in self._arrivals:
+            self._buckets[key].is_awaited = False
+        self._arrivals = []
+        self._set_timer()
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._timer = None
+        self._wake_due()
+
+    def _wake_due(self) -> None:
+        clock = self._clock()
+        for _ in range(WAKE_BATCH_SIZE):
+            if not self._arrivals or self._arrivals[0][0] > clock + ROUNDING:
+                break
+            self._wake_next(clock)
+        self._set_timer()
+
+    def _clock(self) -> float:
+        return self._clock_base + (self._queue.turn.now - self._clock_since) * self.rate.per_second
+
+    def _missing(self, bucket: Bucket, clock: float) -> float:
+        """Return how many tokens a bucket lacks. The number is negative while it catches up."""
+        catches_up = bucket.is_awaited or clock <= bucket.catches_up_until
+        surplus_max = LATENESS_MAX_S * self.rate.per_second if catches_up else 0.0
+        return max(bucket.full_at - clock, -surplus_max)
+
+    def _tokens_in(self, bucket: Bucket, clock: float) -> i64:
+        return max(0, int(float(self.rate.burst) - self._missing(bucket, clock) + ROUNDING))
+
+    def _wake_next(self, clock: float) -> bytes:
+        """End the wait that ends first, and return its key."""
+        key = heapq.heappop(self._arrivals)[1]
+        bucket = self._buckets[key]
+        bucket.is_awaited = False
+        bucket.catches_up_until = clock + LATENESS_MAX_S * self.rate.per_second
+        queue = self._queue
+        if key != WHOLE_QUEUE and queue.groups is not None:
+            queue.groups.token_arrived(key)
+        queue.wake()
+        return key
+
+    def _set_timer(self) -> None:
+        """Set the timer for the next awaited token. Keep a timer that fires earlier."""
+        turn, timer = self._queue.turn, self._timer
+        if self._arrivals:
+            delay_s = (self._arrivals[0][0] - self._clock()) / self.rate.per_second
+            deadline = turn.now + max(delay_s, TIMER_DELAY_MIN_S)
+            if timer is not None and timer.deadline <= deadline:
+                return
+            self._timer = turn.timers.set(deadline, self, 0)
+        else:
+            self._timer = None
+        if timer is not None:
+            turn.timers.cancel(timer)
+
+    def _make_room(self, clock: float) -> None:
+        """Forget up to two full buckets, and others if the memory limit requires it.
+
+        Two are enough for the number of buckets to fall when fewer groups are active.
+        """
+        forgotten = 0
+        while self._buckets and (forgotten < 2 or self._bytes >= BUCKETS_BYTES_MAX):
+            key = next(iter(self._buckets))
+            bucket = self._buckets[key]
+            if bucket.is_awaited or clock < max(bucket.full_at, bucket.catches_up_until):
+                if self._bytes < BUCKETS_BYTES_MAX:
+                    return
+                self._warn_of_limit()
+                if bucket.is_awaited:
+                    # Only the first entry can leave the heap. It is the closest to its next token.
+                    key = self._wake_next(clock)
+            del self._buckets[key]
+            self._bytes -= BUCKET_BYTES + len(key)
+            forgotten += 1
+
+    def _warn_of_limit(self) -> None:
+        if self._has_warned:
+            return
+        self._has_warned = True
+        queue = self._queue
+        queue.turn.log(
+            WARNING,
+            f"queue '{queue.name}' has reached its limit with {len(self._buckets)} groups whose "
+            "delivery rate it tracks: the least recently served groups get a new burst early. "
+            "Spread the groups over more queues",
+            queue=queue.name,
+        )

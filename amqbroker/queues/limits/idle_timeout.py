@@ -1,0 +1,53 @@
+"""The idle timeout of a queue (`x-expires`, or the policy key `expires`).
+
+A queue is in use while it has consumers or waiting dead letters, or is paused. A declaration,
+passive or not, and a `basic.get` also count as use. Each use only records the time: the timer is
+not moved, but is set again if it fires too early.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.states import has_waiting_dead_letters
+from amqbroker.runtime.timers import Timer, TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+
+
+class IdleTimeout(TimerTarget):
+    """Calls `expire` once a queue has been unused for `rules.expires_ms`."""
+
+    def __init__(self, queue: Queue, now: float) -> None:
+        self.queue = queue
+        self.last_used_at = now
+        self._timer: Timer = queue.turn.timers.set(self._deadline(), self, 0)
+
+    def expire(self) -> None:
+        """Delete the queue."""
+        raise NotImplementedError
+
+    def cancel(self) -> None:
+        """Stop the timer and detach the timeout from its queue."""
+        self.queue.turn.timers.cancel(self._timer)
+        self.queue.idle_timeout = None
+
+    def on_timer(self, kind: int, now: float) -> None:
+        """Expire the queue, or set the timer for the earliest time at which it can expire."""
+        queue = self.queue
+        if queue.role == REMOTE_LEADER:
+            # Only the leader sees every use of the queue.
+            queue.idle_timeout = None
+            return
+        if queue.consumers.all or queue.consumers.is_paused or has_waiting_dead_letters(queue):
+            self.last_used_at = now
+        deadline = self._deadline()
+        if deadline <= now:
+            self.expire()
+        else:
+            self._timer = queue.turn.timers.set(deadline, self, kind)
+
+    def _deadline(self) -> float:
+        return self.last_used_at + self.queue.rules.expires_ms / 1000

@@ -1,0 +1,299 @@
+"""Message expiry (TTL).
+
+A message's deadline is fixed in wall-clock time when it is enqueued, from the smaller of the
+queue's TTL and its own `expiration`. Neither a policy change nor a requeue alters it. Ready
+messages expire only at the head of the queue: an expired message behind a live one stays and is
+still counted. The head of a priority queue is the head of its highest non-empty priority. With
+strict priorities, as in RabbitMQ 4.3, each priority has a head of its own. Blocked and delayed
+messages expire on time regardless of their position.
+
+The head is checked before every delivery and whenever the queue is woken; an idle queue has at most
+one timer. New messages are offered to consumers first, so a TTL of 0 means "deliver immediately or
+drop".
+
+A segment's earliest and latest deadlines are known without reading it (store/segments/backlog.py).
+It is not read for expiry until the earliest has passed. Once the latest has passed, it is dropped
+unread, unless the queue has a dead-letter exchange.
+
+After the wall clock was set back, a message can be due before its stored deadline (`due_ms`).
+
+Source: RabbitMQ's `rabbit_amqqueue_process` (`calculate_msg_expiry`, `drop_expired_msgs`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from mypy_extensions import i64
+
+from amqbroker.queues.dead_letters.discard import EXPIRED
+from amqbroker.queues.delayed_exchange.last_second import start_final_waits
+from amqbroker.queues.priorities import has_added_lines
+from amqbroker.queues.rules.effective import NO_LIMIT, Rules
+from amqbroker.queues.statistics import reasons
+from amqbroker.wire import properties
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+
+
+def expect_expiry(message: Message, queues: list[Queue]) -> None:
+    """Prepare the target queues for a message that has an expiration property."""
+    if properties.flags_of(message.header) & properties.EXPIRATION != 0:
+        for queue in queues:
+            queue.enable_expiry_checks()
+
+
+def deadline_of(queue: Queue, message: Message) -> i64:
+    """Return the expiry deadline of a message that is enqueued now, or 0 if it never expires.
+
+    The `expiration` property is known to be valid, because it was checked on publish.
+    """
+    ttl_ms = queue.rules.message_ttl_ms
+    own_ms = properties.expiration_ms(message.header)
+    if own_ms >= 0 and (ttl_ms == NO_LIMIT or own_ms < ttl_ms):
+        ttl_ms = own_ms
+    if ttl_ms == NO_LIMIT:
+        return 0
+    return max(queue.turn.wall_clock.arrival_ms(queue.turn.now) + ttl_ms, 1)
+
+
+def due_ms(queue: Queue, entry: QueueEntry) -> i64:
+    """Return when a message expires, or 0 for never. This is its stored deadline, unless that was
+    stamped before the clock was set back (queues/clock.py).
+    """
+    turn = queue.turn
+    history = turn.wall_clock.history
+    if history.set_back_from_ms == 0 or entry.expires_at == 0:
+        return entry.expires_at
+    ttl_ms: i64 = -1 if queue.is_delay_queue else properties.expiration_ms(entry.message.header)
+    queue_ttl_ms = queue.rules.message_ttl_ms
+    if ttl_ms < 0:
+        if queue_ttl_ms == NO_LIMIT or history.is_trusted(queue.id, entry.expires_at):
+            return entry.expires_at
+        ttl_ms = queue_ttl_ms
+    return history.deadline_ms(entry.expires_at, ttl_ms, turn.wall_ms(), turn.now)
+
+
+def trust_stored_deadline(queue: Queue, expires_at: i64, *, is_from_peer: bool) -> None:
+    """Keep `due_ms` from shortening a deadline, from disk or a peer, that a longer TTL made."""
+    if expires_at != 0:
+        turn, ttl_ms = queue.turn, queue.rules.message_ttl_ms
+        ttl_ms = 0 if ttl_ms == NO_LIMIT else ttl_ms
+        turn.wall_clock.history.trust_found(
+            queue.id, expires_at, ttl_ms, turn.wall_ms(), is_from_peer=is_from_peer
+        )
+
+
+def trust_earlier_ttls(queue: Queue, rules: Rules) -> None:
+    """Keep the deadlines of a queue's messages and ids, because `rules` may lower their TTLs."""
+    old, turn = queue.rules, queue.turn
+    history = turn.wall_clock.history
+    is_lower = rules.message_ttl_ms == NO_LIMIT or rules.message_ttl_ms < old.message_ttl_ms
+    is_used = max([line.next_index for line in queue.lines()]) > 0
+    if old.message_ttl_ms != NO_LIMIT and is_lower and is_used:
+        history.trust_earlier_ttl(queue.id, old.message_ttl_ms, turn.wall_ms())
+    cache = queue.deduplication
+    if cache is not None and rules.cache_ttl_ms < old.cache_ttl_ms and cache.count() > 0:
+        history.trust_earlier_ttl(-queue.id, old.cache_ttl_ms, turn.wall_ms())
+
+
+def is_head_live(queue: Queue, wall_ms: i64) -> bool:
+    """Return True if no message can have expired at `wall_ms`. This is a quick test for the
+    delivery loop, which calls `drop_expired` if the result is False.
+    """
+    ready = queue.first_line().ready
+    if ready.count == 0 or ready.is_paged or queue.groups is not None or queue.skipped is not None:
+        return False
+    if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+        return False
+    expires_at = ready.head().expires_at
+    return expires_at == 0 or expires_at > wall_ms
+
+
+def may_be_overdue(line: Line, index: i64, expires_from: i64) -> bool:
+    """Return whether a ready message may have expired, and only waits to reach the head.
+
+    `expires_from` is the earliest deadline that the message can have, or 0 if it never expires. If
+    that is its exact deadline, or if the message is in memory, the answer is exact too.
+    """
+    queue = line.queue
+    if expires_from == 0 or index >= line.offered_index:
+        return False
+    wall_ms = queue.turn.wall_ms()
+    entry = line.ready.find(index)
+    if entry is None and queue.skipped is not None:
+        skipped = queue.skipped.entries.between(line.id, index, index + 1, 1)
+        entry = skipped[0] if skipped else None
+    if entry is not None:
+        return entry.expires_at != 0 and due_ms(queue, entry) <= wall_ms
+    segment = None if line.backlog is None else line.backlog.segment_of(index)
+    if segment is None or segment.expires_from == 0:
+        return False
+    is_ready = not segment.was_read(index) or segment.evicted.contains(index)
+    return is_ready and max(expires_from, segment.expires_from) <= wall_ms
+
+
+def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
+    """Discard up to `drops_max` expired messages from the head of the queue, and return the number
+    of drops.
+
+    Messages not yet offered to consumers are kept unless `include_new` is set. If the head is on
+    disk and may have expired, the pruner is told to read it. If more drops are due than `drops_max`
+    allows, the pruner is marked as overdue.
+    """
+    wall_ms = queue.turn.wall_ms()
+    expired: list[QueueEntry] = []
+    if queue.groups is not None or queue.skipped is not None:
+        expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max, include_new)
+    drops: i64 = len(expired)
+    while True:
+        if queue.dead_letters is not None and queue.dead_letters.is_resuming:
+            drops += queue.dead_letters.resume(drops_max - drops)
+        line = _line_with_expired_head(queue, wall_ms, include_new)
+        if line is None:
+            break
+        if drops == drops_max:
+            queue.ensure_pruner().is_overdue = True
+            break
+        if line.is_head_loaded():
+            expired.append(line.ready.take())
+        else:
+            line.drop_segment(reasons.EXPIRED)
+        drops += 1
+    if expired and queue.is_delay_queue:
+        expired = start_final_waits(queue, expired)
+    if expired:
+        queue.discard(expired, EXPIRED)
+    return drops
+
+
+def _line_with_expired_head(queue: Queue, wall_ms: i64, include_new: bool) -> Line | None:
+    if not has_added_lines(queue):
+        first = queue.first_line()
+        return first if _head_has_expired(queue, first, wall_ms, include_new) else None
+    for line in queue.lines():
+        if _head_has_expired(queue, line, wall_ms, include_new):
+            return line
+    return None
+
+
+def _head_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool) -> bool:
+    """Return whether a line's first message, or its first segment if that is unread, is due."""
+    if line.ready.count == 0 or line.is_head_uncommitted():
+        return False
+    if not line.is_head_loaded():
+        return _segment_has_expired(queue, line, wall_ms, include_new)
+    entry = line.ready.head()
+    if entry.expires_at == 0 or due_ms(queue, entry) > wall_ms:
+        return False
+    return include_new or entry.index < line.offered_index
+
+
+def _take_expired_blocked_or_skipped(
+    queue: Queue, wall_ms: i64, count_max: i64, include_new: bool
+) -> list[QueueEntry]:
+    """Remove and return expired messages that are blocked or at the head of the skipped list."""
+    expired: list[QueueEntry] = []
+    while (entry := _next_expiring_blocked_or_skipped(queue)) is not None and due_ms(
+        queue, entry
+    ) <= wall_ms:
+        if not include_new and entry.index >= entry.line.offered_index:
+            # It may only be waiting for the next round of this delivery pass.
+            break
+        if len(expired) >= count_max:
+            queue.ensure_pruner().is_overdue = True
+            break
+        if queue.skipped is not None and entry is queue.skipped.entries.first():
+            queue.skipped.take(entry)
+        else:
+            assert queue.groups is not None, queue.name
+            queue.groups.drop(entry)
+        expired.append(entry)
+    return expired
+
+
+def _next_expiring_blocked_or_skipped(queue: Queue) -> QueueEntry | None:
+    """Return the blocked or skipped message that expires next."""
+    blocked = None if queue.groups is None else queue.groups.expiring_entries.first()
+    skipped = None if queue.skipped is None else queue.skipped.entries.first()
+    if skipped is None or skipped.expires_at == 0:
+        return blocked
+    return skipped if blocked is None or skipped.expires_at < blocked.expires_at else blocked
+
+
+def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool) -> bool:
+    """Return whether the line's next segment has expired entirely and can be dropped unread.
+
+    If the segment has expired messages that must be handled individually, request a read of the
+    queue's head.
+    """
+    backlog = line.backlog
+    assert backlog is not None, queue.name
+    segment = backlog.next_segment()
+    if segment.expires_from == 0:
+        return False
+    if segment.expires_from > wall_ms:
+        pruner = queue.ensure_pruner()
+        if queue.turn.wall_clock.history.set_back_from_ms != 0 and (
+            pruner.inspected_index != segment.first
+        ):
+            # Only the message itself tells whether its deadline was stamped in the future.
+            pruner.inspected_index = segment.first
+            pruner.needs_head_read = True
+        return False
+    if (
+        queue.rules.dead_letter_exchange is None
+        and segment.expires_until != 0
+        and segment.expires_until <= wall_ms
+        and (include_new or segment.last < line.offered_index)
+    ):
+        return True
+    queue.ensure_pruner().needs_head_read = True
+    return False
+
+
+def _head_expiry(queue: Queue, line: Line) -> i64:
+    """Return when a line's first ready message must be checked for expiry, or 0 for never."""
+    if line.ready.count == 0 or line.is_head_uncommitted():
+        return 0
+    if line.is_head_loaded():
+        return due_ms(queue, line.ready.head())
+    backlog = line.backlog
+    assert backlog is not None, queue.name
+    # No timer is needed while the head is being read: the completed read wakes the queue.
+    return 0 if queue.ensure_pruner().needs_head_read else backlog.next_segment().expires_from
+
+
+def next_expiry(queue: Queue) -> i64:
+    """Return the deadline of the next message to expire, in Unix milliseconds, or 0 if there is
+    none.
+    """
+    expires_at = _head_expiry(queue, queue.first_line())
+    if has_added_lines(queue):
+        for line in queue.lines():
+            # A head that has not been offered to consumers is checked by a later delivery pass.
+            head_at = _head_expiry(queue, line)
+            if head_at != 0 and line.first_index() < line.offered_index:
+                expires_at = head_at if expires_at == 0 else min(expires_at, head_at)
+    waiting = _next_expiring_blocked_or_skipped(queue)
+    if waiting is not None and (expires_at == 0 or due_ms(queue, waiting) < expires_at):
+        return due_ms(queue, waiting)
+    return expires_at
+
+
+def handle_clock_jump(queue: Queue, step_s: float) -> None:
+    """Re-evaluate a queue's timers after the wall clock has jumped by `step_s` seconds."""
+    if queue.retries is not None and step_s > 0:
+        queue.retries.advance_clock(step_s)
+    for limit in (queue.rate_limit, None if queue.groups is None else queue.groups.rate_limit):
+        if limit is not None and step_s > 0:
+            limit.advance_clock(step_s)
+    if queue.pruner is not None and queue.pruner.cancel_timer():
+        queue.pruner.inspected_index = -1
+        queue.wake()
+    if queue.deduplication is not None:
+        queue.deduplication.clock_changed()

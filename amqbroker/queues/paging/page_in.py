@@ -1,0 +1,242 @@
+"""Loads paged-out messages back into their queue.
+
+The I/O layer reads part of a segment, and this module decodes it into entries. If another node has
+the queue's messages, a reader waits at unreadable data until that node takes over (damage.py).
+Otherwise corrupt data is skipped, counted, and logged with its file and offset. A failed read is
+retried for a while, because the error may be temporary. A block that fails authentication is never
+skipped: its queue waits until the file is restored or the queue is purged.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.hidden_headers import may_have_hidden_headers
+from amqbroker.queues.paging.damage import has_other_source, report_damaged_segment
+from amqbroker.queues.paging.memory import ReadRequest
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import record
+from amqbroker.runtime import log
+from amqbroker.runtime.timers import TimerTarget
+from amqbroker.store.encryption.keyring import SKIP_ADVICE, TAMPERED_BLOCK
+from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
+
+if TYPE_CHECKING:
+    from amqbroker.queues.context import Turn
+    from amqbroker.queues.queue import Queue
+    from amqbroker.store.segments.segment import Segment
+
+# Retry for about a minute, so that a brief disk outage does not lose messages.
+READ_ATTEMPTS_MAX: Final = 60
+# The maximum number of read attempts for a segment that has already lost messages.
+DAMAGED_ATTEMPTS_MAX: Final = 3
+READ_RETRY_DELAY_S: Final = 1.0
+# The number of retries after which a replicated queue treats a failing read as damage.
+REPAIRABLE_RETRIES_MAX: Final = 2
+# A read that fails for one of these reasons says nothing about the disk.
+RESOURCE_ERRORS: Final = ("Too many open files", "Cannot allocate memory")
+
+
+@final
+class ReadRetry(TimerTarget):
+    """A timer that retries a failed read."""
+
+    def __init__(self, turn: Turn, request: ReadRequest) -> None:
+        self._turn = turn
+        self._request = request
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._request.attempts += 1
+        self._turn.memory.reads.append(self._request)
+
+
+def _retry_later(turn: Turn, request: ReadRequest) -> None:
+    turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+
+
+def retry_if_stopped(
+    turn: Turn, request: ReadRequest, segment: Segment, reader: SegmentReader
+) -> bool:
+    """Repeat a read later if it stopped at its first block. Return whether it did."""
+    queue = request.line.queue
+    if not reader.stop_reason or reader.offset > request.offset:
+        if segment.tampered_offset == request.offset:
+            segment.tampered_offset = -1
+        if reader.problems:
+            turn.damage.count_segment(segment)
+        return False
+    if has_other_source(queue):
+        report_damaged_segment(queue, segment, request.offset, reader.stop_reason)
+    elif segment.tampered_offset != request.offset:
+        segment.tampered_offset = request.offset
+        turn.damage.count_segment(segment)
+        discard = "purge the queue" if queue.stream is None else "delete the stream"
+        advice = f"The queue cannot deliver past it: restore the file, or {discard}"
+        if reader.stop_reason != TAMPERED_BLOCK:
+            advice += f", or {SKIP_ADVICE}"
+        problem = f"{reader.stop_reason}. {advice}"
+        _log_problem(turn, queue, request.name, request.offset, problem)
+    request.attempts = 0
+    _retry_later(turn, request)
+    return True
+
+
+def _awaits_repair(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> bool:
+    """Return whether a failed or short read is repeated until another replica takes over."""
+    queue, queue_log = request.line.queue, request.line.log
+    segment = None if queue_log is None else queue_log.backlog.segment_named(request.name)
+    if segment is None or not has_other_source(queue):
+        if segment is not None and data is not None:
+            turn.damage.count_segment(segment)
+        return False
+    if data is not None:
+        report_damaged_segment(queue, segment, request.offset + len(data), "the file ends early")
+    elif request.attempts >= REPAIRABLE_RETRIES_MAX and not reason.endswith(RESOURCE_ERRORS):
+        report_damaged_segment(queue, segment, request.offset, reason)
+    _retry_later(turn, request)
+    return True
+
+
+def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    """Handle a completed segment read. If it failed, `data` is None and `reason` describes the
+    error.
+    """
+    reader = request.reader
+    is_incomplete = data is None or len(data) < request.length
+    if reader is not None:
+        may_retry = is_incomplete and reader.should_retry(request)
+        if may_retry and _awaits_repair(turn, request, data, reason):
+            return
+        if may_retry and data is None and request.attempts < READ_ATTEMPTS_MAX:
+            _retry_later(turn, request)
+        else:
+            reader.piece_read(turn, request, data, reason)
+        return
+    line = request.line
+    queue = line.queue
+    backlog = line.backlog
+    if queue.deleted or backlog is None or backlog.generation != request.generation:
+        return
+    if is_incomplete and _awaits_repair(turn, request, data, reason):
+        return
+    if data is not None:
+        _load(turn, request, data)
+    elif request.attempts < (DAMAGED_ATTEMPTS_MAX if backlog.is_damaged() else READ_ATTEMPTS_MAX):
+        if request.attempts == 1:
+            turn.log(
+                log.WARNING,
+                f"queue '{queue.name}' cannot read {request.name} at offset {request.offset}: "
+                f"{reason}. Deliveries are suspended while it retries for a minute. Check the disk",
+                queue=queue.name,
+            )
+        _retry_later(turn, request)
+        return
+    else:
+        segment = backlog.segment_being_read()
+        turn.damage.count_segment(segment)
+        lost = backlog.read_failed()
+        line.ready.load([], 0, 0, lost, backlog.next_index)
+        _report_loss(queue, segment, [(request.offset, reason)], lost)
+    queue.wake()
+
+
+def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
+    """Decode segment data into entries, and add them to the line's ready list."""
+    line = request.line
+    queue = line.queue
+    backlog = line.backlog
+    assert backlog is not None, queue.name
+    reader = backlog.begin_read(data, has_other_source(queue))
+    redelivered = backlog.redelivered
+    counts = line.log.counts if line.log is not None else None
+    if counts is not None and not counts.pages:
+        counts = None
+    requeue_counts = line.requeue_counts
+    has_requeue_counts = counts is not None or bool(requeue_counts)
+    entries: list[QueueEntry | None] = []
+    size: i64 = 0
+    body_bytes: i64 = 0
+    durable_count: i64 = 0
+    # Consecutive messages usually share one header object, which is searched only once.
+    header = b""
+    while reader.next_block():
+        if not backlog.wants_block(reader):
+            continue
+        wanted_flags = backlog.wanted_flags
+        is_partial_block = backlog.is_partial_block
+        # Usually all messages in a block are redelivered or none are, which avoids per-index
+        # lookups.
+        some_redelivered = redelivered.overlaps(reader.first, reader.last)
+        all_redelivered = some_redelivered and redelivered.covers(reader.first, reader.last)
+        while True:
+            message = reader.next_record()
+            if message is None:
+                break
+            index = reader.index
+            flags = reader.flags
+            if flags & wanted_flags != wanted_flags or (
+                is_partial_block and not backlog.is_unread(index)
+            ):
+                continue
+            entry = QueueEntry(message, line, index)
+            entry.file = IN_SEGMENT
+            entry.expires_at = reader.expires_at
+            entry.deliveries = reader.deliveries
+            if has_requeue_counts:
+                if counts is not None:
+                    entry.deliveries = counts.current_count(index, entry.deliveries)
+                entry.deliveries = requeue_counts.pop(index, entry.deliveries)
+            if flags & FLAG_DURABLE != 0:
+                entry.state = WRITTEN
+                durable_count += 1
+            entry.redelivered = (
+                flags & FLAG_REDELIVERED != 0
+                or all_redelivered
+                or (some_redelivered and redelivered.contains(index))
+            )
+            if message.header is not header:
+                header = message.header
+                if may_have_hidden_headers(header):
+                    queue.enable_header_hiding()
+            message.holders = 1
+            size += message.cost
+            body_bytes += len(message.body)
+            entries.append(entry)
+    segment = backlog.segment_being_read()
+    if retry_if_stopped(turn, request, segment, reader):
+        return
+    line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
+    lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
+    line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
+    _report_loss(queue, segment, reader.problems, lost)
+
+
+def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
+    turn.log(
+        log.ERROR, f"queue '{queue.name}': {name}, offset {offset}: {problem}", queue=queue.name
+    )
+
+
+def _report_loss(
+    queue: Queue, segment: Segment, problems: list[tuple[int, str]], lost: int
+) -> None:
+    """Log the problems that a read has found, and count the messages that it has skipped."""
+    turn = queue.turn
+    for offset, problem in problems:
+        _log_problem(turn, queue, segment.name, offset, problem)
+    if lost > 0:
+        record(queue, reasons.DAMAGE, lost)
+        if queue.deduplication is not None:
+            queue.deduplication.find_messages()
+        if not segment.is_loss_counted:
+            turn.damage.count_loss(queue, lost)
+        turn.log(
+            log.ERROR,
+            f"queue '{queue.name}' has lost {lost} messages that cannot be read from "
+            f"{segment.name}. The file is preserved under a different name",
+            queue=queue.name,
+        )

@@ -1,0 +1,232 @@
+"""The high watermark of a queue: consumers get only committed messages.
+
+A message is committed when it is on the disks of this node and of all in-sync replicas, so that
+every possible next leader has it. An uncommitted message can vanish in a failure. Its publisher
+then sends it again, and the queue cannot know that a consumer has seen it already.
+
+An uncommitted message is ready and counts as such, but it is not delivered, does not expire, and
+pushes no other message out of a full queue. Those rules apply when it is committed, as if it
+arrived then.
+
+    index      7   8   9  10  11
+    position  40  40  41  43  43        all disks have reached position 41
+                        ^ watermark: 7 to 9 are delivered, 10 and 11 wait
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.rules.policies import ASYNC, REPLICATION, effective_definition
+
+if TYPE_CHECKING:
+    from amqbroker.queues.consumers import WaitingGet
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+    from amqbroker.store.journal.journal import Journal
+
+# The value of `Line.first_uncommitted_index` when all messages of the line are committed.
+ALL_COMMITTED: Final = 1 << 62
+# The number of watermarks that are examined at a time.
+VISITS_PER_STEP: Final = 512
+
+
+def is_async(queue: Queue) -> bool:
+    """Return whether confirms and deliveries do not wait for mirrors. Streams always wait."""
+    definition = effective_definition(queue.rules.policy, queue.rules.operator_policy)
+    return queue.stream is None and definition.get(REPLICATION) == ASYNC
+
+
+def update_watermark(queue: Queue) -> None:
+    """Create or remove the queue's watermark, as its type, rules and replicas require."""
+    log = queue.line.log
+    # An uncommitted message that is lost in a failover is resent under a new index. With groups, a
+    # second worker would receive it while the first is still processing that group.
+    needs_replicas = queue.type.delivers_after_commit or queue.groups is not None
+    is_needed = (
+        (needs_replicas and queue.placement is not None)
+        or queue.deduplication is not None
+        or queue.stream is not None
+    )
+    if log is not None and is_needed and not is_async(queue):
+        if queue.watermark is None:
+            queue.watermark = Watermark(queue, log.journal)
+    elif queue.watermark is not None:
+        queue.watermark.reset()
+        queue.watermark = None
+
+
+@final
+class PendingWatermarks:
+    """A node's watermarks that have uncommitted messages.
+
+    Every turn starts a pass over them, unless one is running. A pass may take several turns,
+    because thousands of queues can wait for a failed mirror.
+    """
+
+    def __init__(self) -> None:
+        self._watermarks: deque[Watermark] = deque()
+        self.count: i64 = 0
+        # The number of watermarks that the current pass has yet to visit.
+        self.unvisited_count: i64 = 0
+        self.visits_max: i64 = VISITS_PER_STEP
+
+    def add(self, watermark: Watermark) -> None:
+        self._watermarks.append(watermark)
+        self.count += 1
+
+    def restart(self) -> None:
+        """Begin a new pass, because more has been committed."""
+        self.unvisited_count = 0
+        self.advance()
+
+    def advance(self) -> None:
+        """Make the committed messages of the next watermarks available for delivery."""
+        if self.unvisited_count == 0:
+            self.unvisited_count = self.count
+        for _ in range(min(self.unvisited_count, self.visits_max)):
+            self.unvisited_count -= 1
+            self.count -= 1
+            self._watermarks.popleft().advance()
+
+
+@final
+class CommitRun:
+    """Consecutive messages of one line that are committed together, at one journal position."""
+
+    __slots__ = ("body_bytes", "count", "end", "line", "position")
+
+    def __init__(self, line: Line, position: i64) -> None:
+        self.line = line
+        self.position: i64 = position
+        # One past the index of the last message.
+        self.end: i64 = 0
+        self.count: i64 = 0
+        self.body_bytes: i64 = 0
+
+
+@final
+class Watermark:
+    """The uncommitted messages of one queue, and the commands that wait for them."""
+
+    __slots__ = (
+        "_is_scheduled",
+        "_journal",
+        "_last_run",
+        "_queue",
+        "_runs",
+        "_waiters",
+        "body_bytes",
+        "count",
+    )
+
+    def __init__(self, queue: Queue, journal: Journal) -> None:
+        self._queue = queue
+        self._journal = journal
+        self._runs: deque[CommitRun] = deque()
+        self._last_run: CommitRun | None = None
+        self._waiters: deque[tuple[int, WaitingGet]] = deque()
+        self._is_scheduled = False
+        self.count: i64 = 0
+        self.body_bytes: i64 = 0
+
+    def appended(self, entry: QueueEntry, position: i64) -> None:
+        """Withhold a new message until all replicas have stored `position`.
+
+        `position` is 0 for a transient message, which waits only for the messages before it.
+        """
+        if position == 0:
+            if self._last_run is None:
+                return
+            position = self._last_run.position
+        self.withhold(entry.line, entry.index, 1, len(entry.message.body), position)
+
+    def withhold(self, line: Line, first: i64, count: i64, body_bytes: i64, position: i64) -> None:
+        """Withhold a line's messages from index `first` onward until `position` is committed."""
+        run = self._last_run
+        if run is None or run.position != position or run.line is not line:
+            run = CommitRun(line, position)
+            self._runs.append(run)
+            self._last_run = run
+            line.first_uncommitted_index = min(line.first_uncommitted_index, first)
+            self._schedule()
+        run.end = line.next_index
+        run.count += count
+        run.body_bytes += body_bytes
+        self.count += count
+        self.body_bytes += body_bytes
+
+    def hold_all(self, position: i64) -> None:
+        """Withhold every ready message until `position` is committed. A new leader must do this,
+        because it does not know which messages are committed.
+        """
+        for line in self._queue.lines():
+            if line.ready.count > 0 or self._queue.stream is not None:
+                self.withhold(line, 0, line.ready.count, line.body_bytes(), position)
+                # A stream may already be withholding newer messages for the same position.
+                line.first_uncommitted_index = 0
+
+    def is_pending(self) -> bool:
+        """Return whether there are uncommitted messages that can be expected to commit.
+
+        Return False if the disk is full or has failed, so that consumers can still drain the
+        committed messages.
+        """
+        return (
+            self._last_run is not None
+            and not self._journal.broken
+            and not self._journal.is_disk_full()
+        )
+
+    def wait(self, waiter: WaitingGet) -> None:
+        """Complete `waiter` once all currently uncommitted messages are committed."""
+        assert self._last_run is not None, self._queue.name
+        self._waiters.append((int(self._last_run.position), waiter))
+
+    def advance(self) -> None:
+        """Make newly committed messages deliverable, and resume the commands that waited for
+        them.
+        """
+        self._is_scheduled = False
+        runs = self._runs
+        while runs and self._is_committed(runs[0].position):
+            self._release(runs.popleft())
+        if runs:
+            self._schedule()
+        else:
+            self._last_run = None
+        if self._queue.consumers.waiting_gets and not self.is_pending():
+            self._queue.wake()
+        waiting = self._waiters
+        while waiting and (not self.is_pending() or waiting[0][0] < runs[0].position):
+            waiter = waiting.popleft()[1]
+            if waiter.is_active():
+                waiter.complete()
+
+    def reset(self) -> None:
+        """Make all messages deliverable. Waiting commands resume at the next `advance`."""
+        while self._runs:
+            self._release(self._runs.popleft())
+        self._last_run = None
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._queue.turn.pending_watermarks.add(self)
+
+    def _is_committed(self, position: i64) -> bool:
+        replicator = self._queue.replicator
+        return position <= self._journal.synced_position and (
+            replicator is None or replicator.has_stored(position)
+        )
+
+    def _release(self, run: CommitRun) -> None:
+        line = run.line
+        self.count -= run.count
+        self.body_bytes -= run.body_bytes
+        line.first_uncommitted_index = run.end if run.end < line.next_index else ALL_COMMITTED
+        self._queue.wake()

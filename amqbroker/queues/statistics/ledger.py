@@ -1,0 +1,140 @@
+"""The ledger, which accounts for every message that a queue accepts or refuses.
+
+While one node leads a queue, this equation holds between turns:
+
+    at_start + entered = held + removed
+
+`held` is computed from the queue's actual contents (`states.held_count`), so a removal that is not
+counted breaks the equation. docs/internals/LEDGER.md lists every place that counts.
+
+Ledgers are kept in memory. They start again when the node restarts or another node takes over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.drops import Drops, LineBudget, Losses
+from amqbroker.queues.statistics.reasons import Reason
+from amqbroker.runtime import log
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+
+
+@final
+class Tally:
+    """A count of messages for each reason."""
+
+    __slots__ = ("_counts",)
+
+    def __init__(self) -> None:
+        self._counts = [0] * len(reasons.ALL)
+
+    def add(self, reason: Reason, count: i64) -> None:
+        """Count messages under a reason."""
+        self._counts[reason.index] += int(count)
+
+    def count(self, reason: Reason) -> int:
+        """Return the number of messages counted under a reason."""
+        return self._counts[reason.index]
+
+
+@final
+class NodeLedger:
+    """What a node has counted since its start, including deleted queues and exchanges."""
+
+    def __init__(self) -> None:
+        # Acknowledgements are omitted, to keep the hot path short.
+        self.totals = Tally()
+        self.drops = Drops()
+        # The messages that retention has removed before a stream's consumer received them.
+        self.overtaken = Losses()
+        # Separate budgets, so that a churn of temporary queues cannot hide the loss of another.
+        self.temporary_deletions = LineBudget()
+        self.other_deletions = LineBudget()
+
+
+@final
+class Ledger:
+    """The message counts of one queue since `since_ms`, a Unix time in milliseconds."""
+
+    __slots__ = ("_acknowledged", "_tally", "at_start", "entered", "since_ms")
+
+    def __init__(self, since_ms: i64) -> None:
+        self.since_ms: i64 = since_ms
+        self.at_start: i64 = 0
+        self.entered: i64 = 0
+        # Acknowledgements are on the hot path, and most queues never see another reason.
+        self._acknowledged: i64 = 0
+        self._tally: Tally | None = None
+
+    def count(self, reason: Reason) -> int:
+        """Return the number of messages that were removed or refused for a reason."""
+        if reason is reasons.ACKNOWLEDGED:
+            return int(self._acknowledged)
+        return 0 if self._tally is None else self._tally.count(reason)
+
+    def counts(self, wanted: Sequence[Reason]) -> dict[str, int]:
+        """Return the counts of these reasons by name, omitting those that are 0."""
+        if self._tally is None and self._acknowledged == 0:
+            return {}
+        return {reason.name: self.count(reason) for reason in wanted if self.count(reason) > 0}
+
+    def expected_count(self) -> int:
+        """Return the number of messages that the queue must hold."""
+        tally = self._tally
+        others = 0 if tally is None else sum([tally.count(each) for each in reasons.REMOVALS])
+        return int(self.at_start + self.entered - self._acknowledged) - others
+
+
+def open_ledger(queue: Queue, held: i64) -> None:
+    """Start a new ledger, because this node begins to serve a queue that has `held` messages."""
+    ledger = queue.ledger
+    ledger.since_ms = queue.turn.wall_ms()
+    ledger.at_start = held
+    ledger.entered = 0
+    ledger._acknowledged = 0
+    ledger._tally = None
+    queue.touch()
+
+
+def close_ledger(queue: Queue, vhost: str) -> None:
+    """Log the messages that a queue's deletion has dropped, because its ledger goes with it."""
+    count, turn = queue.ledger.count(reasons.QUEUE_DELETED), queue.turn
+    is_temporary = queue.owner != 0 or queue.auto_delete
+    budget = turn.ledger.temporary_deletions if is_temporary else turn.ledger.other_deletions
+    if count > 0 and budget.try_spend(turn.now):
+        turn.log(
+            log.INFO,
+            f"{'temporary ' if is_temporary else ''}queue '{queue.name}' in vhost '{vhost}' was "
+            f"deleted with {count} message{'' if count == 1 else 's'}",
+            queue=queue.name,
+        )
+
+
+def record(queue: Queue, reason: Reason, count: i64) -> None:
+    """Count messages that a queue has removed or refused."""
+    if reason is reasons.ACKNOWLEDGED:
+        queue.ledger._acknowledged += count
+    elif count > 0:
+        _record_other(queue, reason, count)
+
+
+def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
+    ledger, turn = queue.ledger, queue.turn
+    if ledger._tally is None:
+        ledger._tally = Tally()
+    ledger._tally.add(reason, count)
+    queue.touch()
+    if not (queue.is_delay_queue and reason is reasons.MOVED):
+        # Leaving an internal delay queue is not a removal from the node's point of view.
+        turn.ledger.totals.add(reason, count)
+    is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
+    if is_unexpected and queue.vhost is not None:
+        exchange = queue.rules.dead_letter_exchange or ""
+        turn.ledger.drops.add(turn, reason, queue.vhost.name, queue.name, exchange, count)

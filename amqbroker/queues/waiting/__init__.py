@@ -1,0 +1,7 @@
+"""Messages that wait outside a queue's ready list without having been delivered.
+
+A message can wait for a retry (retries.py, backoff.py), for an earlier message of its group
+(groups.py), or for the end of a move that has skipped it (skipped.py, move_scan.py). Each kind of
+list derives from the class in base.py, so it can be counted, purged and paged out like the others.
+saved_state.py preserves delays across a handover or a clean restart.
+"""

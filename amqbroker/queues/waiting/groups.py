@@ -1,0 +1,732 @@
+"""Message groups: messages with the same key, such as a customer id, are processed in order, and
+different keys are processed in parallel.
+
+`x-group-header` names the header that contains the key. Each key has `x-group-limit` slots. A
+message takes a slot when it leaves the ready list and keeps it until it is settled or ready again.
+It thus keeps the slot while it is delayed, and while it is being dead-lettered unless the target
+refuses it. Ready messages hold no slots.
+
+The queue examines its messages in order. The first ready message is delivered if its key has a free
+slot and no earlier blocked message. If there is no free slot it becomes blocked, and the queue
+tries the next message. When a slot is freed, the key's first blocked message is *released*: it
+returns to its position in the ready list. If it then expires or is purged without being delivered,
+`sweep` releases the next one.
+
+With `group-delivery-rate`, a delivery also needs a token of its key
+(queues/limits/delivery_rate.py). A message without one is blocked in the same way, and is released
+when the token arrives. If the queue has a rate limit too, a message also waits for its key's turn.
+
+Administrators can also take blocked messages. Such a message occupies an extra slot beyond the
+limit, so the other messages of its key wait for it.
+
+Groups with a rate limit share the rate limit of their queue in *rounds*. If the oldest message
+always came first, the oldest groups would use all of the queue's tokens. Instead, each group gets
+at most one delivery in a round. A round ends when none of the messages that the queue held at its
+start can be delivered, so new arrivals cannot prolong it. For example, a1 a2 a3 b1 b2 c1 are
+delivered in three rounds: a1 b1 c1, a2 b2, and a3. All messages without a group count as one group.
+"""
+
+from __future__ import annotations
+
+import heapq
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.exchanges.terms import term
+from amqbroker.message import RELEASED_MESSAGE, Message
+from amqbroker.queues.deduplication.message_ids import find_value
+from amqbroker.queues.entry import NEVER_ENQUEUED
+from amqbroker.queues.limits.delivery_rate import Rate, RateLimit, limit_for
+from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.skipped import return_gradually
+from amqbroker.runtime.log import WARNING
+from amqbroker.wire.properties import headers_of
+from amqbroker.wire.tables import LONG_STRING, checked_value_end
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+
+# The key of a message whose group header is missing, null or empty. Such messages need neither a
+# slot nor a token of a group. They are blocked only by a round, in which they count as one group.
+NO_KEY: Final = b""
+# The maximum number of messages that one get request may block in a turn while it searches for a
+# deliverable message.
+BLOCK_BATCH_SIZE: Final = 4096
+# The maximum number of groups whose messages are unblocked in one step.
+SWEEP_BATCH_SIZE: Final = 4096
+# Freeing a group, or its list of blocked messages, costs as much as dropping this many references.
+REFERENCES_PER_GROUP: Final = 8
+
+# The memory that a round needs for a group without its key. A round ends early at the maximum.
+GROUP_BYTES: Final = 100
+ROUND_BYTES_MAX: Final = 4 * 1024 * 1024
+
+
+@final
+class Round:
+    """The groups that have had a delivery in the current round."""
+
+    __slots__ = ("_bytes", "_end_index", "_line", "served")
+
+    def __init__(self, line: Line) -> None:
+        self._line = line
+        # The keys, in the order of their deliveries.
+        self.served: dict[bytes, None] = {}
+        self._bytes: i64 = 0
+        self._end_index: i64 = 0
+
+    def add(self, key: bytes) -> None:
+        """Record a delivery. The first one starts the round."""
+        if not self.served:
+            self._end_index = self._line.next_index
+        self.served[key] = None
+        self._bytes += GROUP_BYTES + len(key)
+
+    def is_over(self) -> bool:
+        """Return whether a round has started, and the ready list has nothing left for it."""
+        line = self._line
+        if not self.served:
+            return False
+        if line.ready.count == 0 or self._bytes >= ROUND_BYTES_MAX:
+            return True
+        return line.is_head_uncommitted() or (
+            line.is_head_loaded() and line.ready.head().index >= self._end_index
+        )
+
+
+def key_of(message: Message, name: str) -> bytes:
+    """Return a message's group key, read from the header `name`. Equal numbers give the same key,
+    whatever their encoded width.
+    """
+    header = message.header
+    offset = find_value(header, name)
+    if offset < 0:
+        return NO_KEY
+    if header[offset] == LONG_STRING:
+        return header[offset : checked_value_end(header, offset)]
+    headers = headers_of(header)
+    assert headers is not None, name
+    return term(headers[name]).encode("utf-8", "surrogateescape")
+
+
+def format_key(key: bytes) -> str:
+    """Format a group key for display."""
+    # Skip the type byte and length that precede a string.
+    return (key[5:] if key and key[0] == LONG_STRING else key).decode("utf-8", "replace")
+
+
+def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | None:
+    """Return the group state that a queue's current rules require, reusing `groups` if the header
+    is unchanged.
+    """
+    header = queue.rules.group_header
+    if groups is not None and groups.header == header:
+        groups.set_rate(queue.rules.group_rate)
+        groups.limit_changed()
+        return groups
+    if groups is not None:
+        groups.set_rate(None)
+        groups.dispose()
+        if not return_gradually(queue, groups):
+            queue.line.put_back(groups.take_all())
+    # End all retry delays. Delayed messages hold no slots under the new group header, and their
+    # keys cannot be read if they are paged out.
+    if header and queue.retries is not None and not return_gradually(queue, queue.retries):
+        queue.make_ready(queue.retries.take_all())
+    return MessageGroups(queue, header) if header else None
+
+
+def key_placeholder(key: bytes) -> Message:
+    """Create the placeholder for a message that a local client received from another node.
+
+    The placeholder stores only the group key, in its `address` field, because the queue's next
+    leader will need the key.
+    """
+    return RELEASED_MESSAGE if key == NO_KEY else Message(0, key, 0, b"", b"", False)
+
+
+@final
+class MessageGroup:
+    """The state of one group key.
+
+    A group has one slot for each message that may be in flight. `in_flight` counts the messages
+    that hold a slot. `released_count` counts the messages that have returned to the ready list and
+    are expected to take a slot; `last_released_index` is an upper bound on their indexes. Blocked
+    entries refer to the group by its `number`.
+    """
+
+    __slots__ = (
+        "blocked_entries",
+        "in_flight",
+        "key",
+        "last_released_index",
+        "number",
+        "released_count",
+    )
+
+    def __init__(self, key: bytes) -> None:
+        self.key = key
+        self.in_flight: i64 = 0
+        self.released_count: i64 = 0
+        self.last_released_index: i64 = 0
+        self.number: i64 = 0
+        self.blocked_entries: SortedEntries | None = None
+
+    def has_blocked_before(self, index: i64) -> bool:
+        """Return whether a blocked message of this key precedes the given index."""
+        first = None if self.blocked_entries is None else self.blocked_entries.first()
+        return first is not None and first.index < index
+
+
+@final
+class MessageGroups(WaitingMessages):
+    """The active message groups of one queue. `entries` holds the blocked messages of all
+    groups.
+    """
+
+    __slots__ = (
+        "_first_grouped_index",
+        "_groups_by_key",
+        "_groups_by_number",
+        "_has_warned",
+        "_head_index",
+        "_head_key",
+        "_last_group_number",
+        "_line",
+        "_obstacle_index",
+        "_obstacle_key",
+        "_queue",
+        "_released_groups",
+        "_released_indexes",
+        "_round",
+        "_slot_holders",
+        "_vacated_groups",
+        "expiring_entries",
+        "header",
+        "is_head_deliverable",
+        "is_stalled",
+        "rate_limit",
+    )
+
+    def __init__(self, queue: Queue, header: str) -> None:
+        super().__init__()
+        self.header = header
+        self._queue = queue
+        self._line: Line = queue.line
+        # Messages below this index may have been delivered before the current grouping took effect.
+        self._first_grouped_index: i64 = queue.line.next_index if queue.unacked_count > 0 else 0
+        self._groups_by_key: dict[bytes, MessageGroup] = {}
+        # The groups with blocked messages.
+        self._groups_by_number: dict[int, MessageGroup] = {}
+        self._last_group_number: i64 = 0
+        # The blocked messages that have a TTL.
+        self.expiring_entries = SortedEntries(BY_EXPIRY)
+        # The group of each message that holds an in-flight slot, by index.
+        self._slot_holders: dict[int, MessageGroup] = {}
+        # The group of each message that was released back to the ready list, by index.
+        self._released_groups: dict[int, MessageGroup] = {}
+        # A min-heap of the released messages' indexes.
+        self._released_indexes: list[int] = []
+        # The groups that may have room for a blocked message since the last `sweep`, for example
+        # because their released message was dropped.
+        self._vacated_groups: list[MessageGroup] = []
+        # The most recently parsed key, and the index of its message.
+        self._head_key = NO_KEY
+        self._head_index: i64 = -1
+        # Whether the last search found the first ready message to be deliverable.
+        self.is_head_deliverable = True
+        # Whether the last search stopped at a limit on blocked messages.
+        self.is_stalled = False
+        # The message at which a search last stalled, and its key.
+        self._obstacle_index: i64 = -1
+        self._obstacle_key = NO_KEY
+        self._has_warned = False
+        self.rate_limit: RateLimit | None = None
+        self._round: Round | None = None
+        self.set_rate(queue.rules.group_rate)
+
+    @property
+    def blocked_count(self) -> i64:
+        """The number of blocked messages."""
+        return self.entries.count
+
+    # Slots.
+
+    def block_busy_heads(self, count_max: i64) -> i64:
+        """Block up to `count_max` messages at the head of the ready list whose groups are at their
+        in-flight limit or their rate limit.
+
+        Return the number of steps performed. A nonzero result means that the ready list has a new
+        head, which the caller must check for expiry.
+        """
+        queue = self._queue
+        ready = self._line.ready
+        self.is_head_deliverable = True
+        self.is_stalled = False
+        work = self.sweep()
+        while True:
+            if self._has_skipped_obstacle():
+                return work + self._stall()
+            if queue.restore_skipped():
+                return work + 1
+            if (
+                ready.count == 0
+                or not self._line.is_head_loaded()
+                or self._line.is_head_uncommitted()
+            ):
+                return work
+            entry = ready.head()
+            group = self._released_groups.get(entry.index)
+            key = self._key_of(entry) if group is None else group.key
+            group = group or self._groups_by_key.get(key)
+            if self._room_in_round(key, 0 if group is None else group.in_flight) > 0:
+                blocked = None if group is None else group.blocked_entries
+                earlier = None if blocked is None else blocked.first()
+                if earlier is None or earlier.index > entry.index:
+                    return work
+                self._release([earlier])
+                return work + 1
+            self._await_token(key)
+            if work >= count_max:
+                self.is_head_deliverable = False
+                return work
+            if not self._may_block():
+                self._obstacle_index, self._obstacle_key = entry.index, key
+                return work + self._stall()
+            self._block(group or self._add_group(key), ready.take())
+            work += 1
+
+    def _stall(self) -> i64:
+        """End a search at a message that cannot be blocked. Return the number of steps."""
+        self.is_head_deliverable = False
+        self.is_stalled = True
+        # The queue cannot look past this message, so the round cannot continue.
+        return self._end_round()
+
+    def _has_skipped_obstacle(self) -> bool:
+        """Return whether the search would stall at the same message again, which a move has skipped
+        since. If that message were restored each time, the move would never get past it.
+        """
+        skipped, key = self._queue.skipped, self._obstacle_key
+        first = None if skipped is None else skipped.entries.first()
+        if first is None or first.index != self._obstacle_index:
+            return False
+        group = self._groups_by_key.get(key)
+        has_room = self._room_in_round(key, 0 if group is None else group.in_flight) > 0
+        if has_room or self._line.first_index() < first.index or self._may_block():
+            return False
+        self._await_token(key)
+        return True
+
+    def find_next(self) -> bool:
+        """Bring the next deliverable message to the head for a get request. If that needs another
+        turn, wake the queue and return False.
+        """
+        budget: i64 = BLOCK_BATCH_SIZE
+        while budget > 0 and self._queue.catch_up():
+            work = self.block_busy_heads(budget)
+            if work == 0:
+                return True
+            budget -= work
+        self._queue.wake()
+        return False
+
+    def release_oldest(self) -> None:
+        """Unblock the oldest blocked message if it precedes all ready messages, so that an
+        administrator can take it regardless of the group limit.
+        """
+        oldest = self.entries.first()
+        if oldest is not None and oldest.index < self._line.first_index():
+            self._release([oldest])
+
+    def acquire_slot(self, entry: QueueEntry) -> None:
+        """Assign a slot to a message that is being taken from the ready list."""
+        if self._round is not None:
+            # This may be the last message of the round.
+            self._queue.wake()
+        is_released = entry.index in self._released_groups
+        self.assign_slot(entry, NO_KEY if is_released else self._key_of(entry))
+
+    def start_delivery(self, entry: QueueEntry) -> None:
+        """Assign a slot and a token to a deliverable message that is being sent to a client."""
+        self.acquire_slot(entry)
+        if self.rate_limit is not None:
+            key = self.key_at(entry.index)
+            if key != NO_KEY:
+                self.rate_limit.take(key)
+            if self._round is not None:
+                self._round.add(key)
+
+    def assign_slot(self, entry: QueueEntry, key: bytes) -> None:
+        """Give a message an in-flight slot in the group `key`, unless it already has a slot. Also
+        used for messages that clients received from an earlier leader.
+        """
+        if entry.index in self._slot_holders:
+            return
+        group = self._remove_released(entry.index)
+        if group is None:
+            if key == NO_KEY:
+                return
+            group = self._groups_by_key.get(key) or self._add_group(key)
+        elif group.key == NO_KEY:
+            self._vacated_groups.append(group)
+            self._queue.wake()
+            return
+        group.in_flight += 1
+        self._slot_holders[entry.index] = group
+        if self.rate_limit is not None and group.blocked_entries is not None:
+            # The next message may lack only a token, so it must not wait for this slot.
+            self._vacated_groups.append(group)
+
+    def retain_slot(self, entry: QueueEntry) -> bool:
+        """Ensure that a message holds an in-flight slot of its group while it is delayed.
+
+        Return False if the message's key is unknown, because it is paged out and was not delivered
+        under the current grouping.
+        """
+        if entry.index in self._slot_holders:
+            return True
+        if entry.message.is_evicted():
+            # A message delivered under the current grouping lacks a slot only if it has no key.
+            return entry.index >= self._first_grouped_index
+        self.assign_slot(entry, key_of(entry.message, self.header))
+        return True
+
+    def mark_key_unknown(self, entry: QueueEntry) -> None:
+        """Note that a message from an earlier leader may have a key, although it has no slot."""
+        self._first_grouped_index = max(self._first_grouped_index, entry.index + 1)
+
+    def mark_requeued(self, entries: list[QueueEntry]) -> None:
+        """Free the in-flight slots of requeued messages, and track the messages as released to the
+        ready list.
+        """
+        for entry in entries:
+            group = self._slot_holders.pop(entry.index, None)
+            if group is not None:
+                group.in_flight -= 1
+                self._add_released(group, entry.index)
+                if group.has_blocked_before(entry.index):
+                    self._fill_slots(group, 1)
+
+    def free_slot(self, entry: QueueEntry) -> None:
+        """Free the in-flight slot of a message that will not be requeued, and unblock the next
+        message of its group.
+        """
+        if entry.delivery_tag == NEVER_ENQUEUED:
+            return
+        group = self._slot_holders.pop(entry.index, None)
+        if group is not None:
+            group.in_flight -= 1
+            self._fill_slots(group, 1)
+        vacated = self._remove_released(entry.index)
+        if vacated is not None:
+            self._vacated_groups.append(vacated)
+        if not self.is_head_deliverable or vacated is not None:
+            self._queue.wake()
+
+    def sweep(self) -> i64:
+        """Find the unblocked messages that left the ready list without being delivered, and unblock
+        the next message of each affected group. Return the number of messages found.
+        """
+        # Collect all affected groups before unblocking any message, because unblocking changes the
+        # head of the ready list.
+        vacated = self._vacated_groups
+        while self._released_indexes:
+            index = self._released_indexes[0]
+            if index in self._released_groups and not self._has_left_ready_list(index):
+                break
+            heapq.heappop(self._released_indexes)
+            group = self._remove_released(index)
+            if group is not None:
+                vacated.append(group)
+        if not vacated:
+            return self._end_round_if_over()
+        batch = vacated[-SWEEP_BATCH_SIZE:]
+        del vacated[-SWEEP_BATCH_SIZE:]
+        if vacated:
+            self._queue.wake()
+        for each in batch:
+            self._fill_slots(each, 1)
+        return len(batch) + self._end_round_if_over()
+
+    def limit_changed(self) -> None:
+        """Unblock more messages of each group if one of its limits has been raised."""
+        groups = list(self._groups_by_number.values())
+        for group in groups[:SWEEP_BATCH_SIZE]:
+            self._fill_slots(group, self._queue.rules.group_limit)
+        self._vacated_groups.extend(groups[SWEEP_BATCH_SIZE:])
+
+    def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
+        """Return whether a new message would get a slot, and if so count it in `claimed`.
+
+        `claimed` holds the number of slots that earlier messages of the same batch have claimed, by
+        key.
+        """
+        key = key_of(message, self.header)
+        if key == NO_KEY:
+            return True
+        taken: i64 = claimed.get(key, 0)
+        group = self._groups_by_key.get(key)
+        reserved = taken if group is None else taken + group.released_count
+        if self._room(key, 0 if group is None else group.in_flight) <= reserved:
+            return False
+        claimed[key] = taken + 1
+        return True
+
+    def key_at(self, index: i64) -> bytes:
+        """Return the group key of message `index` if it holds an in-flight slot, or else NO_KEY."""
+        group = self._slot_holders.get(index)
+        return NO_KEY if group is None else group.key
+
+    def largest_groups(self, count_max: int) -> list[tuple[str, int]]:
+        """Return the keys with the most blocked messages, each with its count."""
+        sizes = [
+            (-int(group.blocked_entries.count), group.key)
+            for group in self._groups_by_number.values()
+            if group.blocked_entries is not None
+        ]
+        return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
+
+    def _add_group(self, key: bytes) -> MessageGroup:
+        group = MessageGroup(key)
+        self._groups_by_key[key] = group
+        return group
+
+    def _key_of(self, entry: QueueEntry) -> bytes:
+        if entry.index != self._head_index:
+            self._head_key = key_of(entry.message, self.header)
+            self._head_index = entry.index
+        return self._head_key
+
+    def _has_left_ready_list(self, index: i64) -> bool:
+        """Return whether the message with this index has left the ready list."""
+        ready = self._line.ready
+        if ready.count == 0:
+            return True
+        return self._line.is_head_loaded() and ready.head().index > index
+
+    # Rate limits.
+
+    def set_rate(self, rate: Rate | None) -> None:
+        """Change or remove the rate limit of each group."""
+        self.rate_limit = limit_for(self._queue, self.rate_limit, rate)
+        if rate is None or self._queue.rules.delivery_rate is None:
+            self._round = None
+        elif self._round is None:
+            self._round = Round(self._line)
+
+    def token_arrived(self, key: bytes) -> None:
+        """Have the next `sweep` unblock a message with this key."""
+        group = self._groups_by_key.get(key)
+        if group is not None:
+            self._vacated_groups.append(group)
+
+    def is_throttled(self, key: bytes) -> bool:
+        """Return whether the rate limit holds back the messages with this key."""
+        return self.rate_limit is not None and self.rate_limit.tokens(key) == 0
+
+    def is_oldest_throttled(self) -> bool:
+        """Return whether the rate limit holds back the oldest blocked message."""
+        oldest = self.entries.first()
+        if oldest is None:
+            return False
+        return self.is_throttled(self._groups_by_number[oldest.delivery_tag].key)
+
+    def _room(self, key: bytes, in_flight: i64) -> i64:
+        """Return for how many messages a group has both a slot and a token."""
+        if key == NO_KEY:
+            return SWEEP_BATCH_SIZE
+        slots = self._queue.rules.group_limit - in_flight
+        rate_limit = self.rate_limit
+        return slots if rate_limit is None else min(slots, rate_limit.tokens(key))
+
+    def _room_in_round(self, key: bytes, in_flight: i64) -> i64:
+        """Return how many messages a group may receive before the current round ends."""
+        room = self._room(key, in_flight)
+        current = self._round
+        if current is None or room <= 0:
+            return room
+        return 0 if key in current.served else 1
+
+    def _end_round_if_over(self) -> i64:
+        current = self._round
+        if current is None or self._vacated_groups or not current.is_over():
+            return 0
+        return self._end_round()
+
+    def _end_round(self) -> i64:
+        """Let the groups that were served in this round continue. Return 1 if there are any."""
+        ended = self._round
+        if ended is None or not ended.served:
+            return 0
+        self._round = Round(self._line)
+        for key in ended.served:
+            self.token_arrived(key)
+        self._queue.wake()
+        return 1
+
+    def _await_token(self, key: bytes) -> None:
+        """Wait for a key's next token, unless it has more than its released messages need."""
+        rate_limit = self.rate_limit
+        if rate_limit is not None and key != NO_KEY:
+            group = self._groups_by_key.get(key)
+            if rate_limit.tokens(key) <= (0 if group is None else group.released_count):
+                rate_limit.wait(key)
+
+    # Released messages.
+
+    def _fill_slots(self, group: MessageGroup, freed: i64) -> None:
+        """Unblock one message for each free in-flight slot of a group. `freed` is the maximum
+        number of slots that have just become free.
+        """
+        # If the attribute itself were tested, compiled code would assume that it stays set.
+        blocked = group.blocked_entries
+        if blocked is None:
+            self._remove_if_idle(group)
+            return
+        unused = self._room_in_round(group.key, group.in_flight)
+        free = unused - group.released_count
+        if group.released_count > 0 and group.has_blocked_before(group.last_released_index):
+            # A message already released to the ready list must not reserve a slot ahead of an older
+            # blocked message. Unblocking too many messages is harmless, because the excess is
+            # blocked again.
+            free = max(free, min(freed, unused))
+        if free > 0:
+            self._release(blocked.first_n(free))
+        if group.blocked_entries is not None:
+            self._await_token(group.key)
+
+    def _release(self, entries: list[QueueEntry]) -> None:
+        for entry in entries:
+            self._add_released(self._unblock(entry), entry.index)
+        self._line.put_back(entries)
+        self._queue.wake()
+
+    def _add_released(self, group: MessageGroup, index: i64) -> None:
+        if group.released_count == 0 or index > group.last_released_index:
+            group.last_released_index = index
+        group.released_count += 1
+        self._released_groups[index] = group
+        heapq.heappush(self._released_indexes, int(index))
+
+    def _remove_released(self, index: i64) -> MessageGroup | None:
+        """Stop counting a message as released. Return its group, or None if it was not released."""
+        group = self._released_groups.pop(index, None)
+        if group is not None:
+            group.released_count -= 1
+            if not self._released_groups:
+                self._released_indexes = []
+        return group
+
+    def _remove_if_idle(self, group: MessageGroup) -> None:
+        is_idle = (
+            group.in_flight == 0 and group.released_count == 0 and group.blocked_entries is None
+        )
+        # Check identity, because this group may already have been removed and replaced by a new
+        # group with the same key.
+        if is_idle and self._groups_by_key.get(group.key) is group:
+            del self._groups_by_key[group.key]
+
+    # Blocked messages.
+
+    def _may_block(self) -> bool:
+        queue = self._queue
+        if queue.turn.blocked_quota.allows(queue, self.entries.count):
+            return True
+        if not self._has_warned:
+            self._has_warned = True
+            is_node_limit = self.entries.count < queue.turn.waiting_per_queue_max
+            remedy = ", or raise memory.high_watermark" if is_node_limit else ""
+            queue.turn.log(
+                WARNING,
+                f"queue '{queue.name}' has reached its limit with {self.entries.count} blocked "
+                "messages: later messages wait until these groups make progress. Process or move "
+                f"the messages of the largest groups{remedy}",
+                queue=queue.name,
+            )
+        return False
+
+    def _block(self, group: MessageGroup, entry: QueueEntry) -> None:
+        self._remove_released(entry.index)
+        blocked = group.blocked_entries
+        if blocked is None:
+            blocked = SortedEntries()
+            group.blocked_entries = blocked
+            self._last_group_number += 1
+            group.number = self._last_group_number
+            self._groups_by_number[group.number] = group
+        turn = self._queue.turn
+        if self.entries.count == 0:
+            turn.blocked_groups[self._queue.id] = self
+        turn.blocked_quota.count += 1
+        entry.delivery_tag = group.number
+        blocked.add(entry)
+        self.add_entry(entry)
+        if entry.expires_at != 0:
+            self.expiring_entries.add(entry)
+
+    def _unblock(self, entry: QueueEntry) -> MessageGroup:
+        """Remove a message from the blocked lists, and return its group."""
+        group = self._groups_by_number[entry.delivery_tag]
+        blocked = group.blocked_entries
+        assert blocked is not None, group.key
+        blocked.remove(entry)
+        if blocked.count == 0:
+            group.blocked_entries = None
+            del self._groups_by_number[group.number]
+        self.remove_entry(entry)
+        if entry.expires_at != 0:
+            self.expiring_entries.remove(entry)
+        turn = self._queue.turn
+        if self.entries.count == 0:
+            del turn.blocked_groups[self._queue.id]
+        turn.blocked_quota.release(1)
+        return group
+
+    def take(self, entry: QueueEntry) -> None:
+        """Remove a blocked message for a move, and assign it a slot."""
+        group = self._unblock(entry)
+        self.assign_slot(entry, group.key)
+        self._remove_if_idle(group)
+
+    def drop(self, entry: QueueEntry) -> None:
+        """Remove a blocked message that has expired."""
+        self._remove_if_idle(self._unblock(entry))
+
+    def dispose(self) -> None:
+        """Have the groups freed gradually, because the queue is about to drop this object."""
+        turn, groups = self._queue.turn, self._groups_by_key
+        turn.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP, turn.now)
+
+    def detach_entries(self) -> SortedEntries:
+        turn, expiring = self._queue.turn, self.expiring_entries
+        lists: list[object] = []
+        for group in self._groups_by_number.values():
+            lists.append(group.blocked_entries)
+            group.blocked_entries = None
+            self._remove_if_idle(group)
+        turn.disposal.add(lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP, turn.now)
+        turn.disposal.add(expiring.chunks(), expiring.count, turn.now)
+        self._groups_by_number = {}
+        self.is_stalled = False
+        self.expiring_entries = SortedEntries(BY_EXPIRY)
+        turn.blocked_groups.pop(self._queue.id, None)
+        turn.blocked_quota.release(self.entries.count)
+        return super().detach_entries()
+
+    def release_entries(self) -> None:
+        self.take_all()
+        if self.rate_limit is not None:
+            self.rate_limit.stop_waiting()
+        if self._round is not None:
+            self._round = Round(self._line)
+        self._groups_by_key = {}
+        self._slot_holders = {}
+        self._released_groups = {}
+        self._released_indexes = []
+        self._vacated_groups = []
+        self._head_index = self._obstacle_index = -1

@@ -1,0 +1,314 @@
+"""A scan of a queue's ready, blocked and delayed messages, in delivery order.
+
+A move uses the scan to examine each message and either take it or leave it. A message that is left
+keeps its state and position, and consumers keep running meanwhile: blocked and delayed messages are
+examined in place, and ready ones are set aside (skipped.py).
+
+The scan covers only the messages that the queue had when it began. It does not revisit a message
+that was unacknowledged when the scan passed its position.
+
+If a search has already found the messages, the scan goes straight to their indexes. It then sets
+nothing aside, and reads only the segments that contain them (queues/paging/lookup.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.limits.ttl import drop_expired
+from amqbroker.queues.paging.lookup import EvictedMessageReader, UnreadLoader, unread_segment_of
+from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
+from amqbroker.queues.sorted_entries import precedes
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.retries import delay_again
+from amqbroker.queues.waiting.skipped import skip
+from amqbroker.store.line_ids import rank_of
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.context import Turn
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+    from amqbroker.store.ranges import Ranges
+
+# The results of `QueueScan.step`.
+# The scan has reached a message, which is in `QueueScan.current`.
+FOUND: Final = 0
+# The scan has made progress without reaching a message. Call `step` again.
+AGAIN: Final = 1
+# The first ready message is on disk or uncommitted. Wait until `is_head_known` is true.
+AWAITING_HEAD: Final = 2
+# A message body is being read from disk. Wait until `is_reading` is false.
+READING: Final = 3
+END: Final = 4
+
+
+@final
+class ScannedMessage:
+    """A message that a scan has reached. `message` includes the body even if the entry is paged
+    out. `is_first_visit` is False if the scan has visited it before.
+    """
+
+    __slots__ = ("due_at", "entry", "is_first_visit", "message", "state")
+
+    def __init__(
+        self, entry: QueueEntry, message: Message, state: str, is_first_visit: bool
+    ) -> None:
+        self.entry = entry
+        self.message = message
+        self.state = state
+        self.is_first_visit = is_first_visit
+        # If a delayed message was taken, the time at which its delay would have ended.
+        self.due_at = 0.0
+
+
+@final
+class QueueScan(ReadHandler):
+    """One scan of a queue. `unreadable_count` counts the messages skipped because their bodies
+    could not be read. `wanted` restricts the scan to these indexes, by line id.
+    """
+
+    def __init__(self, queue: Queue, wanted: dict[int, Ranges] | None = None) -> None:
+        self._queue = queue
+        # The index at which the scan ends, by line id.
+        self._end_indexes: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
+        self._wanted = wanted
+        self._loader = UnreadLoader()
+        # The line id and index of the next message to examine.
+        self._line_id: i64 = queue.lines()[0].id
+        self._index: i64 = 0
+        # The farthest line id and index that the scan has reached.
+        self._farthest_line_id: i64 = self._line_id
+        self._farthest_index: i64 = 0
+        self._evicted_reader = EvictedMessageReader()
+        # The entry whose body is being read from disk.
+        self._reading_entry: QueueEntry | None = None
+        # The last entry whose body could not be read.
+        self._unreadable_entry: QueueEntry | None = None
+        self.current: ScannedMessage | None = None
+        self.unreadable_count = 0
+
+    def step(self) -> int:
+        """Advance towards the next message. After FOUND, the caller must call `take`, `leave` or
+        `revisit` immediately.
+        """
+        queue = self._queue
+        if queue.skipped is not None and queue.skipped.is_returning:
+            # The scan does not visit skipped messages.
+            queue.skipped.restore_some()
+            return AGAIN
+        if queue.needs_message_checks and queue.may_expire() and drop_expired(queue, 1, False) > 0:
+            queue.wake()
+            return AGAIN
+        if self._awaits_commit():
+            return AWAITING_HEAD
+        if self._wanted is not None:
+            return self._step_to_wanted(self._wanted)
+        blocked, delayed = (
+            self._next_waiting_entry(queue.groups),
+            self._next_waiting_entry(queue.retries),
+        )
+        waiting, state = blocked, BLOCKED
+        if delayed is not None and (
+            blocked is None or precedes(delayed, blocked.queue_id, blocked.index)
+        ):
+            waiting, state = delayed, DELAYED
+        if not self._has_more_ready():
+            return END if waiting is None else self._visit_waiting(waiting, state)
+        line = queue.first_line()
+        if waiting is not None and precedes(waiting, line.id, line.first_index()):
+            return self._visit_waiting(waiting, state)
+        if not line.is_head_loaded():
+            return AWAITING_HEAD
+        entry = line.ready.head()
+        if self._arrived_after_start(entry) or precedes(entry, self._line_id, self._index):
+            skip(queue, line.ready.take())
+            return AGAIN
+        return self._set_found(entry, entry.message, READY)
+
+    def take(self, scanned: ScannedMessage) -> None:
+        """Take the current message out of the queue, and count it as unacknowledged."""
+        queue, entry = self._queue, scanned.entry
+        if scanned.state == DELAYED:
+            assert queue.retries is not None, queue.name
+            scanned.due_at = queue.retries.due_at(entry)
+            queue.retries.take_by_index(entry.queue_id, entry.index)
+        elif scanned.state == BLOCKED:
+            assert queue.groups is not None, queue.name
+            queue.groups.take(entry)
+        else:
+            if queue.groups is not None:
+                queue.groups.acquire_slot(entry)
+            if self._wanted is None or _is_head(entry):
+                entry.line.ready.take()
+            else:
+                entry.line.pick(entry)
+        entry.line.record_latency(entry)
+        entry.outstanding = True
+        entry.consumer = None
+        queue.add_unacked(entry)
+        queue.wake()
+
+    def leave(self, scanned: ScannedMessage) -> None:
+        """Leave the current message in the queue."""
+        if scanned.state == READY and self._wanted is None:
+            skip(self._queue, scanned.entry.line.ready.take())
+
+    def revisit(self, scanned: ScannedMessage) -> None:
+        """Rewind the scan, as if it had not reached the current message yet."""
+        self._line_id, self._index = scanned.entry.queue_id, scanned.entry.index
+        if scanned.is_first_visit:
+            self._farthest_line_id, self._farthest_index = self._line_id, self._index
+
+    def put_back(self, taken: list[ScannedMessage]) -> None:
+        """Return taken messages to the queue, and rewind the scan to visit them again. The caller
+        must already have removed them from the unacknowledged count.
+        """
+        ready: list[QueueEntry] = []
+        for scanned in taken:
+            entry = scanned.entry
+            if precedes(entry, self._line_id, self._index):
+                self._line_id, self._index = entry.queue_id, entry.index
+            if scanned.state == DELAYED:
+                delay_again(self._queue, entry, scanned.due_at)
+            else:
+                ready.append(entry)
+        if ready:
+            self._queue.make_ready(ready)
+
+    def end_batch(self) -> None:
+        """Note that all taken messages have been settled, put back or surrendered."""
+        for line in self._queue.lines():
+            line.picked = None
+
+    def end(self) -> None:
+        """Return the skipped messages to the ready list."""
+        queue = self._queue
+        self._reading_entry = None
+        if queue.skipped is not None:
+            queue.put_back(queue.skipped.take_all())
+            queue.wake()
+
+    def is_head_known(self) -> bool:
+        """Return whether the scan can continue after returning AWAITING_HEAD."""
+        return not self._awaits_commit() and self._queue.first_line().is_head_loaded()
+
+    def is_reading(self) -> bool:
+        """Return whether a message other than the first ready one is being read from disk."""
+        return self._reading_entry is not None or self._loader.is_waiting()
+
+    def _step_to_wanted(self, wanted: dict[int, Ranges]) -> int:
+        for line in self._queue.lines():
+            if rank_of(line.id) <= rank_of(self._line_id) and line.id in wanted:
+                index = wanted[line.id].first_from(self._index if line.id == self._line_id else 0)
+                if index >= 0:
+                    return self._visit_index(line, index)
+        return END
+
+    def _visit_index(self, line: Line, index: i64) -> int:
+        """Visit a message in whichever state it waits. Pass it if it has left or is in flight."""
+        self._line_id, self._index = line.id, index
+        blocked = self._next_waiting_entry(self._queue.groups)
+        if blocked is not None and blocked.line is line and blocked.index == index:
+            return self._visit_waiting(blocked, BLOCKED)
+        delayed = self._next_waiting_entry(self._queue.retries)
+        if delayed is not None and delayed.line is line and delayed.index == index:
+            return self._visit_waiting(delayed, DELAYED)
+        entry = line.ready.find(index)
+        if entry is not None:
+            return self._set_found(entry, entry.message, READY)
+        segment = unread_segment_of(line, index)
+        if segment is not None:
+            if self._loader.advance(line, segment, index):
+                return AGAIN
+            self.unreadable_count += 1
+        self._index = index + 1
+        return AGAIN
+
+    def _awaits_commit(self) -> bool:
+        watermark = self._queue.watermark
+        if watermark is None or not watermark.is_pending():
+            return False
+        lines = self._queue.lines()
+        return any(
+            line.first_uncommitted_index < self._end_indexes.get(line.id, 0) for line in lines
+        )
+
+    def _arrived_after_start(self, entry: QueueEntry) -> bool:
+        return entry.index >= self._end_indexes.get(entry.queue_id, 0)
+
+    def _has_more_ready(self) -> bool:
+        """Return whether any ready list has messages from before the scan began."""
+        for line in self._queue.lines():
+            # Called only for its side effect of updating the line's first on-disk index.
+            line.is_head_loaded()
+            if (
+                line.first_index() < self._end_indexes.get(line.id, 0)
+                and not line.is_head_uncommitted()
+            ):
+                return True
+        return False
+
+    def _next_waiting_entry(self, waiting: WaitingMessages | None) -> QueueEntry | None:
+        if waiting is None:
+            return None
+        entry = waiting.entries.first_from(self._line_id, self._index)
+        while entry is not None and self._arrived_after_start(entry):
+            entry = waiting.entries.first_from(entry.queue_id - 1, 0)
+        return entry
+
+    def _set_found(self, entry: QueueEntry, message: Message, state: str) -> int:
+        self.current = ScannedMessage(entry, message, state, self._advance_past(entry))
+        return FOUND
+
+    def _advance_past(self, entry: QueueEntry) -> bool:
+        """Move the cursor past an entry, and return whether this is the first visit."""
+        self._line_id, self._index = entry.queue_id, entry.index + 1
+        if precedes(entry, self._farthest_line_id, self._farthest_index):
+            return False
+        self._farthest_line_id, self._farthest_index = self._line_id, self._index
+        return True
+
+    # Paged-out bodies.
+
+    def _visit_waiting(self, entry: QueueEntry, state: str) -> int:
+        if not entry.message.is_evicted():
+            return self._set_found(entry, entry.message, state)
+        message = self._evicted_reader.find(entry.line, entry.index)
+        if message is not None:
+            return self._set_found(entry, message, state)
+        piece = (
+            None
+            if entry is self._unreadable_entry
+            else self._evicted_reader.next_piece(entry.line, entry.index)
+        )
+        if piece is None:
+            if self._advance_past(entry):
+                self.unreadable_count += 1
+            return AGAIN
+        request = ReadRequest(entry.line, piece)
+        request.reader = self
+        entry.line.memory.reads.append(request)
+        self._reading_entry = entry
+        return READING
+
+    def should_retry(self, request: ReadRequest) -> bool:
+        """Return whether the message being read is still blocked or delayed."""
+        return self._reading_entry is not None and self._reading_entry.outstanding
+
+    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+        """Handle the completed read, so that the scan can continue."""
+        if data is None:
+            self._unreadable_entry = self._reading_entry
+        else:
+            self._evicted_reader.piece_read(data)
+        self._reading_entry = None
+        self._queue.wake()
+
+
+def _is_head(entry: QueueEntry) -> bool:
+    return entry.line.is_head_loaded() and entry.line.ready.head() is entry

@@ -1,0 +1,333 @@
+"""Delayed retries: requeued messages that wait before their next delivery.
+
+A delayed message is neither ready nor unacknowledged. Other messages overtake it, and it does not
+count towards length limits. When its delay ends it returns to its original position, unless its TTL
+runs out first. The requeue is persisted, but the delay outlasts only a handover or a clean restart
+(saved_state.py). A crash or failover ends all delays.
+
+Delays use the monotonic clock. If the wall clock jumps forward, they are shortened by the same
+amount, to stay consistent with TTLs.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.dead_letters.discard import (
+    DELIVERY_LIMIT,
+    EXPIRED,
+    PENDING_DEAD_LETTER_BYTES_MAX,
+    PENDING_DEAD_LETTERS_MAX,
+    REJECTED,
+)
+from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS
+from amqbroker.queues.rules.effective import NO_LIMIT
+from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.runtime.log import WARNING
+from amqbroker.runtime.timers import TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.waiting.backoff import Backoff
+    from amqbroker.runtime.timers import Timer
+
+# The maximum number of delayed messages that are made ready in one batch.
+REQUEUE_BATCH_SIZE: Final = 2048
+# The pause between two such batches.
+REQUEUE_PAUSE_S: Final = 0.001
+MICROSECONDS_PER_SECOND: Final = 1_000_000
+# Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
+# its maximum delay within 64 requeues, and a linear one within 2**40.
+COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
+
+
+def count_attempts(
+    queue: Queue, entries: list[QueueEntry], failed: bool, is_attempt: bool
+) -> list[QueueEntry]:
+    """Mark requeued entries as redelivered, and return those that become ready at once.
+
+    A delivery to a link is never an attempt, because a link does not process its messages.
+    """
+    attempted: list[QueueEntry] = []
+    unattempted: list[QueueEntry] = []
+    for entry in entries:
+        entry.redelivered = True
+        if not is_attempt or (entry.consumer is not None and entry.consumer.link_name):
+            unattempted.append(entry)
+        else:
+            entry.deliveries += 1
+            attempted.append(entry)
+        entry.consumer = None
+        if entry.line.traced is not None:
+            entry.line.traced.requeued(entry, failed)
+    if queue.rules.counts_deliveries and attempted:
+        attempted = record_requeues(queue, attempted, failed)
+    return unattempted + attempted if unattempted else attempted
+
+
+def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
+    """Persist the delivery counts of requeued entries, and return the entries that can be
+    redelivered immediately.
+
+    Entries over the delivery limit are discarded, and entries subject to a backoff are delayed.
+    `failed` is true if the client failed to process the messages or disconnected.
+    """
+    limit = queue.rules.delivery_limit
+    within_limit: list[QueueEntry] = []
+    over_limit: list[QueueEntry] = []
+    for entry in entries:
+        if limit != NO_LIMIT and entry.deliveries > limit:
+            over_limit.append(entry)
+            continue
+        within_limit.append(entry)
+        log = entry.line.log
+        if log is not None:
+            log.record_requeue(entry)
+    if over_limit:
+        queue.discard(over_limit, DELIVERY_LIMIT)
+    backoff = queue.rules.backoff
+    return within_limit if backoff is None else _apply_backoff(queue, within_limit, backoff, failed)
+
+
+def attempts_of(queue: Queue, entry: QueueEntry, reason: int) -> i64:
+    """Return how often a dead letter was delivered from its queue, or NO_ATTEMPTS if the queue's
+    dead letters do not record that.
+    """
+    rules = queue.rules
+    if not rules.records_attempts:
+        return NO_ATTEMPTS
+    # The requeue that exceeds the delivery limit is not stored, so a restart forgets it.
+    is_forgotten = reason == DELIVERY_LIMIT and entry.deliveries == rules.delivery_limit
+    return entry.deliveries + (1 if reason == REJECTED or is_forgotten else 0)
+
+
+def _apply_backoff(
+    queue: Queue, entries: list[QueueEntry], backoff: Backoff, failed: bool
+) -> list[QueueEntry]:
+    """Delay entries according to the backoff, and return those that need no delay."""
+    retries = queue.retries or Retries(queue)
+    groups = queue.groups
+    immediate: list[QueueEntry] = []
+    for entry in entries:
+        delay_ms = backoff.delay_ms(entry.deliveries, failed)
+        delay_ms = backoff.with_jitter(delay_ms, entry.queue_id, entry.index, entry.deliveries)
+        if entry.expires_at != 0:
+            # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
+            delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
+        if delay_ms > 0 and (groups is None or groups.retain_slot(entry)):
+            retries.add(entry, queue.turn.now + delay_ms / 1000)
+            if entry.line.traced is not None:
+                entry.line.traced.backed_off(entry, delay_ms)
+        else:
+            immediate.append(entry)
+    retries.update_timer()
+    return immediate
+
+
+def has_shorter_delay(new: Backoff | None, old: Backoff | None) -> bool:
+    """Return whether any message would have a shorter delay under the new backoff than under the
+    old. Jitter counts only if a current delay may exceed the new maximum, because ending all delays
+    makes the messages return together.
+    """
+    if old is None or new is None:
+        return old is not None
+    for requeues in COMPARED_REQUEUE_COUNTS:
+        for failed in (False, True):
+            delay_ms = old.delay_ms(requeues, failed)
+            if new.delay_ms(requeues, failed) < delay_ms or new.limit_ms < old.longest_ms(delay_ms):
+                return True
+    return False
+
+
+def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
+    """Delay a message again until `due_at`, the time at which it was originally due."""
+    retries = queue.retries or Retries(queue)
+    retries.add(entry, due_at)
+    retries.update_timer()
+
+
+class Retries(WaitingMessages):
+    """The delayed messages of one queue. `queue.retries` is None while there are none."""
+
+    __slots__ = (
+        "_by_due_time",
+        "_clock_offset_s",
+        "_has_warned",
+        "_hastened",
+        "_hastened_at",
+        "_queue",
+        "_timer",
+        "is_full",
+    )
+
+    def __init__(self, queue: Queue) -> None:
+        super().__init__()
+        self._queue = queue
+        # An entry's `delivery_tag` holds its due time in microseconds, on a clock that is
+        # `_clock_offset_s` seconds ahead of the monotonic clock.
+        self._by_due_time = SortedEntries(BY_TAG)
+        self._clock_offset_s = 0.0
+        # The entries whose delays were ended early, and the time at which that happened. They are
+        # in delivery order, and are not in `_by_due_time`.
+        self._hastened = SortedEntries()
+        self._hastened_at = 0.0
+        self._timer: Timer | None = None
+        # Whether deliveries are suspended because too many messages are delayed.
+        self.is_full = False
+        self._has_warned = False
+
+    def add(self, entry: QueueEntry, due_at: float) -> None:
+        """Delay a message until this monotonic time. The caller must then update the timer."""
+        self.add_with_tag(entry, int((due_at + self._clock_offset_s) * MICROSECONDS_PER_SECOND))
+
+    def add_with_tag(self, entry: QueueEntry, tag: i64) -> None:
+        """Delay a message until the time that `due_at` derives from this tag."""
+        entry.delivery_tag = tag
+        self.add_entry(entry)
+        self._by_due_time.add(entry)
+        self._queue.turn.delayed_quota.count += 1
+
+    def due_at(self, entry: QueueEntry) -> float:
+        """Return the monotonic time at which a message's delay ends."""
+        if self._is_hastened(entry):
+            return self._hastened_at
+        return float(entry.delivery_tag) / MICROSECONDS_PER_SECOND - self._clock_offset_s
+
+    def update_timer(self, not_before: float = 0.0) -> None:
+        """Set the timer for the next due message. If no delayed messages remain, remove this object
+        from its queue.
+        """
+        queue = self._queue
+        timer = self._timer
+        self.update_suspension()
+        first = self._next_due()
+        if first is None:
+            queue.retries = None
+            queue.turn.retries.pop(queue.id, None)
+            if timer is not None:
+                queue.turn.timers.cancel(timer)
+                self._timer = None
+            return
+        queue.retries = self
+        queue.turn.retries[queue.id] = self
+        deadline = max(self.due_at(first), not_before)
+        if timer is None or timer.deadline > deadline:
+            if timer is not None:
+                queue.turn.timers.cancel(timer)
+            self._timer = queue.turn.timers.set(deadline, RetryTimer(self), 0)
+
+    def update_suspension(self) -> None:
+        """Stop deliveries while the queue or the node has too many delayed messages."""
+        queue = self._queue
+        count = self.entries.count
+        is_full = count > 0 and not queue.turn.delayed_quota.allows(queue, count)
+        if is_full == self.is_full:
+            return
+        self.is_full = is_full
+        backlog = queue.dead_letters
+        queue.is_suspended = is_full or (
+            backlog is not None
+            and backlog.is_blocked_limit_reached(
+                PENDING_DEAD_LETTERS_MAX, PENDING_DEAD_LETTER_BYTES_MAX
+            )
+        )
+        queue.wake()
+        if is_full and not self._has_warned:
+            self._has_warned = True
+            queue.turn.log(
+                WARNING,
+                f"queue '{queue.name}' has suspended deliveries until some of its {count} "
+                "delayed messages are due for a retry. Find out why they fail, "
+                "or purge the queue",
+                queue=queue.name,
+            )
+
+    def timer_fired(self, now: float) -> None:
+        """Requeue the due messages when the timer fires."""
+        self._timer = None
+        self.requeue_due(now)
+
+    def requeue_due(self, now: float) -> None:
+        """Make a batch of due messages ready, and discard those that have expired."""
+        queue = self._queue
+        wall_ms = queue.turn.wall_ms()
+        due: list[QueueEntry] = []
+        expired: list[QueueEntry] = []
+        for _ in range(REQUEUE_BATCH_SIZE):
+            entry = self._next_due()
+            if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS_PER_SECOND:
+                break
+            self._remove(entry)
+            (expired if 0 < entry.expires_at <= wall_ms else due).append(entry)
+        self.update_timer(now + REQUEUE_PAUSE_S)
+        if expired:
+            queue.discard(expired, EXPIRED)
+        queue.make_ready(due)
+
+    def advance_clock(self, seconds: float) -> None:
+        """Shorten all delays, because the wall clock has jumped forward."""
+        self._clock_offset_s += seconds
+        self.requeue_due(self._queue.turn.now)
+
+    def make_all_due(self) -> None:
+        """Make all messages due now. They become ready when the timer fires."""
+        self._hastened = self.entries.copy()
+        self._hastened_at = self._queue.turn.now
+        self._by_due_time = SortedEntries(BY_TAG)
+        self.update_timer()
+
+    def take_by_index(self, line_id: i64, index: i64) -> QueueEntry | None:
+        """Remove and return the delayed message with this index, if any. The message still counts
+        against its group's in-flight limit.
+        """
+        entry = self.entries.first_from(line_id, index)
+        if entry is None or entry.queue_id != line_id or entry.index != index:
+            return None
+        self._remove(entry)
+        self.update_timer()
+        return entry
+
+    def detach_entries(self) -> SortedEntries:
+        self._clear_indexes()
+        entries = super().detach_entries()
+        self.update_timer()
+        return entries
+
+    def release_entries(self) -> None:
+        self._clear_indexes()
+        self.remove_all_entries()
+
+    def _next_due(self) -> QueueEntry | None:
+        return self._hastened.first() if self._hastened.count > 0 else self._by_due_time.first()
+
+    def _is_hastened(self, entry: QueueEntry) -> bool:
+        hastened = self._hastened
+        return hastened.count > 0 and hastened.first_from(entry.queue_id, entry.index) is entry
+
+    def _remove(self, entry: QueueEntry) -> None:
+        self.remove_entry(entry)
+        (self._hastened if self._is_hastened(entry) else self._by_due_time).remove(entry)
+        self._queue.turn.delayed_quota.release(1)
+
+    def _clear_indexes(self) -> None:
+        turn = self._queue.turn
+        chunks = self._by_due_time.chunks() + self._hastened.chunks()
+        turn.disposal.add(chunks, self.entries.count, turn.now)
+        self._by_due_time = SortedEntries(BY_TAG)
+        self._hastened = SortedEntries()
+        turn.delayed_quota.release(self.entries.count)
+
+
+@final
+class RetryTimer(TimerTarget):
+    """The timer that ends retry delays."""
+
+    def __init__(self, retries: Retries) -> None:
+        self._retries = retries
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._retries.timer_fired(now)

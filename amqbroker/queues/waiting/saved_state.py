@@ -1,0 +1,188 @@
+"""The retry delays and used tokens that a queue carries over a handover or a clean restart.
+
+Both exist only in the memory of the node that serves the queue. When that node stops serving in an
+orderly way, it encodes them in a record, which goes to the next leader (cluster/handover_state.py)
+or into a node-local record. Times are relative to the record's wall-clock time, so the interval
+without service counts as waiting. Without the record, the delays end and the buckets are full.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.message import evicted_message
+from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.queues.waiting.retries import Retries
+from amqbroker.runtime.log import WARNING
+from amqbroker.store.journal.local_records import local_key, write_local_record
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.queue import Queue
+
+# The maximum number of delays in a record, because one turn encodes it and one turn applies it.
+DELAYS_MAX: Final = 65_536
+# The start of a record: its wall-clock time, the number of delays, and the size of the name of the
+# group header. That name, the delays and the buckets follow.
+START: Final = Struct(">qqI")
+# A held message: line id, index, delivery count, deadline, body size, value, and the size of the
+# group key that follows.
+HELD: Final = Struct(">qqqqqqI")
+# A bucket: the number of tokens that it lacks, and the size of the key that follows.
+BUCKET: Final = Struct(">dI")
+
+
+@final
+class HeldMessage:
+    """A message that is not ready, with the facts that are unknown while it is paged out.
+
+    `value` is the remaining delay in milliseconds, or the message's number in a lease.
+    """
+
+    __slots__ = ("deliveries", "end", "expires_at", "group_key", "key", "size", "value")
+
+    def __init__(self, data: bytes, offset: int) -> None:
+        """Decode the result of `encode_held` at `offset`. `end` is the offset that follows it."""
+        line_id, index, deliveries, expires_at, size, value, length = HELD.unpack_from(data, offset)
+        self.key: tuple[int, int] = (line_id, index)
+        self.deliveries: i64 = deliveries
+        self.expires_at: i64 = expires_at
+        self.size: i64 = size
+        self.value: int = value
+        self.end: int = offset + HELD.size + length
+        self.group_key = data[offset + HELD.size : self.end]
+
+    def take_from(self, entries: dict[tuple[int, int], QueueEntry]) -> QueueEntry | None:
+        """Remove the message's entry from `entries`, and give it its slot in its group."""
+        entry = entries.pop(self.key, None)
+        if entry is not None:
+            entry.deliveries = max(entry.deliveries, self.deliveries)
+            entry.expires_at = self.expires_at
+            if entry.message.is_evicted():
+                entry.message = evicted_message(self.size)
+            groups = entry.line.queue.groups
+            if groups is not None:
+                groups.assign_slot(entry, self.group_key)
+        return entry
+
+
+def encode_held(entry: QueueEntry, value: int) -> bytes:
+    """Encode a delayed or unacknowledged message as a `HeldMessage`."""
+    groups = entry.line.queue.groups
+    key = NO_KEY if groups is None else groups.key_at(entry.index)
+    counts = (entry.deliveries, entry.expires_at, entry.message.body_bytes(), value, len(key))
+    return HELD.pack(entry.queue_id, entry.index, *counts) + key
+
+
+def encode_carry_over(queue: Queue) -> bytes:
+    """Return a queue's record, which is empty if there is nothing to carry over."""
+    turn, retries = queue.turn, queue.retries
+    rows: list[bytes] = []
+    if retries is not None and queue.rules.backoff is not None:
+        rows = [
+            encode_held(entry, round((retries.due_at(entry) - turn.now) * 1000))
+            for entry in retries.entries.first_n(DELAYS_MAX)
+        ]
+        if retries.entries.count > DELAYS_MAX:
+            turn.log(
+                WARNING,
+                f"queue '{queue.name}' keeps only {DELAYS_MAX} of its {retries.entries.count} "
+                "retry delays across a handover or restart: the other messages are retried early",
+                queue=queue.name,
+            )
+    delay_count = len(rows)
+    for limit in (queue.rate_limit, None if queue.groups is None else queue.groups.rate_limit):
+        if limit is not None:
+            for key, missing in limit.missing_tokens():
+                rows.append(BUCKET.pack(missing, len(key)) + key)
+    if not rows:
+        return b""
+    header = _group_header(queue)
+    return START.pack(turn.wall_ms(), delay_count, len(header)) + header + b"".join(rows)
+
+
+@final
+class CarryOver:
+    """A decoded record, without the parts to which the queue's rules no longer apply."""
+
+    def __init__(self, queue: Queue, record: bytes) -> None:
+        self._queue = queue
+        self._elapsed_ms: i64 = 0
+        self.delays: list[HeldMessage] = []
+        self._buckets: list[tuple[bytes, float]] = []
+        if record:
+            self._decode(record)
+
+    def _decode(self, record: bytes) -> None:
+        queue = self._queue
+        saved_at_ms, delay_count, length = START.unpack_from(record)
+        self._elapsed_ms = max(queue.turn.wall_ms() - saved_at_ms, 0)
+        offset: int = START.size + length
+        has_same_groups = record[START.size : offset] == _group_header(queue)
+        for _ in range(delay_count):
+            held = HeldMessage(record, offset)
+            offset = held.end
+            if has_same_groups and self._remaining_ms(held) > 0:
+                self.delays.append(held)
+        while offset < len(record):
+            missing, length = BUCKET.unpack_from(record, offset)
+            offset += BUCKET.size + length
+            if has_same_groups or length == 0:
+                self._buckets.append((record[offset - length : offset], missing))
+
+    def _remaining_ms(self, held: HeldMessage) -> i64:
+        backoff = self._queue.rules.backoff
+        if backoff is None:
+            return 0
+        count = max(held.deliveries, 1)
+        delay_ms = max(backoff.delay_ms(count, True), backoff.delay_ms(count, False))
+        return min(held.value - self._elapsed_ms, backoff.longest_ms(delay_ms))
+
+    def restore(self, entries: dict[tuple[int, int], QueueEntry]) -> None:
+        """Take the tokens again, and delay those of the record's messages that are in `entries`."""
+        queue = self._queue
+        group_limit = None if queue.groups is None else queue.groups.rate_limit
+        for key, missing in self._buckets:
+            limit = queue.rate_limit if key == WHOLE_QUEUE else group_limit
+            if limit is not None:
+                limit.restore(key, missing, float(self._elapsed_ms) / 1000)
+        if not self.delays:
+            return
+        retries = queue.retries or Retries(queue)
+        for held in self.delays:
+            entry = held.take_from(entries)
+            if entry is not None:
+                entry.redelivered = True
+                retries.add(entry, queue.turn.now + float(self._remaining_ms(held)) / 1000)
+        retries.update_timer()
+
+
+def store_carry_over(queue: Queue) -> None:
+    """Store the record of a queue that this node serves, because the node is stopping."""
+    log = queue.line.log
+    if log is not None and queue.role != REMOTE_LEADER:
+        record = encode_carry_over(queue)
+        if record:
+            write_local_record(log.journal, _name(queue), record)
+
+
+def take_stored_record(queue: Queue) -> bytes:
+    """Load and delete the stored record, which would be out of date after a later crash."""
+    log = queue.line.log
+    record = b"" if log is None else log.journal.definitions.get(local_key(_name(queue)), b"")
+    if log is not None and record:
+        write_local_record(log.journal, _name(queue), None)
+    return record
+
+
+def _group_header(queue: Queue) -> bytes:
+    return queue.rules.group_header.encode("utf-8", "surrogateescape")
+
+
+def _name(queue: Queue) -> str:
+    return f"carry-over.{queue.id}"

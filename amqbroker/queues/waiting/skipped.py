@@ -1,0 +1,127 @@
+"""Ready messages that a move has examined and left in their queue.
+
+A move reads a queue from its head, so it must set aside the messages that it does not select. They
+still count as ready and keep their position: whenever the head of the queue is needed, a few of
+them are restored to the ready list. The move skips them again if they are not consumed.
+
+Blocked or delayed messages that become ready in large numbers are set aside in the same way, and
+are *returning*: they enter the ready list in batches, over several turns.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.queues.sorted_entries import SortedEntries, precedes
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.runtime.timers import TimerTarget
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.queue import Queue
+
+# The number of messages restored at a time, so that paged-out ones share a disk read.
+RESTORE_BATCH_SIZE: Final = 64
+# The number of returning messages in one batch, and the pause between two batches.
+RETURN_BATCH_SIZE: Final = 4096
+RETURN_PAUSE_S: Final = 0.001
+
+
+def skip(queue: Queue, entry: QueueEntry) -> None:
+    """Set aside an entry that was taken from the head of the queue."""
+    skipped = queue.skipped
+    if skipped is None:
+        skipped = SkippedMessages(queue)
+        # The delivery loop checks for skipped messages only if this flag is set.
+        queue.needs_message_checks = True
+    skipped.add_entry(entry)
+    queue.touch()
+
+
+def return_gradually(queue: Queue, waiting: WaitingMessages) -> bool:
+    """Make all the waiting messages ready without visiting them, and return True. Return False if
+    they are few, or if the queue has skipped messages already.
+
+    The caller must ensure that the queue has `needs_message_checks`.
+    """
+    if waiting.entries.count <= RETURN_BATCH_SIZE or queue.skipped is not None:
+        return False
+    skipped = SkippedMessages(queue)
+    skipped.is_returning = True
+    skipped.body_bytes = waiting.body_bytes
+    skipped.entries = waiting.detach_entries()
+    queue.turn.timers.set(queue.turn.now, ReturnTimer(skipped), 0)
+    return True
+
+
+@final
+class SkippedMessages(WaitingMessages):
+    """The ready messages of one queue that a move has examined and left. `queue.skipped` is None
+    while there are no such messages.
+    """
+
+    __slots__ = ("_queue", "is_returning")
+
+    def __init__(self, queue: Queue) -> None:
+        super().__init__()
+        self._queue = queue
+        self.is_returning = False
+        queue.skipped = queue.turn.skipped[queue.id] = self
+
+    def restore_head(self) -> bool:
+        """Move a batch of skipped messages back to the ready list if they are next in delivery
+        order. Return whether any were moved.
+        """
+        first = self.entries.first()
+        assert first is not None, self._queue.name
+        line = self._queue.first_line()
+        has_head = line.ready.count > 0 and not line.is_head_uncommitted()
+        if has_head and not precedes(first, line.id, line.first_index()):
+            return False
+        self.restore_some()
+        return True
+
+    def return_batch(self, timer: ReturnTimer) -> None:
+        """Move a batch of returning messages to the ready list, and set the timer for the next."""
+        if self.entries.count > 0:
+            self._restore(RETURN_BATCH_SIZE)
+            self._queue.wake()
+            self._queue.turn.timers.set(self._queue.turn.now + RETURN_PAUSE_S, timer, 0)
+
+    def restore_some(self) -> None:
+        """Move the first few messages to the ready list."""
+        self._restore(RESTORE_BATCH_SIZE)
+
+    def _restore(self, count_max: int) -> None:
+        entries = self.entries.first_n(count_max)
+        for entry in entries:
+            self.take(entry)
+        self._queue.put_back(entries)
+
+    def take(self, entry: QueueEntry) -> None:
+        """Remove one message."""
+        self.remove_entry(entry)
+        if self.entries.count == 0:
+            self._close()
+
+    def detach_entries(self) -> SortedEntries:
+        self._close()
+        return super().detach_entries()
+
+    def release_entries(self) -> None:
+        self.remove_all_entries()
+
+    def _close(self) -> None:
+        self._queue.skipped = None
+        del self._queue.turn.skipped[self._queue.id]
+
+
+@final
+class ReturnTimer(TimerTarget):
+    """The timer for the next batch of returning messages."""
+
+    def __init__(self, skipped: SkippedMessages) -> None:
+        self._skipped = skipped
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._skipped.return_batch(self)

@@ -1,0 +1,679 @@
+"""Drives a node: feeds it input, ends its turns, writes its journal and runs its timers.
+
+One turn covers all sockets read in one iteration of the event loop. At its end the node finishes
+its deferred work, and the runner starts the next journal batch, writes the output, starts password
+checks and emits log lines. Only one batch is written at a time; records that arrive during its
+fsync form the next batch.
+
+A short read that wakes an idle event loop is rarely followed by another in the same iteration. Its
+turn therefore ends at once, which saves the trip through the event loop's list of callbacks. While
+turns are long, the reply to a short read is instead sent ahead of the turn's deferred work.
+
+This is the only place that catches arbitrary exceptions from the core. An exception while handling
+a client's input is a bug that closes only that connection (with 541, as RabbitMQ does when a
+channel crashes). An exception elsewhere in a turn stops the node, because a node in an unknown
+state must not keep confirming messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from contextvars import copy_context
+from typing import TYPE_CHECKING, Final, TypeVar, final
+
+import anyio
+import anyio.to_thread
+from anyio.abc import TaskGroup
+from mypy_extensions import i64
+
+from amqbroker.auth.logins import PasswordCheck
+from amqbroker.core.broker import Broker
+from amqbroker.core.recovery.verification import VerificationRead
+from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
+from amqbroker.node import Node, PeerInfo
+from amqbroker.queues.paging.memory import FileRead
+from amqbroker.runtime.log import LogLine
+from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.server.auth.checks import repeat_until_authorized, run_check
+from amqbroker.server.logs import write_line
+from amqbroker.server.loop.batch_timing import AckWait, Bursts
+from amqbroker.server.loop.pauses import (
+    BACKGROUND,
+    CLIENT_INPUT,
+    COMMAND,
+    DISCONNECTS,
+    OTHER,
+    Pauses,
+)
+from amqbroker.server.loop.tasks import start
+from amqbroker.server.resources.file_limit import FileLimit
+from amqbroker.server.sockets.blocked_publishers import BlockedPublishers
+from amqbroker.server.sockets.connection import READ_BYTES, YIELD_S
+from amqbroker.server.sockets.outgoing import OutgoingSockets
+from amqbroker.server.sockets.pacing import CALLS_PER_ROUND, TLS_COST, PacedCalls, PacedScan
+from amqbroker.server.sockets.parking import Parking
+from amqbroker.server.sockets.tcp_info import seconds_since_activity
+from amqbroker.store.io.writer import WriteCallback
+from amqbroker.store.journal.journal import Batch
+from amqbroker.wire.outbox import Piece
+
+if TYPE_CHECKING:
+    from amqbroker.server.sockets.connection import Connection
+
+# Password hashing is deliberately slow. Limit it to half of the CPUs, so that logins cannot starve
+# established connections.
+PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
+# The number of concurrent segment reads: enough to keep a disk busy.
+READ_THREADS: Final = 4
+# Segment reads try the page cache before they use a thread. A turn reads at most this much, and
+# leaves further reads to the next turn. Each read counts as at least READ_COST_BYTES.
+CACHED_READ_BYTES_PER_TURN: Final = 2 * 1024 * 1024
+READ_COST_BYTES: Final = 32 * 1024
+# After this many misses, all waiting reads use threads: opening an uncached file can block too.
+CACHE_MISSES_MAX: Final = 8
+# A busy event loop gets from one turn to the next read in less than this time.
+IDLE_MIN_S: Final = 0.000_015
+# uvloop rounds a shorter delay to zero, which would make the event loop spin.
+TIMER_RESOLUTION_S: Final = 0.001
+
+T = TypeVar("T")
+Work = TypeVar("Work")
+
+logger = logging.getLogger("amqbroker")
+
+
+def check_journal(node: Node) -> None:
+    """Raise DiskError if the journal has failed, because changes can no longer become durable."""
+    failure = node.journal_failure()
+    if failure:
+        raise DiskError(f"the change was made, but will not survive a restart: {failure}")
+
+
+async def wait_until_durable(
+    node: Node, wait_turn: Callable[[], Awaitable[None]], position: int
+) -> None:
+    """Wait until a journal position is durable, calling `wait_turn` between checks.
+
+    Raises DiskError or ChangeAbandonedError if the position may never become durable.
+    """
+    while not node.broker.is_durable(position):
+        check_journal(node)
+        await wait_turn()
+    gateway = node.broker.cluster
+    reason = "" if gateway is None else gateway.why_abandoned(position)
+    if reason:
+        raise ChangeAbandonedError(reason)
+
+
+@final
+class Runner:
+    """Runs a node on the event loop, handling its input, timers, journal writes and output."""
+
+    def __init__(
+        self,
+        node: Node,
+        write: Callable[[Batch, WriteCallback], None],
+        read_at: Callable[[str, int, int], Awaitable[bytes]],
+        read_cached: Callable[[str, int, int], bytes | None],
+        clock: Callable[[], float] = time.monotonic,
+        read_uncached: Callable[[str, int, int], Awaitable[bytes]] | None = None,
+    ) -> None:
+        self.node = node
+        self._read_clock = clock
+        self._write = write
+        self._read_at = read_at
+        self._read_cached = read_cached
+        self._read_uncached = read_uncached or read_at
+        self._waiting_reads: list[FileRead] = []
+        self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
+        self.loop = asyncio.get_running_loop()
+        # The context in which every turn runs. A turn may be requested from a worker thread's
+        # context, in which anyio would not allow the turn to start tasks.
+        self._context = copy_context()
+        self.file_limit = FileLimit(self.loop.call_later)
+        self.connections: dict[int, Connection] = {}
+        # The read buffer shared by this node's sockets; its contents are copied before the next
+        # read. It cannot be global: reading releases the GIL, and other threads may run nodes too.
+        self.read_buffer = memoryview(bytearray(READ_BYTES))
+        # Connections whose reading is paused.
+        self.paused_connections: dict[int, Connection] = {}
+        self._blocked = BlockedPublishers(self.paused_connections)
+        self.parking = Parking(self)
+        self._next_connection_id = 1
+        self._link_sockets = OutgoingSockets(self)
+        # A callback that a cluster node runs at the end of each turn.
+        self.after_turn_callback: Callable[[], None] | None = None
+        # A callback that finds the log lines that belong in the event log.
+        self.on_log_line: Callable[[LogLine], None] | None = None
+        # True while the node is cut off from its cluster.
+        self.refuses_clients = False
+        # The number of imports of definitions that are in progress.
+        self.running_imports = 0
+        # An event that requests an immediate measurement of the free disk space.
+        self.disk_check_requested = anyio.Event()
+        # True once shutdown has begun to write the last journal records.
+        self.is_stopping = False
+        self._is_turn_scheduled = False
+        # Compiled code would otherwise look up and bind these methods in every turn.
+        self._call_soon = self.loop.call_soon
+        self._turn_callback = self._run_turn
+        self._yield_timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_deadline = 0.0
+        self._batch: Batch | None = None
+        self._bursts = Bursts()
+        self._ack_wait = AckWait(node.broker)
+        self._ack_timer: asyncio.TimerHandle | None = None
+        self._password_limiter = anyio.CapacityLimiter(PASSWORD_THREADS)
+        self._running_hashes = 0
+        self._tasks: TaskGroup | None = None
+        self._all_closed = anyio.Event()
+        self._failed = anyio.Event()
+        self._failure: Exception | None = None
+        # Events to set at the end of the next turn.
+        self._turn_waiters: list[anyio.Event] = []
+        self.pauses = Pauses(self._connection_name)
+        self._disconnects = PacedCalls(self.loop.call_soon)
+        self._flushes = PacedCalls(self.loop.call_soon)
+        self._paused_scan = PacedScan(
+            self.loop.call_soon, self.paused_connections, self._resume_readers_between_turns
+        )
+
+    def _connection_name(self, connection_id: int) -> str:
+        client = self.node.broker.clients.get(connection_id)
+        return "(closed)" if client is None else client.name
+
+    @property
+    def now(self) -> float:
+        """The current time on the node's monotonic clock."""
+        return self._read_clock()
+
+    def halt(self) -> None:
+        """Stop running turns, so that nothing more is written or sent."""
+        self._failure = self._failure or RuntimeError("halted")
+
+    def abort(self) -> None:
+        """Halt the node and abort all remaining client connections."""
+        self.halt()
+        self._link_sockets.close()
+        self.parking.close()
+        for connection in list(self.connections.values()):
+            connection.abort()
+
+    async def run(self) -> None:
+        """Serve until cancelled. If an exception stops the node, raise it."""
+        async with anyio.create_task_group() as tasks:
+            self._tasks = tasks
+            self.end_turn()
+            await self._failed.wait()
+            assert self._failure is not None
+            raise self._failure
+
+    def set_next_connection_id(self, first: int) -> None:
+        """Set the next connection id, so that each cluster node uses its own range."""
+        self._next_connection_id = first
+
+    # Methods called by Connection.
+
+    def on_connected(self, connection: Connection, peer: PeerInfo) -> int:
+        """Register an accepted socket and return its connection id."""
+        connection_id = self._next_connection_id
+        self._next_connection_id += 1
+        self.connections[connection_id] = connection
+        self.node.client_connected(connection_id, peer, self.now)
+        self.end_turn()
+        return connection_id
+
+    def on_data_received(self, connection_id: int, data: bytes) -> None:
+        """Pass a client's input to the node."""
+        self._pass_input(connection_id, data)
+        self.end_turn()
+
+    def on_short_read(self, connection: Connection, data: bytes) -> None:
+        """Pass a short read to the node, and end the turn at once if the event loop was idle."""
+        self._pass_input(connection.id, data)
+        if self.node.must_pause(connection.id):
+            connection.pause_reading()
+        if self._is_turn_scheduled or self.pauses.preceding_idle_s() < IDLE_MIN_S:
+            self.end_turn()
+            if self.pauses.had_slow_turn():
+                self._reply_early(connection)
+        else:
+            self._context.run(self._turn_callback)
+
+    def _reply_early(self, connection: Connection) -> None:
+        client = self.node.broker.clients.get(connection.id)
+        has_reply = client is not None and client.output.reply_bytes > 0
+        if has_reply and self._failure is None and self._flushes.admit():
+            connection.flush()
+
+    def _pass_input(self, connection_id: int, data: bytes) -> None:
+        self.pauses.switch_to(CLIENT_INPUT, connection_id)
+        self._bursts.record_traffic(connection_id, len(data))
+        try:
+            self.node.client_received(connection_id, data, self.now)
+        except Exception:
+            logger.exception("an internal error closed a connection: please report this as a bug")
+            self.node.client_failed(connection_id, self.now)
+
+    def eof_received(self, connection_id: int) -> bool:
+        """Report the peer's EOF to the node, and return whether output for the peer remains."""
+        self.end_turn()
+        return self.node.client_input_ended(connection_id, self.now)
+
+    def admit_disconnect(self) -> bool:
+        """Return whether this iteration has time for another disconnect. If not, the caller must
+        use `defer_disconnect`.
+        """
+        return self._disconnects.admit()
+
+    def defer_disconnect(self, connection_id: int, handle: Callable[[], None]) -> None:
+        """Call `handle` in a later iteration. Until then, the client gets no deliveries."""
+        self.suspend_deliveries(connection_id, True)
+        self._disconnects.defer(handle)
+
+    def suspend_deliveries(self, connection_id: int, is_suspended: bool) -> None:
+        """Stop or resume deliveries to a client whose peer has disconnected."""
+        client = self.node.broker.clients.get(connection_id)
+        if client is not None:
+            client.suspend_deliveries(is_suspended)
+
+    def resume_deliveries(self, connection_id: int) -> None:
+        """Resume deliveries to a client that was expected to end, unless it is about to close."""
+        client = self.node.broker.clients.get(connection_id)
+        if client is None or client.pending_commands.is_about_to_close():
+            return
+        client.suspend_deliveries(False)
+        if client.awaits_buffer_space:
+            # Taking the output unblocks the client's consumers.
+            client.mark_output()
+            self.end_turn()
+
+    def on_connection_lost(self, connection_id: int, reason: str, unread: list[bytes]) -> None:
+        """Unregister a connection whose socket has closed. `unread` is its remaining input."""
+        self.pauses.switch_to(DISCONNECTS)
+        del self.connections[connection_id]
+        self.forget_pause(connection_id)
+        client = self.node.broker.clients[connection_id]
+        teardown_cost = sum([1 + len(each.consumers) for each in client.channels.values()])
+        self._disconnects.charge(max(teardown_cost, TLS_COST if client.tls else 1) - 1)
+        self.node.client_lost(connection_id, reason, self.now, unread)
+        if not self.connections:
+            self._all_closed.set()
+            self._all_closed = anyio.Event()
+        self.end_turn()
+
+    def forget_pause(self, connection_id: int) -> None:
+        """Stop checking whether a connection may be read again, because it is closing."""
+        self.paused_connections.pop(connection_id, None)
+        self._blocked.connections.pop(connection_id, None)
+
+    def on_client_stalled(self, connection_id: int, seconds: float) -> None:
+        """Report that a client has not read anything for `seconds`."""
+        self.node.client_stalled(connection_id, seconds, self.now)
+        self.end_turn()
+
+    async def wait_all_closed(self) -> None:
+        """Wait until all connections have closed."""
+        while self.connections:
+            await self._all_closed.wait()
+
+    def must_pause_reading(self, connection: Connection, is_fast: bool) -> bool:
+        """Return whether to pause reading from a connection.
+
+        Reading pauses if the node requests it. It also pauses briefly if the client publishes at
+        full speed (`is_fast`) and the consumers of its messages need to catch up.
+        """
+        if self.node.must_pause(connection.id):
+            return True
+        if not is_fast or not self.node.must_yield(connection.id):
+            return False
+        connection.yield_until = self.now + YIELD_S
+        self._set_yield_timer()
+        return True
+
+    def _set_yield_timer(self) -> None:
+        if self._yield_timer is None:
+            self._yield_timer = self.loop.call_later(YIELD_S, self._on_yield_timeout)
+
+    def _on_yield_timeout(self) -> None:
+        self._yield_timer = None
+        self.end_turn()
+
+    def take_output(self, connection_id: int) -> list[Piece]:
+        """Take a connection's output from the node, which unblocks its waiting consumers."""
+        self._bursts.record_traffic(connection_id, 0)
+        pieces = self.node.take_output(connection_id)
+        if self.node.has_work() or self.paused_connections:
+            self.end_turn()
+        return pieces
+
+    # Methods called by administrative commands.
+
+    def administer(self, action: Callable[[Broker], T]) -> T:
+        """Run an action on the broker between turns, and schedule a turn to process its effects."""
+        self.pauses.switch_to(COMMAND)
+        self.node.broker.now = self.now
+        try:
+            return action(self.node.broker)
+        finally:
+            self.pauses.switch_to(OTHER)
+            self.end_turn()
+
+    async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
+        """Run an action on the broker, repeating it in each turn until it finishes.
+
+        The action raises TurnExhausted to indicate that it has more work to do. It is also
+        repeated after it has raised AuthorizationPending.
+        """
+        return await repeat_until_authorized(lambda: self._repeat_across_turns(action))
+
+    async def _repeat_across_turns(self, action: Callable[[Broker], T]) -> T:
+        while True:
+            try:
+                return self.administer(action)
+            except TurnExhausted:
+                await self.wait_turn()
+
+    def start(self, work: Callable[[Work], Coroutine[object, object, None]], subject: Work) -> None:
+        """Run `work(subject)` as a background task, which must handle its own errors.
+
+        The task is cancelled when the node stops.
+        """
+        assert self._tasks is not None
+        start(self._tasks, work, subject)
+
+    async def wait_turn(self) -> None:
+        """Wait for the end of the next turn, without scheduling one."""
+        event = anyio.Event()
+        self._turn_waiters.append(event)
+        await event.wait()
+
+    async def wait_durable(self, position: int) -> None:
+        """Wait until a journal position is durable. In a cluster, it must be durable on all nodes.
+
+        Raises DiskError or ChangeAbandonedError if the position may never become durable.
+        """
+        await wait_until_durable(self.node, self.wait_turn, position)
+
+    async def read_at(self, name: str, offset: int, length: int) -> bytes:
+        """Read a byte range of a segment. Raises DiskError."""
+        data = self.node.broker.memory.outbox.read_unwritten(name, offset, length)
+        if data is not None:
+            return data
+        async with self._read_limiter:
+            return await self._read_at(name, offset, length)
+
+    # Turns.
+
+    def end_turn(self) -> None:
+        """Schedule the end of the turn, which runs once all readable sockets have been read."""
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
+            self._call_soon(self._turn_callback, context=self._context)
+
+    def _run_turn(self) -> None:
+        self._is_turn_scheduled = False
+        if self._failure is not None:
+            return
+        self.pauses.switch_to(BACKGROUND)
+        try:
+            self._finish_turn()
+        except Exception as error:
+            self._fail(error)
+        self.pauses.end_turn()
+
+    def _fail(self, error: Exception) -> None:
+        self._failure = error
+        self._failed.set()
+
+    def _finish_turn(self) -> None:
+        node = self.node
+        now = self.now
+        if node.broker.cleanup.has_closed_busy_channel:
+            node.holds_deliveries = not self.parking.suspend_unread()
+            node.broker.cleanup.has_closed_busy_channel = node.holds_deliveries
+        node.end_turn(now)
+        if node.needs_disk_check():
+            self.disk_check_requested.set()
+        self._start_batch(now)
+        self._bursts.end_turn()
+        if node.broker.clients_with_output:
+            self._flush_outputs()
+        if node.has_links:
+            self._link_sockets.serve()
+        if self.after_turn_callback is not None:
+            self.after_turn_callback()
+        if self._waiting_reads or node.broker.memory.reads:
+            self._start_reads()
+        if node.broker.authenticators.pending_checks.count > 0:
+            self._start_password_checks()
+        if node.broker.turn.log_lines:
+            for line in node.take_log_lines():
+                write_line(line)
+                if self.on_log_line is not None:
+                    self.on_log_line(line)
+        if self._blocked.connections:
+            self._blocked.return_if_due(now, bool(node.broker.alarm_reason))
+        if len(self.paused_connections) > CALLS_PER_ROUND:
+            self._paused_scan.request()
+        elif self.paused_connections:
+            self._resume_readers(list(self.paused_connections), now)
+        if node.has_work():
+            self.end_turn()
+        if self._turn_waiters:
+            waiters, self._turn_waiters = self._turn_waiters, []
+            for waiter in waiters:
+                waiter.set()
+        deadline = node.next_deadline()
+        if deadline is not None and (self._timer is None or deadline < self._timer_deadline):
+            self._set_timer(deadline)
+
+    def _flush_outputs(self) -> None:
+        for index, connection_id in enumerate(self.node.outputs()):
+            connection = self.connections.get(connection_id)
+            if connection is None:
+                continue
+            if index < CALLS_PER_ROUND:
+                connection.flush()
+            else:
+                self._flushes.defer(connection.flush)
+
+    def _resume_readers_between_turns(self, connection_ids: list[int]) -> None:
+        if self._failure is None:
+            self._resume_readers(connection_ids, self.now)
+
+    def _resume_readers(self, connection_ids: list[int], now: float) -> None:
+        node = self.node
+        for connection_id in connection_ids:
+            connection = self.paused_connections.get(connection_id)
+            if connection is None:
+                continue
+            if node.must_pause(connection_id):
+                client = node.broker.clients.get(connection_id)
+                if client is not None and client.reading_blocked:
+                    self._blocked.add(connection_id, now)
+                continue
+            if connection.yield_until > now and node.must_yield(connection.id):
+                self._set_yield_timer()
+                continue
+            del self.paused_connections[connection.id]
+            connection.continue_reading()
+
+    # The journal.
+
+    def _start_batch(self, now: float) -> None:
+        self._ack_wait.observe(now, self._batch is not None)
+        if self._batch is not None:
+            return
+        was_waiting = self._ack_wait.is_waiting
+        if self._waits_for_acks(now):
+            return
+        node = self.node
+        extends_backlog = node.broker.memory.is_backlog_growing and not self.is_stopping
+        if extends_backlog and self._bursts.is_arriving():
+            # The next turn does not wait for input, so this delays the batch only while the rest
+            # of the burst is processed.
+            self.end_turn()
+            return
+        is_sole_burst = self._bursts.start_batch()
+        batch = self._batch = node.take_batch(now)
+        if batch is None:
+            if was_waiting:
+                # The messages were acknowledged. Confirm them now instead of in another turn.
+                node.end_turn(now)
+            if node.broker.memory.is_evicting_unacked and node.broker.journal.is_idle():
+                # Evicting messages that are on disk writes nothing, so no batch starts a turn.
+                self.end_turn()
+            return
+        # Peers and links are not counted as clients, but would wait for the event loop too.
+        if extends_backlog and is_sole_burst and node.cluster is None and not node.has_links:
+            batch.may_block = True
+        self._write(batch, self._batch_written)
+
+    def _waits_for_acks(self, now: float) -> bool:
+        """Return whether the next batch waits for acknowledgements, and time that wait."""
+        is_waiting = not self.is_stopping and self._ack_wait.postpones(now)
+        if is_waiting and self._ack_timer is None:
+            delay_s = max(self._ack_wait.deadline - now, TIMER_RESOLUTION_S)
+            self._ack_timer = self.loop.call_later(delay_s, self._on_ack_timeout)
+        elif not is_waiting and self._ack_timer is not None:
+            self._ack_timer.cancel()
+            self._ack_timer = None
+        return is_waiting
+
+    def _on_ack_timeout(self) -> None:
+        self._ack_timer = None
+        self.end_turn()
+
+    def _batch_written(self, error: Exception | None) -> None:
+        batch = self._batch
+        assert batch is not None
+        self._batch = None
+        if self._failure is not None:
+            # A batch can still be in flight when the node is halted. Ignore its result.
+            return
+        if error is None:
+            self.node.journal_synced(batch.position)
+        elif isinstance(error, DiskFullError):
+            self.node.journal_refused(str(error), self.now)
+        elif isinstance(error, DiskError):
+            self.node.journal_failed(str(error))
+        else:
+            self._fail(error)
+        self.end_turn()
+
+    async def stop(self) -> None:
+        """Write the remaining records and the clean-shutdown marker.
+
+        Return when they are on disk or the write has failed.
+        """
+        self.is_stopping = True
+        await self._wait_for_batch_write()
+        if self.node.stop(self.now):
+            self.end_turn()
+            await self.wait_turn()
+            await self._wait_for_batch_write()
+
+    async def _wait_for_batch_write(self) -> None:
+        while self._batch is not None:
+            await self.wait_turn()
+
+    # Timers, segment reads and password checks.
+
+    def _set_timer(self, deadline: float) -> None:
+        """Set the timer for the node's next deadline.
+
+        The caller replaces a running timer only for an earlier deadline. A later deadline is
+        scheduled after the timer has fired.
+        """
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer_deadline = deadline
+        delay_s = deadline - self.now
+        delay_s = max(delay_s, TIMER_RESOLUTION_S) if delay_s > 0 else 0.0
+        self._timer = self.loop.call_later(delay_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self.pauses.switch_to(BACKGROUND)
+        self._timer = None
+        self.node.fire_timers(self.now)
+        for connection_id in self.node.take_silent_connections():
+            transport = self.connections[connection_id].transport()
+            if transport is not None:
+                self.node.report_client_idle_time(
+                    connection_id, seconds_since_activity(transport), self.now
+                )
+        self.end_turn()
+
+    def _start_reads(self) -> None:
+        """Serve or start the oldest of the requested reads."""
+        waiting = self._waiting_reads
+        waiting.extend(self.node.take_reads())
+        budget: i64 = CACHED_READ_BYTES_PER_TURN
+        misses = 0
+        done = 0
+        for request in waiting:
+            if budget <= 0:
+                self.end_turn()
+                break
+            done += 1
+            if isinstance(request, VerificationRead):
+                self.start(self._read_for_verification, request)
+            elif misses < CACHE_MISSES_MAX and self._try_cached_read(request):
+                budget -= max(request.length, READ_COST_BYTES)
+            else:
+                misses += 1
+                self.start(self._read, request)
+        del waiting[:done]
+
+    def _try_cached_read(self, request: FileRead) -> bool:
+        """Try to serve a read from the page cache, without a thread. Return True on success."""
+        data = self._read_cached(request.name, request.offset, request.length)
+        if data is None:
+            return False
+        self.node.messages_read(request, data, "", self.now)
+        # The node may request further reads.
+        self.end_turn()
+        return True
+
+    async def _read(self, request: FileRead) -> None:
+        """Read paged-out messages from a segment and pass them to the node."""
+        data: bytes | None = None
+        reason = ""
+        async with self._read_limiter:
+            try:
+                data = await self._read_at(request.name, request.offset, request.length)
+            except DiskError as error:
+                reason = str(error)
+        self.node.messages_read(request, data, reason, self.now)
+        # Reads that complete in the same iteration share the turn that is already scheduled.
+        if not self._is_turn_scheduled:
+            self._run_turn()
+
+    async def _read_for_verification(self, request: FileRead) -> None:
+        try:
+            data = await self._read_uncached(request.name, request.offset, request.length)
+        except DiskError as error:
+            self.node.messages_read(request, None, str(error), self.now)
+        else:
+            self.node.messages_read(request, data, "", self.now)
+        self.end_turn()
+
+    def _start_password_checks(self) -> None:
+        for check in self.node.take_password_checks(PASSWORD_THREADS - self._running_hashes):
+            assert self._tasks is not None
+            if check.request is None:
+                self._running_hashes += 1
+            start(self._tasks, self._check_password, check)
+
+    async def _check_password(self, check: PasswordCheck) -> None:
+        is_valid = await run_check(check, self._password_limiter)
+        if check.request is None:
+            self._running_hashes -= 1
+        self.node.password_checked(check, is_valid, self.now)
+        self.end_turn()

@@ -1,0 +1,209 @@
+"""The sockets of links to other brokers: name resolution, TLS, and data transfer.
+
+The protocol itself is in transfer/relay/connection.py, which also enforces all timeouts. For a link
+whose author is not an administrator, the host is resolved first and each address is checked against
+`links.allowed`. The socket then connects to the checked address, so DNS rebinding cannot bypass the
+check.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, cast, final
+
+import anyio
+import anyio.to_thread
+
+from amqbroker.config.addresses import is_allowed_address
+from amqbroker.server.sockets.connecting import lost_if_cancelled
+from amqbroker.server.sockets.connection import writelines_of
+from amqbroker.server.tls.certificates import TlsError, make_link_context
+from amqbroker.transfer.relay.connection import LinkConnection
+from amqbroker.transfer.relay.uris import Uri
+
+if TYPE_CHECKING:
+    from amqbroker.server.loop.runner import Runner
+
+PASSWORD_BYTES_MAX: Final = 65_536
+
+logger = logging.getLogger("amqbroker")
+
+
+class _ConnectError(Exception):
+    """A connection could not be opened. The message is the reason to report."""
+
+
+@final
+class OutgoingSockets:
+    """The sockets of all links of a node."""
+
+    def __init__(self, runner: Runner) -> None:
+        self._runner = runner
+        self._sockets: dict[LinkConnection, LinkSocket] = {}
+
+    def serve(self) -> None:
+        """Open, flush and close sockets as the link engine requests, at the end of a turn."""
+        for connection in self._runner.node.relay.take_connections():
+            link_socket = self._sockets.get(connection)
+            if link_socket is not None:
+                link_socket.flush()
+                if connection.is_closed:
+                    self._sockets.pop(connection).close()
+            elif not connection.is_closed:
+                self._sockets[connection] = link_socket = LinkSocket(self._runner, connection)
+                self._runner.start(LinkSocket.connect, link_socket)
+
+    def close(self) -> None:
+        """Close all sockets."""
+        while self._sockets:
+            self._sockets.popitem()[1].close()
+
+
+@final
+class LinkSocket(asyncio.BufferedProtocol):
+    """The socket of one connection of a link."""
+
+    def __init__(self, runner: Runner, connection: LinkConnection) -> None:
+        self._runner = runner
+        self._connection = connection
+        self._transport: asyncio.Transport | None = None
+        self._connecting = anyio.CancelScope()
+        self._is_writable = True
+        self._is_reading = True
+
+    async def connect(self) -> None:
+        """Open the socket, and report the result to the connection."""
+        connection, uri = self._connection, self._connection.uri
+        with self._connecting:
+            try:
+                password, context = None, None
+                if uri.password_file or uri.tls:
+                    password, context = await anyio.to_thread.run_sync(_read_files, uri)
+                await self._open(await self._addresses(), context)
+            except _ConnectError as error:
+                connection.on_lost(str(error))
+            else:
+                connection.on_connected(password)
+            self._runner.end_turn()
+
+    async def _addresses(self) -> list[str]:
+        """Resolve the host, and return the addresses that the link may use."""
+        uri, allowed = self._connection.uri, self._connection.allowed_networks
+        try:
+            found = await self._runner.loop.getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
+        except (OSError, ValueError) as error:
+            raise _ConnectError(f"cannot resolve the host: {_describe(error)}") from None
+        addresses = [str(address[0]) for *_, address in found]
+        if allowed is not None:
+            addresses = [each for each in addresses if is_allowed_address(allowed, each, uri.port)]
+        if not addresses:
+            raise _ConnectError("only administrators may use this host: it is not in links.allowed")
+        return addresses
+
+    async def _open(self, addresses: list[str], context: ssl.SSLContext | None) -> None:
+        uri = self._connection.uri
+        server_name = None if uri.tls is None else uri.tls.server_name or uri.host
+        if uri.tls is not None and not uri.tls.uses_server_name:
+            server_name = ""
+        for address in addresses:
+            try:
+                with lost_if_cancelled(self):
+                    await self._runner.loop.create_connection(
+                        lambda: self, address, uri.port, ssl=context, server_hostname=server_name
+                    )
+            except (OSError, ValueError) as error:
+                reason = _describe(error)
+            else:
+                return
+        raise _ConnectError(f"cannot connect: {reason}")
+
+    def flush(self) -> None:
+        """Write the connection's output if possible, and resume reading if allowed."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        if self._is_writable and (pieces := self._connection.take_output()):
+            writelines_of(transport)(pieces)
+        if not self._is_reading and not self._connection.must_pause():
+            self._is_reading = True
+            transport.resume_reading()
+
+    def close(self) -> None:
+        """Close the socket without waiting for a peer that does not read."""
+        self._connecting.cancel()
+        transport = self._transport
+        if transport is not None and transport.get_write_buffer_size() > 0:
+            transport.abort()
+        elif transport is not None:
+            transport.close()
+
+    # Callbacks from the event loop.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._runner.read_buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        runner, connection = self._runner, self._connection
+        runner.node.broker.now = runner.now
+        try:
+            connection.on_data(bytes(runner.read_buffer[:nbytes]))
+        except Exception:  # A bug in one link must not stop the node.
+            logger.exception("an internal error closed a link: please report this as a bug")
+            connection.fail("an internal error occurred, see the broker's log")
+        if self._transport is not None and self._is_reading and connection.must_pause():
+            self._is_reading = False
+            self._transport.pause_reading()
+        runner.end_turn()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._transport is not None:
+            self._transport = None
+            self._connection.on_lost("" if exc is None else _describe(exc))
+            self._runner.end_turn()
+
+    def pause_writing(self) -> None:
+        self._is_writable = False
+
+    def resume_writing(self) -> None:
+        self._is_writable = True
+        self.flush()
+        self._runner.end_turn()
+
+
+def _read_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:
+    """Return the password from the URI's `password_file` and its TLS context, where they apply.
+
+    The files are read for every connection, so that they can be replaced without a restart.
+    """
+    password = None
+    try:
+        if uri.password_file:
+            with Path(uri.password_file).open("rb") as file:
+                password = file.read(PASSWORD_BYTES_MAX).decode().rstrip("\r\n")
+        return password, None if uri.tls is None else make_link_context(uri.tls)
+    except TlsError as error:
+        raise _ConnectError("; ".join(text for _, text in error.problems)) from None
+    except UnicodeDecodeError:
+        raise _ConnectError(f"{uri.password_file} is not UTF-8 text") from None
+    except OSError as error:
+        raise _ConnectError(f"cannot read {uri.password_file}: {_describe(error)}") from None
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted: {error.verify_message}"
+    if isinstance(error, ssl.SSLError):
+        return f"TLS failed: {error.reason or error}"
+    if isinstance(error, socket.gaierror):
+        return str(error.strerror)
+    if isinstance(error, OSError) and error.errno:
+        return os.strerror(error.errno)
+    return str(error) or "it closed the connection"

@@ -1,0 +1,274 @@
+"""Loads, validates and reloads the broker's TLS certificates.
+
+Problems with the files are detected before the first handshake and reported with the name of the
+setting. An expired certificate is not a configuration error: the broker starts with a warning,
+because some clients accept it and the others report the problem themselves.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import ssl
+from contextlib import suppress
+from datetime import UTC, datetime
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, final
+
+from amqbroker.auth.certificates import validity_of
+from amqbroker.config import Config, Tls
+from amqbroker.config.model import INTERMEDIATES_MAX, ManagementTls
+from amqbroker.server.tls.chains import limit_chains
+from amqbroker.transfer.relay.uris import TlsOptions
+
+VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
+VERIFY_MODES: Final = {
+    "none": ssl.CERT_NONE,
+    "optional": ssl.CERT_OPTIONAL,
+    "required": ssl.CERT_REQUIRED,
+}
+# Use the same flags on every Python version. Since 3.13 the default includes VERIFY_X509_STRICT,
+# which rejects the certificates of many private CAs, such as those without key identifiers.
+VERIFY_FLAGS: Final = (
+    ssl.VerifyFlags.VERIFY_X509_TRUSTED_FIRST | ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+)
+PEM_CERTIFICATE: Final = re.compile(
+    r"-----BEGIN CERTIFICATE-----\s.*?-----END CERTIFICATE-----", re.DOTALL
+)
+PRIVATE_KEY: Final = "PRIVATE KEY-----"
+KEY_MISMATCH_REASONS: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
+
+logger = logging.getLogger("amqbroker")
+
+
+class TlsError(Exception):
+    """The `tls` section is invalid. `problems` lists pairs of a setting and its error."""
+
+    def __init__(self, problems: list[tuple[str, str]], section: str = "tls") -> None:
+        super().__init__("; ".join(f"{section}.{key}: {text}" for key, text in problems))
+        self.problems = problems
+
+
+class _MissingPasswordError(Exception):
+    """The private key is encrypted, but no password is configured."""
+
+
+@final
+class Certificates:
+    """The reloadable TLS context for new client connections."""
+
+    def __init__(self, tls: Tls) -> None:
+        """Load the certificate files. Raises TlsError."""
+        self.tls = tls
+        self.context = make_context(tls)
+        self._file_digests = _file_digests(tls)
+        # The names of the TLS settings whose files the last `reload` found changed.
+        self.renewed_settings: list[str] = []
+        report_validity(tls)
+
+    def reload(self, tls: Tls | None = None) -> str:
+        """Reload the files, from new settings if `tls` is given.
+
+        Return "" on success. On failure, keep the old certificates and return the error message.
+        """
+        tls = self.tls if tls is None else tls
+        try:
+            self.context = make_context(tls)
+        except TlsError as error:
+            logger.error("TLS certificates not reloaded, the old ones stay in use: %s", error)
+            return str(error)
+        self.tls = tls
+        before, self._file_digests = self._file_digests, _file_digests(tls)
+        self.renewed_settings = [
+            path for path, found in self._file_digests.items() if found != before.get(path)
+        ]
+        logger.info("TLS certificates reloaded; new connections use them")
+        report_validity(self.tls)
+        return ""
+
+
+def _file_digests(tls: Tls) -> dict[str, str]:
+    """Return the SHA-256 digest of each certificate or key file, by setting name."""
+    files = {"tls.certificate": tls.certificate, "tls.key": tls.key}
+    if tls.client_certificates != "none":
+        files["tls.ca_certificates"] = tls.ca_certificates
+    found = {}
+    for path, file in files.items():
+        # The file was loaded a moment ago. If it has since vanished, the next reload reports it.
+        with suppress(OSError):
+            found[path] = sha256(Path(file).read_bytes()).hexdigest() if file else ""
+    return found
+
+
+def make_context(tls: Tls) -> ssl.SSLContext:
+    """Create the server-side TLS context. Raises TlsError listing all problems found."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.minimum_version = VERSIONS[tls.version_min]
+    # Disable session tickets, as RabbitMQ does: Java's NIO clients mistake one for the end of the
+    # stream.
+    context.num_tickets = 0
+    context.verify_flags = VERIFY_FLAGS
+    problems = _load_certificate(context, tls)
+    if tls.client_certificates != "none":
+        problems += _load_authorities(context, tls.ca_certificates)
+        context.verify_mode = VERIFY_MODES[tls.client_certificates]
+        if tls.intermediates_max < INTERMEDIATES_MAX:
+            limit_chains(context, tls.intermediates_max)
+    if tls.ciphers:
+        try:
+            context.set_ciphers(tls.ciphers)
+        except ssl.SSLError:
+            problems.append(
+                ("ciphers", f"no known cipher in {tls.ciphers!r}; a valid example is ECDHE+AESGCM")
+            )
+    if problems:
+        raise TlsError(problems)
+    return context
+
+
+def make_https_context(config: Config) -> ssl.SSLContext:
+    """Create the context of the HTTPS listeners. Raises TlsError."""
+    try:
+        return make_context(config.https())
+    except TlsError as error:
+        is_inherited = config.management.tls == ManagementTls()
+        raise TlsError(error.problems, "tls" if is_inherited else "management.tls") from None
+
+
+def make_node_contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the server and client contexts for mutual TLS between nodes. Raises TlsError."""
+    return make_context(tls), make_client_context(tls)
+
+
+def make_client_context(tls: Tls) -> ssl.SSLContext:
+    """Create a node's client-side TLS context, with a certificate if one is configured.
+
+    Only the configured CAs are trusted. Host names are not checked, because these CAs are private
+    to the cluster. Raises TlsError.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags = VERIFY_FLAGS
+    problems = _load_certificate(context, tls) if tls.certificate else []
+    problems += _load_authorities(context, tls.ca_certificates)
+    if problems:
+        raise TlsError(problems)
+    return context
+
+
+def make_link_context(options: TlsOptions) -> ssl.SSLContext:
+    """Create the TLS context for a link's `amqps` URI. Raises TlsError.
+
+    Unless the URI names its own CAs, the system's are trusted.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags = VERIFY_FLAGS
+    problems = []
+    if options.certificate_file:
+        files = Tls(
+            certificate=options.certificate_file,
+            key=options.key_file,
+            key_password=options.key_password,
+        )
+        problems += _load_certificate(context, files)
+    context.check_hostname = options.verifies_peer and options.uses_server_name
+    if not options.verifies_peer:
+        context.verify_mode = ssl.CERT_NONE
+    elif options.ca_file:
+        problems += _load_authorities(context, options.ca_file)
+    else:
+        context.load_default_certs()
+    if problems:
+        raise TlsError(problems)
+    return context
+
+
+def _load_certificate(context: ssl.SSLContext, tls: Tls) -> list[tuple[str, str]]:
+    def password() -> str:
+        if not tls.key_password:
+            raise _MissingPasswordError
+        return tls.key_password
+
+    key_setting, key_file = ("key", tls.key) if tls.key else ("certificate", tls.certificate)
+    problems = [
+        *_check_pem_file(
+            "certificate", tls.certificate, "-----BEGIN CERTIFICATE-----", "a certificate"
+        ),
+        *_check_pem_file(key_setting, key_file, PRIVATE_KEY, "a private key"),
+    ]
+    if problems:
+        return list(dict.fromkeys(problems))  # The certificate and key may share a file.
+    try:
+        context.load_cert_chain(tls.certificate, key_file, password)
+    except _MissingPasswordError:
+        return [("key_password", f"the key in {key_file} is encrypted: a password is required")]
+    except (ssl.SSLError, ValueError) as error:
+        reason = getattr(error, "reason", None)
+        if reason in KEY_MISMATCH_REASONS:
+            text = f"{key_file} is not the key of the certificate in {tls.certificate}"
+            return [(key_setting, text)]
+        if tls.key_password and "ENCRYPTED" in _read(key_file):
+            return [("key_password", f"wrong password for the key in {key_file}")]
+        text = f"OpenSSL cannot use {tls.certificate} with the key in {key_file}: {error}"
+        return [("certificate", text)]
+    return []
+
+
+def _load_authorities(context: ssl.SSLContext, file: str) -> list[tuple[str, str]]:
+    key = "ca_certificates"
+    problems = _check_pem_file(key, file, "-----BEGIN CERTIFICATE-----", "a certificate")
+    if not problems:
+        try:
+            context.load_verify_locations(file)
+        except ssl.SSLError as error:
+            problems = [(key, f"OpenSSL cannot use {file}: {error}")]
+    return problems
+
+
+def _check_pem_file(key: str, file: str, marker: str, expected: str) -> list[tuple[str, str]]:
+    """Return a problem if the file is unreadable or lacks the PEM marker, else an empty list."""
+    try:
+        text = _read(file)
+    except OSError as error:
+        return [(key, f"{file} cannot be read: {error.strerror}")]
+    if marker not in text:
+        return [(key, f"{file} does not contain {expected}: expected a PEM file with {marker}")]
+    return []
+
+
+def _read(file: str) -> str:
+    return Path(file).read_text(encoding="ascii", errors="replace")
+
+
+def report_validity(tls: Tls) -> None:
+    """Log the broker certificate's expiry date, and warn about expired or future-dated ones."""
+    now = datetime.now(UTC)
+    files = [tls.certificate]
+    if tls.client_certificates != "none":
+        files.append(tls.ca_certificates)
+    for file in files:
+        for number, (since, until) in enumerate(validity_periods(_read(file)), 1):
+            label = f"TLS certificate {number} in {file}"
+            if until < now:
+                logger.warning("%s expired on %s: renew it", label, format_time(until))
+            elif since > now:
+                logger.warning(
+                    "%s is not valid before %s: is the clock right?", label, format_time(since)
+                )
+            elif file == tls.certificate and number == 1:
+                logger.info("%s is valid until %s", label, format_time(until))
+
+
+def validity_periods(text: str) -> list[tuple[datetime, datetime]]:
+    """Return the validity period of each parsable certificate in a PEM string."""
+    found = []
+    for pem in PEM_CERTIFICATE.findall(text):
+        with suppress(ValueError):
+            found.append(validity_of(ssl.PEM_cert_to_DER_cert(pem)))
+    return found
+
+
+def format_time(moment: datetime) -> str:
+    """Format a UTC time for the log."""
+    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

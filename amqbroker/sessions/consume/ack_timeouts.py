@@ -1,0 +1,259 @@
+"""Consumer timeouts: requeues deliveries that a client leaves unacknowledged for too long.
+
+There is no timeout by default. The first of these that is set applies:
+- the consumer's `x-consumer-timeout` argument;
+- the smaller of the queue's `x-consumer-timeout` argument and its `consumer-timeout` policy;
+- `limits.consumer_timeout_ms`.
+
+Overdue deliveries are requeued and their consumer is cancelled, as RabbitMQ 4.3 does for quorum
+queues. The channel stays open. Settling such a delivery later has no effect, except that a
+transaction that acknowledges it fails. If `limits.consumer_timeout_action` is "close", or the
+client does not support basic.cancel, the channel is closed with 406 instead, as in RabbitMQ 3.13.
+
+Deliveries carry no timestamp, so timeouts add no cost per message. Instead, each consumer has one
+timer that records a checkpoint (the time and the next delivery tag) 16 times per timeout period.
+Once a checkpoint is older than the timeout, every lower tag is overdue. A timeout therefore fires
+at most an eighth of its period late. Messages from basic.get are tracked per channel and queue.
+
+While a publish limit delays the client's input (sessions/flow/read_ahead.py), ages are measured at
+the arrival time of the next buffered command, because the ack may be in the buffer. Time in which
+the broker was frozen does not count either, because the ack may be in the socket.
+
+Source: RabbitMQ's `rabbit_channel` (`evaluate_consumer_timeout`).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.errors import precondition_failed
+from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.rules.effective import NO_LIMIT
+from amqbroker.runtime import log
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.consume.cancels import supports_cancel
+
+if TYPE_CHECKING:
+    from amqbroker.queues.consumers import Consumer
+    from amqbroker.queues.queue import Queue
+    from amqbroker.sessions.channel import Channel
+    from amqbroker.sessions.consume.consumer import ChannelConsumer
+
+TIMEOUT_ARGUMENT: Final = "x-consumer-timeout"
+# The value of `limits.consumer_timeout_action` that closes the channel.
+ACTION_CLOSE: Final = "close"
+
+CHECKPOINTS_PER_TIMEOUT: Final = 16
+INTERVAL_S_MIN: Final = 0.05
+# A timer that is later than this shows that the broker was frozen.
+FREEZE_S_MIN: Final = 1.0
+# A tolerance for the floating-point error that accumulates when timer intervals are summed.
+TOLERANCE_S: Final = 0.000_001
+
+
+def watch_consumer(consumer: ChannelConsumer) -> None:
+    """Start or restart timeout tracking for a consumer that is new or whose timeout changed."""
+    if consumer.no_ack:
+        return
+    watch = consumer.channel.ack_watches.get(consumer)
+    if watch is None:
+        _start_watch(consumer.channel, consumer.queue, consumer)
+    else:
+        watch.checkpoint()
+
+
+def unwatch_if_finished(channel: Channel, subject: Consumer | Queue) -> None:
+    """End timeout tracking for a cancelled consumer, or for basic.get, if no deliveries are left.
+
+    The next checkpoint would notice this too, but a link's is months away.
+    """
+    watch = channel.ack_watches.get(subject)
+    if watch is not None and watch.is_idle():
+        watch.end()
+
+
+def track_basic_get_timeout(channel: Channel, queue: Queue) -> None:
+    """Start timeout tracking for the channel's basic.get deliveries from this queue."""
+    if queue not in channel.ack_watches:
+        _start_watch(channel, queue, None)
+
+
+def watch_restored_deliveries(
+    channel: Channel, queue: Queue, consumer: ChannelConsumer | None
+) -> None:
+    """Start timeout tracking for deliveries that were made by the queue's previous leader."""
+    if consumer is not None:
+        watch_consumer(consumer)
+    elif channel.unacked.count > 0:
+        track_basic_get_timeout(channel, queue)
+
+
+def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
+    if timeout_ms(channel, queue, consumer) != NO_LIMIT:
+        watch = AckWatch(channel, queue, consumer)
+        channel.ack_watches[watch.subject()] = watch
+        watch.checkpoint()
+
+
+def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> i64:
+    """Return how many milliseconds a delivery may stay unacknowledged, or NO_LIMIT."""
+    if consumer is not None:
+        requested = consumer.arguments.get(TIMEOUT_ARGUMENT)
+        if isinstance(requested, int):
+            return requested
+    if queue.rules.consumer_timeout_ms != NO_LIMIT:
+        return queue.rules.consumer_timeout_ms
+    return channel.client.broker.consumer_timeout_ms
+
+
+@final
+class AckWatch(TimerTarget):
+    """The timeout tracker for one consumer, or for one channel's basic.get calls on one queue."""
+
+    def __init__(self, channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
+        self.channel = channel
+        self.queue = queue
+        self.consumer = consumer
+        self._timer: Timer | None = None
+        # Parallel lists of checkpoints, oldest first: the time of each checkpoint, and the
+        # channel's next delivery tag at that time.
+        self._checkpoint_times: list[float] = []
+        self._checkpoint_tags: list[int] = []
+        # Delivery tags that must not time out, because a remote client's commit is about to settle
+        # them (sessions/transactions/commit_checks.py).
+        self.exempt_tags: dict[int, bool] = {}
+
+    def subject(self) -> Consumer | Queue:
+        """Return the key of this watch in `Channel.ack_watches`."""
+        return self.queue if self.consumer is None else self.consumer
+
+    def checkpoint(self) -> None:
+        """Record the current time and next delivery tag, and schedule the next timeout check.
+
+        If there is no timeout or nothing left to track, remove this watch from the channel instead.
+        """
+        self._cancel_timer()
+        limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
+        broker = self.channel.client.broker
+        if limit_ms == NO_LIMIT or self.is_idle():
+            self.end()
+            return
+        self._checkpoint_times.append(broker.now)
+        self._checkpoint_tags.append(self.channel.next_delivery_tag)
+        interval_s = max(limit_ms / 1000 / CHECKPOINTS_PER_TIMEOUT, INTERVAL_S_MIN)
+        self._timer = broker.timers.set(broker.now + interval_s, self, 0)
+
+    def end(self) -> None:
+        """Stop tracking, and remove this watch from the channel."""
+        self._cancel_timer()
+        self.channel.ack_watches.pop(self.subject(), None)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self.channel.client.broker.timers.cancel(self._timer)
+            self._timer = None
+
+    def on_timer(self, kind: int, now: float) -> None:
+        """Requeue overdue deliveries and record the next checkpoint."""
+        late_s = 0.0 if self._timer is None else now - self._timer.deadline
+        if late_s > FREEZE_S_MIN:
+            self._checkpoint_times = [each + late_s for each in self._checkpoint_times]
+        self._timer = None
+        limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
+        if limit_ms != NO_LIMIT:
+            overdue = self._take_overdue(
+                (self.channel.client.pending_commands.next_command_arrived_at or now)
+                - limit_ms / 1000
+                + TOLERANCE_S
+            )
+            if overdue and not self._handle_timeout(overdue, limit_ms):
+                return
+        self.checkpoint()
+
+    def is_idle(self) -> bool:
+        """Return whether no unacknowledged deliveries remain to be tracked."""
+        consumer = self.consumer
+        if consumer is None:
+            # Keep watching while a transaction has uncommitted settlements, because a rollback
+            # would make those deliveries unacknowledged again.
+            transaction = self.channel.transaction
+            is_settled = transaction is None or not transaction.settlements
+            return is_settled and (self.channel.unacked.count == 0 or self.queue.unacked_count == 0)
+        return consumer.unacked == 0 and self.channel.consumers.get(consumer.tag) is not consumer
+
+    def _take_overdue(self, until: float) -> list[QueueEntry]:
+        """Remove and return the unacknowledged deliveries that were made before `until`."""
+        passed: i64 = 0
+        while passed < len(self._checkpoint_times) and self._checkpoint_times[passed] <= until:
+            passed += 1
+        if passed == 0:
+            return []
+        limit = self._checkpoint_tags[passed - 1]
+        self._checkpoint_times = self._checkpoint_times[passed:]
+        self._checkpoint_tags = self._checkpoint_tags[passed:]
+        overdue: list[QueueEntry] = []
+        for entry in self.channel.unacked.entries():
+            if entry.delivery_tag >= limit:
+                break
+            if entry.file == ON_REMOTE_NODE:
+                # The entry is a placeholder for a message on another node; only that node can
+                # requeue it.
+                continue
+            is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
+            if is_watched and entry.delivery_tag not in self.exempt_tags:
+                overdue.append(entry)
+        for entry in overdue:
+            self.channel.unacked.take(entry.delivery_tag)
+        return overdue
+
+    def _handle_timeout(self, overdue: list[QueueEntry], limit_ms: i64) -> bool:
+        """Requeue overdue deliveries and cancel their consumer, or close the channel.
+
+        Return whether the channel is still open.
+        """
+        channel = self.channel
+        client = channel.client
+        consumer = self.consumer
+        closes = client.broker.config.limits.consumer_timeout_action == ACTION_CLOSE or (
+            consumer is not None and not supports_cancel(client)
+        )
+        cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
+        subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
+        outcome = f"messages requeued: {len(overdue)}"
+        if closes:
+            outcome = "channel closed"
+        elif cancelled:
+            outcome = f"consumer cancelled, {outcome}"
+        client.broker.log(
+            log.WARNING,
+            f"connection {client.name}, channel {channel.number}: {subject} did not acknowledge "
+            f"its messages from queue '{self.queue.name}' within {limit_ms} ms: {outcome}. "
+            "Raise the consumer timeout if it needs more time",
+            connection=client.name,
+            channel=int(channel.number),
+            user=client.user.name,
+        )
+        if closes:
+            channel.unacked.restore(overdue)
+            error = precondition_failed(
+                f"delivery acknowledgement on channel {channel.number} timed out. Timeout value "
+                f"used: {limit_ms} ms. This timeout value can be configured, see consumers doc "
+                "guide to learn more"
+            )
+            client.close_channel(channel, error)
+            return False
+        channel.mark_revoked(overdue)
+        cluster = client.broker.cluster
+        if cluster is not None and client.proxy_for:
+            cluster.revoke(client.proxy_for, client.id, int(channel.number), overdue)
+        if consumer is not None and cancelled:
+            del channel.consumers[consumer.tag]
+            consumer.leave()
+        channel.requeue(overdue, True)
+        if consumer is not None and cancelled:
+            client.cancel_notifier.notify(channel, consumer.tag)
+            client.broker.on_consumer_removed(channel.vhost, self.queue)
+        return True

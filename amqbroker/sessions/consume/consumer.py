@@ -1,0 +1,188 @@
+"""AMQP consumers, which receive messages through basic.deliver."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.core.topology.partition_homes import consumer_refusal
+from amqbroker.exchanges.base import Table
+from amqbroker.message import Message
+from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.deduplication import link_ids
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.statistics import reasons
+from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_consumer
+from amqbroker.sessions.monitoring import events
+from amqbroker.sessions.monitoring.firehose import trace_delivery
+from amqbroker.wire.writer import deliver_prefix, write_deliver, write_position
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.sessions.channel import Channel
+
+
+@final
+class ChannelConsumer(Consumer):
+    """A consumer created by basic.consume."""
+
+    __slots__ = ("awaits_barrier", "channel", "deliver_frame_prefix", "wants_link_ids")
+
+    def __init__(
+        self,
+        channel: Channel,
+        queue: Queue,
+        tag: str,
+        no_ack: bool,
+        exclusive: bool,
+        priority: int,
+        prefetch: i64,
+        arguments: Table,
+    ) -> None:
+        super().__init__(queue, tag, no_ack, exclusive, priority, prefetch, arguments)
+        self.channel = channel
+        channel.add_source(queue)
+        self.deliver_frame_prefix = deliver_prefix(tag)
+        # Whether a reattached remote consumer waits for the basic.qos of `RemoteSession.rejoin`.
+        # Until then its node would requeue each delivery, which costs the message an attempt.
+        self.awaits_barrier = False
+        self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
+
+    def join(self) -> None:
+        """Register the consumer with its queue."""
+        self.queue.consumers.add(self)
+        events.consumer_created(self)
+
+    def leave(self) -> None:
+        """Remove the consumer from its queue, after it has been removed from its channel."""
+        self.queue.consumers.remove(self)
+        unwatch_if_finished(self.channel, self)
+        # Emit the event last, because publishing the event may trigger a delivery from this queue.
+        events.consumer_deleted(self)
+
+    def channel_key(self) -> int:
+        return id(self.channel)
+
+    def can_take(self) -> bool:
+        channel = self.channel
+        if self.is_standby or self.awaits_barrier or not channel.client.has_buffer_space():
+            return False
+        # The channel's prefetch limit applies even to a no-ack consumer, because other consumers on
+        # the channel may have reached it.
+        if self.prefetch != 0 and self.unacked >= self.prefetch:
+            return False
+        return (
+            channel.prefetch_global == 0 or channel.global_prefetch_used < channel.prefetch_global
+        )
+
+    def available_credit(self) -> i64:
+        """Return how many messages this consumer can take now, ignoring competing consumers."""
+        credit = super().available_credit()
+        channel = self.channel
+        if channel.prefetch_global != 0:
+            credit = min(credit, channel.prefetch_global - channel.global_prefetch_used)
+        return credit
+
+    def must_defer_delivery(self, publisher: int) -> bool:
+        """Return whether delivery of a newly published message must wait until the end of the turn.
+
+        Delivery waits if `publisher` is the id of this consumer's own connection. It also waits if
+        other queues may be competing for the channel's prefetch limit or for the output buffer.
+        """
+        channel = self.channel
+        client = channel.client
+        return client.id == publisher or channel.prefetch_global != 0 or client.is_output_contended
+
+    def send(self, entry: QueueEntry) -> None:
+        """Deliver a queue entry. In no-ack mode, the entry is settled immediately."""
+        channel = self.channel
+        entry.line.record_delivery(entry, channel, self.tag)
+        original = entry.message
+        message = original
+        if self.queue.rewrites_headers:
+            message = entry.message_to_send(self.wants_link_ids)
+        if channel.client.proxy_for and not self.no_ack:
+            write_position(channel.client.output, channel.number, entry.queue_id, entry.index)
+        tag = self.write(message, entry.redelivered)
+        if self.no_ack:
+            entry.line.settle(entry, reasons.ACKNOWLEDGED)
+        else:
+            entry.delivery_tag = tag
+            entry.consumer = self
+            self.unacked += 1
+            if channel.prefetch_global != 0:
+                entry.counts_in_global_prefetch = True
+                channel.global_prefetch_used += 1
+            self.queue.add_unacked(entry)
+            channel.unacked.add(entry)
+        if channel.vhost.is_traced:
+            # Trace last, because the trace copy may trigger another delivery on this channel.
+            trace_delivery(channel, self.queue.name, original, entry.redelivered)
+
+    def send_direct(self, message: Message) -> None:
+        """Deliver a message that has no queue entry and needs no acknowledgement."""
+        self.write(message, False)
+        if self.channel.vhost.is_traced:
+            trace_delivery(self.channel, self.queue.name, message, False)
+
+    def write(self, message: Message, redelivered: bool) -> i64:
+        """Write a basic.deliver and return its delivery tag."""
+        channel = self.channel
+        client = channel.client
+        if self.no_ack:
+            channel.traffic.delivered_no_ack += 1
+            self.queue.traffic.delivered_no_ack += 1
+        else:
+            channel.traffic.delivered += 1
+            self.queue.traffic.delivered += 1
+        if redelivered:
+            channel.traffic.redelivered += 1
+            self.queue.traffic.redelivered += 1
+        tag = channel.next_delivery_tag
+        channel.next_delivery_tag = tag + 1
+        write_deliver(
+            client.output,
+            channel.number,
+            self.deliver_frame_prefix,
+            tag,
+            redelivered,
+            message,
+            client.payload_size_max,
+        )
+        client.mark_output()
+        return tag
+
+    def is_full(self) -> bool:
+        """Return whether the consumer has reached its own prefetch limit."""
+        return self.prefetch != 0 and self.unacked >= self.prefetch
+
+    def became_blocked(self) -> None:
+        """Record when and why the consumer was blocked, so that it can be unblocked later."""
+        channel = self.channel
+        channel.blocked_consumers[self] = None
+        if channel.is_full() and not self.is_full():
+            channel.stalled_queues[self.queue.id] = self.queue
+        channel.client.consumer_blocked()
+
+    def clear_blocked(self) -> None:
+        if self.blocked:
+            self.blocked = False
+            del self.channel.blocked_consumers[self]
+
+    def rules_changed(self) -> None:
+        """Apply the queue's new consumer timeout, or cancel the consumer if the home has moved."""
+        if consumer_refusal(self.channel.client.broker, self.queue, self.arguments):
+            self._cancel()
+            self.queue.wake()
+        else:
+            watch_consumer(self)
+
+    def queue_deleted(self) -> None:
+        self._cancel()
+
+    def _cancel(self) -> None:
+        """Cancel the consumer, and notify the client."""
+        self.channel.consumers.pop(self.tag, None)
+        self.leave()
+        self.channel.client.cancel_notifier.notify(self.channel, self.tag)

@@ -1,0 +1,64 @@
+"""Enqueues a message that is routed to thousands of queues over several turns.
+
+The publisher's later commands wait meanwhile, so each queue gets its messages in order, and the
+confirm covers all queues. Messages from other connections may overtake it in some of the queues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.limits.length_limits import REFUSED
+from amqbroker.runtime.scheduler import Work
+
+if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
+    from amqbroker.sessions.channel import Channel
+
+
+@final
+class FanOut(Work):
+    """A job that enqueues one message and then confirms it, even if its connection closes.
+
+    The job also takes the place of the publish among the connection's pending commands.
+    """
+
+    def __init__(
+        self, channel: Channel, queues: list[Queue], enqueue: Callable[[list[Queue]], int]
+    ) -> None:
+        """`enqueue` returns the journal position to wait for, or REFUSED."""
+        self._channel = channel
+        self._queues = queues
+        self._enqueue = enqueue
+        self._done_count = 0
+        self._position: i64 = 0
+
+    def is_finished(self) -> bool:
+        return self._done_count >= len(self._queues)
+
+    def is_refused(self) -> bool:
+        return self._position == REFUSED
+
+    def resume(self) -> None:
+        """Enqueue the message in the next queues."""
+        broker = self._channel.client.broker
+        start = self._done_count
+        self._done_count += broker.turn.fan_out_max
+        position = self._enqueue(self._queues[start : self._done_count])
+        if self._position != REFUSED and (position == REFUSED or position > self._position):
+            self._position = position
+        if self.is_finished():
+            self._channel.confirm(self._position)
+        else:
+            broker.deferred_jobs.append(self)
+
+
+class FanOutStarted(Exception):
+    """A publish continues as `job`, for which the connection's later commands must wait."""
+
+    def __init__(self, job: FanOut) -> None:
+        super().__init__()
+        self.job = job

@@ -1,0 +1,306 @@
+"""Preserves consumers and unacknowledged deliveries when a queue's leader changes.
+
+Clients only notice a pause. While the queue has no reachable leader, its consumers are detached and
+their unacknowledged deliveries stay on their channels. The client's node then sends the new leader
+a claim for each consumer, listing the positions of the messages delivered to it. The new leader
+resumes from that state, and is also told about deliveries settled in the meantime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
+from amqbroker.queues.consumers import Consumers
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.waiting.groups import key_placeholder
+from amqbroker.sessions.access.permissions import has_lost_access
+from amqbroker.sessions.consume.ack_timeouts import watch_restored_deliveries
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.wire import methods as m
+from amqbroker.wire.commands import Method
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.queues.queue import Queue
+    from amqbroker.queues.unacked import Holder
+    from amqbroker.sessions.channel import Channel
+    from amqbroker.sessions.client import Client
+
+# A consumer that sets this argument is cancelled on failover instead of being preserved.
+CANCEL_ON_FAILOVER: Final = "x-cancel-on-ha-failover"
+
+
+@final
+class Claim:
+    """A request to restore a consumer and its unacknowledged deliveries on a new queue leader.
+
+    `deliveries` is in delivery tag order. `consumer` is None for deliveries from basic.get.
+    """
+
+    def __init__(self, channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
+        self.channel = channel
+        self.queue = queue
+        self.consumer = consumer
+        self.deliveries: list[QueueEntry] = []
+
+
+def create_placeholder(entry: QueueEntry) -> QueueEntry:
+    """Return the placeholder entry that a channel keeps for a message stored on another node."""
+    groups = entry.line.queue.groups
+    message = RELEASED_MESSAGE if groups is None else key_placeholder(groups.key_at(entry.index))
+    placeholder = QueueEntry(message, entry.line, entry.index)
+    placeholder.file = ON_REMOTE_NODE
+    placeholder.delivery_tag = entry.delivery_tag
+    placeholder.counted_bytes = entry.deliveries
+    placeholder.consumer = entry.consumer
+    placeholder.counts_in_global_prefetch = entry.counts_in_global_prefetch
+    placeholder.outstanding = entry.outstanding
+    return placeholder
+
+
+def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
+    """Detach all consumers from a queue that this node no longer leads.
+
+    Return the queue's entries that were not ready, such as unacknowledged deliveries. Local clients
+    keep placeholders for their deliveries. Proxies and administrative commands lose both their
+    consumers and their deliveries.
+    """
+    entries: list[QueueEntry] = []
+    for holder in broker.external_holders:
+        entries.extend(holder.surrender(queue))
+    delivery_count = 0
+    consuming = _consuming_channels(queue)
+    _detach_consumers(queue)
+    for channel in consuming.values():
+        delivery_count += _release_deliveries(channel, queue, entries)
+    if delivery_count < queue.unacked_count:
+        # Only a search finds the deliveries of basic.get and of cancelled consumers.
+        for key, channel in _channels_with_deliveries(broker).items():
+            if key not in consuming:
+                _release_deliveries(channel, queue, entries)
+    entries.extend(queue.take_waiting())
+    for get in queue.consumers.waiting_gets:
+        if get.is_active():
+            get.abandon()
+    queue.consumers.waiting_gets = []
+    queue.consumers.clear_rotation()
+    queue.consumers = Consumers(queue.consumers.is_single_active, queue.consumers.is_paused)
+    queue.unacked_count = 0
+    return entries
+
+
+def holders_of(broker: Broker, queue: Queue) -> list[Holder]:
+    """Return at least those holders that have entries from `queue`."""
+    channels = _consuming_channels(queue).values()
+    held = [entry for channel in channels for entry in channel.held_entries()]
+    if sum([entry.line.queue is queue for entry in held]) < queue.unacked_count:
+        return broker.holders()
+    turn = broker.turn
+    waiting: list[Holder | None] = [
+        turn.retries.get(queue.id),
+        turn.blocked_groups.get(queue.id),
+        turn.skipped.get(queue.id),
+        broker.dead_letters.unroutable.by_queue.get(queue.id),
+    ]
+    waiting.extend(broker.cleanup.dropped)
+    return [*channels, *broker.external_holders, *[each for each in waiting if each is not None]]
+
+
+def _consuming_channels(queue: Queue) -> dict[int, Channel]:
+    """Return the channels of a queue's consumers, by `id`."""
+    return {
+        id(consumer.channel): consumer.channel
+        for consumer in queue.consumers.all
+        if isinstance(consumer, ChannelConsumer)
+    }
+
+
+def _is_proxy(channel: Channel) -> bool:
+    """Return whether a channel has no local client that could reclaim its deliveries."""
+    broker = channel.client.broker
+    if channel.client.proxy_for or id(channel) in broker.closing_channels:
+        return True
+    return channel in broker.internal_channels
+
+
+def _channels_with_deliveries(broker: Broker) -> dict[int, Channel]:
+    channels = {id(channel): channel for channel in broker.internal_channels}
+    channels.update(broker.closing_channels)
+    for client in broker.clients.values():
+        broker.turn.add_work(len(client.channels))
+        for channel in client.channels.values():
+            if channel.unacked.count > 0 or channel.transaction is not None:
+                channels[id(channel)] = channel
+    return channels
+
+
+def _detach_consumers(queue: Queue) -> None:
+    for consumer in queue.consumers.all:
+        if isinstance(consumer, ChannelConsumer):
+            channel = consumer.channel
+            consumer.clear_blocked()
+            consumer.unacked = 0
+            if channel.consumers.get(consumer.tag) is consumer:
+                del channel.consumers[consumer.tag]
+                if not _is_proxy(channel):
+                    channel.detached_consumers[consumer.tag] = consumer
+
+
+def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry]) -> int:
+    """Move a channel's deliveries from `queue` to `entries`, and return their number."""
+    channel.stalled_queues.pop(queue.id, None)
+    for watch in list(channel.ack_watches.values()):
+        if watch.queue is queue:
+            watch.end()
+    if queue.unacked_count == 0:
+        return 0
+    held = channel.held_entries()
+    queue.turn.add_work(len(held))
+    deliveries = [each for each in held if each.line.queue is queue and each.file != ON_REMOTE_NODE]
+    entries.extend(deliveries)
+    if not _is_proxy(channel):
+        channel.replace(
+            {int(entry.delivery_tag): create_placeholder(entry) for entry in deliveries}
+        )
+        return len(deliveries)
+    for entry in deliveries:
+        channel.unacked.take(entry.delivery_tag)
+        entry.outstanding = False
+    # Ignore late acks and nacks here, because the client's node now sends them to the new leader.
+    channel.mark_revoked(deliveries)
+    return len(deliveries)
+
+
+def collect_claims(
+    clients: Iterable[Client], queues: dict[int, Queue], *, is_failover: bool
+) -> list[Claim]:
+    """Return the consumers and deliveries that local clients must restore on new queue leaders.
+
+    After a failover, consumers with x-cancel-on-ha-failover are cancelled instead.
+    """
+    claims: list[Claim] = []
+    for client in clients:
+        if client.proxy_for:
+            continue
+        for channel in list(client.channels.values()):
+            if not channel.closing and _may_have_claims(channel, queues):
+                claims.extend(_collect_channel_claims(channel, queues, is_failover))
+    return claims
+
+
+def _may_have_claims(channel: Channel, queues: dict[int, Queue]) -> bool:
+    """Return False if a channel has nothing from these queues. This test allocates nothing."""
+    if not channel.may_have_source_in(queues):
+        return False
+    if channel.transaction is not None or _consumes_any(channel.detached_consumers, queues):
+        return True
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(int(channel.number))
+        if remote is not None and _consumes_any(remote.consumers, queues):
+            return True
+    return channel.unacked.has_any_from(queues)
+
+
+def _consumes_any(consumers: dict[str, ChannelConsumer], queues: dict[int, Queue]) -> bool:
+    return any(consumer.queue.id in queues for consumer in consumers.values())
+
+
+def _collect_channel_claims(
+    channel: Channel, queues: dict[int, Queue], is_failover: bool
+) -> list[Claim]:
+    number = int(channel.number)
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(number)
+        if remote is None:
+            continue
+        for tag, consumer in list(remote.consumers.items()):
+            if consumer.queue.id in queues:
+                del remote.consumers[tag]
+                channel.detached_consumers[tag] = consumer
+    claims: dict[tuple[int, str], Claim] = {}
+    for tag, consumer in list(channel.detached_consumers.items()):
+        queue = consumer.queue
+        if queue.id not in queues:
+            continue
+        del channel.detached_consumers[tag]
+        if is_failover and consumer.arguments.get(CANCEL_ON_FAILOVER) is True:
+            channel.client.cancel_notifier.notify(channel, tag)
+        else:
+            claims[(int(queue.id), tag)] = Claim(channel, queue, consumer)
+    for entry in channel.held_entries():
+        queue = entry.line.queue
+        if entry.file != ON_REMOTE_NODE or queue.id not in queues:
+            continue
+        # Clear the delivery tag assigned by the old leader, which placeholders keep in
+        # `deliveries`.
+        entry.deliveries = 0
+        if queue.type.has_independent_consumers:
+            # The claim of a stream's consumer carries its progress instead of its deliveries.
+            continue
+        tag = "" if entry.consumer is None else entry.consumer.tag
+        claim = claims.get((int(queue.id), tag))
+        if claim is None:
+            claim = claims.setdefault((int(queue.id), ""), Claim(channel, queue, None))
+        claim.deliveries.append(entry)
+    return list(claims.values())
+
+
+def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) -> None:
+    """Restore a claim's consumer and deliveries now that this node leads the queue.
+
+    `delivered` holds the queue's unacknowledged entries by line id and index. The restored entries
+    are removed from `delivered`.
+    """
+    channel = claim.channel
+    if channel.closing or channel.client.is_closing():
+        return
+    consumer = claim.consumer
+    if consumer is not None and has_lost_access(channel.client, claim.queue):
+        channel.client.cancel_notifier.notify(channel, consumer.tag)
+        consumer = None
+    if consumer is not None:
+        channel.consumers[consumer.tag] = consumer
+        claim.queue.consumers.had_consumer = True
+        claim.queue.consumers.add(consumer)
+    restored: dict[int, QueueEntry] = {}
+    for placeholder in claim.deliveries:
+        entry = delivered.pop((int(placeholder.queue_id), int(placeholder.index)), None)
+        if entry is not None:
+            entry.delivery_tag = placeholder.delivery_tag
+            entry.counts_in_global_prefetch = placeholder.counts_in_global_prefetch
+            entry.outstanding = placeholder.outstanding
+            entry.consumer = consumer
+            restored[int(placeholder.delivery_tag)] = entry
+            if claim.queue.groups is not None:
+                claim.queue.groups.assign_slot(entry, placeholder.message.address)
+            claim.queue.add_unacked(entry)
+    if consumer is not None:
+        consumer.unacked += len(restored)
+    channel.replace(restored)
+    watch_restored_deliveries(channel, claim.queue, consumer)
+
+
+def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
+    """Retry a basic.get after its queue's leader changed while it was waiting for a disk read."""
+    command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
+    channel.client.run([command, *channel.take_deferred()])
+
+
+def detach(claim: Claim) -> None:
+    """Mark the claim's consumer as detached until its queue has a reachable leader."""
+    if claim.consumer is not None and not claim.channel.closing:
+        claim.channel.detached_consumers[claim.consumer.tag] = claim.consumer
+
+
+def cancel_detached(broker: Broker) -> None:
+    """Cancel detached consumers whose queue was deleted, since no leader will cancel them."""
+    for client in broker.clients.values():
+        for channel in client.channels.values():
+            if not channel.detached_consumers:
+                continue
+            for tag, consumer in list(channel.detached_consumers.items()):
+                if consumer.queue.deleted:
+                    del channel.detached_consumers[tag]
+                    client.cancel_notifier.notify(channel, tag)

@@ -1,0 +1,726 @@
+"""Remote sessions, which forward the commands of local clients to other nodes.
+
+A queue's messages live on its leader, and only the controller changes definitions. A handler that
+needs one of those nodes raises `Redirect`. The client then opens a remote session on that node,
+where a proxy (proxies.py) executes the same frame, with the same code, on a channel with the same
+number. The proxy's output is ordinary AMQP frames. Replies are relayed unchanged, and deliveries
+get a new tag from the local channel.
+
+The channel defers later commands while it waits for a reply. If the node is unreachable or the
+session is lost, the command is retried after the next change in the cluster.
+
+Nodes can briefly disagree, for example when two clients declare the same queue at once. A proxy
+never forwards a command a second time. Instead, once its node's changes have been applied
+everywhere, it bounces the command by replying with channel.flow, which has no other use between
+nodes.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, cast, final
+
+from librt.strings import BytesWriter
+from mypy_extensions import i64
+from pamqp.base import Frame
+
+from amqbroker.core.cluster_api import CONTROLLER, ClusterApi, Redirect
+from amqbroker.core.names import queue_resource
+from amqbroker.errors import ChannelException, ConnectionException, not_found
+from amqbroker.exchanges.base import Table
+from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
+from amqbroker.queues.context import METHOD_WORK
+from amqbroker.queues.entry import QueueEntry, delivery_count_in
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.subscription import name_of
+from amqbroker.queues.waiting.groups import key_of, key_placeholder
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.monitoring.celery_names import share_name
+from amqbroker.sessions.remote.confirms import ChannelPublisher
+from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
+from amqbroker.wire import methods as m
+from amqbroker.wire.commands import Method
+from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, string_field
+from amqbroker.wire.replies import Content, StreamStart, read_replies
+from amqbroker.wire.writer import append_ack, write_get_ok
+
+if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
+    from amqbroker.sessions.channel import Channel
+    from amqbroker.sessions.client import Client
+
+# The value of `Channel.waiting_position` while the channel waits for another node.
+WAITING_FOR_OTHER_NODE: Final = -2
+# The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
+# in the meantime, because its window is much larger (1 MiB, see proxies.py).
+CREDIT_STEP_BYTES: Final = 64 * 1024
+
+
+@final
+class RemoteCommand:
+    """A command forwarded to another node.
+
+    If the command was forwarded to the leader of a queue, `queue` is that queue.
+    """
+
+    __slots__ = ("is_in_flight", "method", "node", "queue", "term")
+
+    def __init__(self, node: str, method: Method, queue: Queue | None) -> None:
+        self.node = node
+        self.method = method
+        self.queue = queue
+        self.term = term_of(queue)
+        self.is_in_flight = False
+
+    def is_outdated(self) -> bool:
+        """Return whether a leader change has invalidated the command's result.
+
+        A change to a different node invalidates any command. If the same node leads the queue in a
+        new term, only basic.consume and basic.get are invalidated.
+        """
+        queue = self.queue
+        if queue is None or queue.leader != self.node:
+            return queue is not None
+        takes_messages = isinstance(self.method.frame, (m.BasicConsume, m.BasicGet))
+        return takes_messages and term_of(queue) != self.term
+
+
+@final
+class RemoteChannel:
+    """This node's record of a channel that it has opened on another node for a local client."""
+
+    __slots__ = (
+        "awaiting_reply",
+        "consumers",
+        "held_deliveries",
+        "rejoin_barriers",
+        "revoked_tags",
+    )
+
+    def __init__(self) -> None:
+        # The commands awaiting replies, in order. None stands for a command whose reply is ignored.
+        self.awaiting_reply: deque[RemoteCommand | None] = deque()
+        self.consumers: dict[str, ChannelConsumer] = {}
+        # Deliveries held back by the channel's prefetch limit.
+        self.held_deliveries: deque[Content] = deque()
+        # For each reattached consumer tag, a no-op command sent as a barrier. Deliveries that
+        # arrive before the barrier's reply are from an earlier leadership term.
+        self.rejoin_barriers: dict[str, RemoteCommand] = {}
+        # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
+        self.revoked_tags: set[int] = set()
+
+    def has_moved(self, tag: str) -> bool:
+        """Return whether a consumer has left this channel, or is rejoining it in a new term."""
+        return tag not in self.consumers or tag in self.rejoin_barriers
+
+    def revoke(self, tags: list[int]) -> None:
+        """Prevent the deliveries with these tags from being relayed to the client."""
+        self.revoked_tags.update(tags)
+        self.held_deliveries = deque(
+            [
+                delivery
+                for delivery in self.held_deliveries
+                if delivery.delivery_tag not in self.revoked_tags
+            ]
+        )
+
+    def is_revoked(self, tag: int) -> bool:
+        """Return whether the arriving delivery with this tag was revoked.
+
+        Tags arrive in ascending order, so revoked tags up to and including `tag` are forgotten.
+        """
+        is_revoked = tag in self.revoked_tags
+        self.revoked_tags = {revoked_tag for revoked_tag in self.revoked_tags if revoked_tag > tag}
+        return is_revoked
+
+
+@final
+class RemoteSession:
+    """A client's session on another node."""
+
+    __slots__ = (
+        "_acks",
+        "_stream_start",
+        "channels",
+        "client",
+        "cluster",
+        "node",
+        "pending_channel_closes",
+        "uncredited_bytes",
+    )
+
+    def __init__(self, client: Client, node: str, cluster: ClusterApi) -> None:
+        self.client = client
+        self.node = node
+        self.cluster = cluster
+        self.channels: dict[int, RemoteChannel] = {}
+        # For each channel number, how many channel.close methods still await close-ok. Other frames
+        # for such a channel are ignored, even if the client has reopened the channel.
+        self.pending_channel_closes: dict[int, int] = {}
+        # Batched acks, which must be sent before any other frame.
+        self._acks = BytesWriter()
+        self._stream_start = StreamStart(0, 0)
+        # Bytes received for which flow control credit has not been returned yet.
+        self.uncredited_bytes: i64 = 0
+        cluster.open_session(node, client.id, _introduction(client))
+        share_name(client, node)
+
+    def remote_channel(self, channel: Channel) -> RemoteChannel:
+        """Return the channel's counterpart on the other node, opening the counterpart if needed.
+
+        A new counterpart gets the same prefetch limits as the local channel.
+        """
+        number = int(channel.number)
+        remote = self.channels.get(number)
+        if remote is None:
+            remote = RemoteChannel()
+            self.channels[number] = remote
+            self.send_request(number, m.ChannelOpen(), None)
+            if channel.prefetch_default != 0:
+                self.send_request(number, m.BasicQos(0, int(channel.prefetch_default), False), None)
+            if channel.prefetch_global != 0:
+                self.send_request(number, m.BasicQos(0, int(channel.prefetch_global), True), None)
+        return remote
+
+    def rejoin(self, channel: Channel, remote: RemoteChannel, tag: str) -> None:
+        """Reattach a consumer to a node that may have led the consumer's queue in an earlier term.
+
+        Deliveries from that term may still be in flight. The leader will redeliver them, so they
+        must not reach the client. A no-op basic.qos is sent as a barrier, and all deliveries for
+        the consumer are requeued until qos-ok arrives.
+        """
+        frame = m.BasicQos(0, int(channel.prefetch_default), False)
+        command = RemoteCommand(self.node, Method(channel.number, frame), None)
+        remote.rejoin_barriers[tag] = command
+        remote.held_deliveries = deque(
+            [delivery for delivery in remote.held_deliveries if delivery.tag != tag]
+        )
+        self.send_request(int(channel.number), frame, command)
+
+    def send_request(self, number: int, frame: Frame, command: RemoteCommand | None) -> None:
+        """Send a method that expects a reply."""
+        self.channels[number].awaiting_reply.append(command)
+        self.send_method(number, frame)
+
+    def send_method(self, number: int, frame: Frame) -> None:
+        """Send a method to the other node without expecting a reply."""
+        self.send_acks()
+        self.cluster.send(self.node, self.client.id, m.encode_method(number, frame))
+
+    def send_acks(self) -> None:
+        """Send the batched acks."""
+        if len(self._acks) > 0:
+            self.cluster.send(self.node, self.client.id, self._acks.getvalue())
+            self._acks.truncate(0)
+
+    def receive(self, data: bytes) -> None:
+        """Process frames that the proxy has produced for this client."""
+        self.uncredited_bytes += len(data)
+        for reply in read_replies(data):
+            if isinstance(reply, Content):
+                number = int(reply.channel)
+                channel = self.client.channels.get(number)
+                remote = self.channels.get(number)
+                if channel is None or remote is None or number in self.pending_channel_closes:
+                    continue
+                if remote.revoked_tags and remote.is_revoked(int(reply.delivery_tag)):
+                    if reply.tag is None:
+                        _retry_get(channel, remote.awaiting_reply.popleft())
+                elif reply.tag is None:
+                    self._relay_get_ok(channel, remote, reply)
+                elif reply.tag not in remote.rejoin_barriers and (
+                    remote.held_deliveries or channel.is_full()
+                ):
+                    remote.held_deliveries.append(reply)
+                else:
+                    self.deliver(channel, remote, reply)
+            elif isinstance(reply, Method):
+                self._handle_method(reply)
+            elif isinstance(reply, StreamStart):
+                self._stream_start = reply
+        self.grant_credit()
+
+    def grant_credit(self) -> None:
+        """Return flow control credit to the other node if the client's output buffer has space."""
+        if self.uncredited_bytes >= CREDIT_STEP_BYTES and self.client.has_buffer_space():
+            self.cluster.grant_credit(self.node, self.client.id, self.uncredited_bytes)
+            self.uncredited_bytes = 0
+
+    def deliver(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
+        """Relay a delivery to its consumer on the local channel."""
+        tag = content.tag or ""
+        consumer = remote.consumers.get(tag)
+        if consumer is None or tag in remote.rejoin_barriers:
+            # The consumer was cancelled, or its queue's leader changed, while the delivery was in
+            # flight. The client never saw the message, so requeue it.
+            self.settle(int(channel.number), content.delivery_tag, REQUEUE)
+            return
+        delivery_tag = consumer.write(content.message, content.redelivered)
+        if consumer.progress is not None:
+            consumer.progress.delivered(content.index)
+        if not consumer.no_ack:
+            _track_delivery(channel, consumer.queue, content, delivery_tag, consumer)
+
+    def _relay_get_ok(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
+        """Relay a basic.get-ok to the client."""
+        command = remote.awaiting_reply.popleft()
+        if command is None or command.queue is None or channel.remote_command is not command:
+            # The basic.get has since been retried on another leader.
+            self.settle(int(channel.number), content.delivery_tag, REQUEUE)
+            return
+        if command.is_outdated():
+            self.settle(int(channel.number), content.delivery_tag, REQUEUE)
+            _retry_get(channel, command)
+            return
+        client = self.client
+        tag = channel.next_delivery_tag
+        channel.next_delivery_tag = tag + 1
+        write_get_ok(
+            client.output,
+            channel.number,
+            tag,
+            content.redelivered,
+            content.message,
+            content.count,
+            client.payload_size_max,
+        )
+        client.mark_output()
+        if content.redelivered:
+            channel.traffic.redelivered += 1
+        if cast("m.BasicGet", command.method.frame).no_ack:
+            channel.traffic.gets_no_ack += 1
+        else:
+            channel.traffic.gets += 1
+            _track_delivery(channel, command.queue, content, tag, None)
+        _resume_channel(channel)
+
+    def _handle_method(self, reply: Method) -> None:
+        client = self.client
+        frame = reply.frame
+        number = int(reply.channel)
+        if isinstance(frame, m.ConnectionClose):
+            client.close(ConnectionException(*_close_reason(frame)))
+            return
+        if number in self.pending_channel_closes:
+            if isinstance(frame, m.ChannelCloseOk):
+                self.pending_channel_closes[number] -= 1
+                if self.pending_channel_closes[number] == 0:
+                    del self.pending_channel_closes[number]
+            return
+        channel = client.channels.get(number)
+        remote = self.channels.get(number)
+        if channel is None or remote is None:
+            return
+        if isinstance(frame, m.ChannelClose):
+            del self.channels[number]
+            self.send_method(number, m.ChannelCloseOk())
+            client.fail_channel(channel, ChannelException(*_close_reason(frame)))
+        elif isinstance(frame, m.BasicCancel):
+            tag = frame.consumer_tag or ""
+            if remote.consumers.pop(tag, None) is not None:
+                client.cancel_notifier.notify(channel, tag)
+        elif remote.awaiting_reply:
+            command = remote.awaiting_reply.popleft()
+            for tag, barrier in list(remote.rejoin_barriers.items()):
+                if barrier is command:
+                    del remote.rejoin_barriers[tag]
+            if command is None or channel.remote_command is not command:
+                return
+            command.is_in_flight = False
+            if isinstance(frame, m.ChannelFlow):
+                self._retry_bounced(channel, command)
+            elif command.is_outdated():
+                if isinstance(frame, m.BasicConsumeOk):
+                    # The leader may have created the consumer in its new term. Cancel that consumer
+                    # before retrying.
+                    self.send_method(number, m.BasicCancel(frame.consumer_tag or "", True))
+                _retry_command(channel)
+            elif isinstance(frame, m.BasicCancelOk) and remote.has_moved(frame.consumer_tag or ""):
+                # The consumer was claimed after the cancel was sent, so it must be cancelled again.
+                _retry_command(channel)
+            else:
+                self._relay_reply(channel, remote, command, frame)
+
+    def _retry_bounced(self, channel: Channel, command: RemoteCommand) -> None:
+        """Retry a command that the other node sent back unexecuted.
+
+        If this node is the controller, the retry waits until all nodes have applied the latest
+        definition changes. If the other node is the controller, the command is retried immediately.
+        Otherwise, the command is forwarded to the controller.
+        """
+        cluster = self.cluster
+        if cluster.is_controller():
+            self.client.broker.channels_awaiting_retry.append(channel)
+        elif self.node == cluster.controller():
+            _retry_command(channel)
+        else:
+            _dispatch(channel, RemoteCommand(cluster.controller(), command.method, command.queue))
+
+    def _relay_reply(
+        self, channel: Channel, remote: RemoteChannel, command: RemoteCommand, frame: Frame
+    ) -> None:
+        request = command.method.frame
+        if isinstance(frame, m.QueueDeclareOk):
+            channel.last_queue = frame.queue or ""
+        elif isinstance(frame, m.BasicConsumeOk):
+            assert command.queue is not None
+            consume = cast("m.BasicConsume", request)
+            tag = frame.consumer_tag or ""
+            arguments: Table = dict(consume.arguments or {})
+            priority = arguments.get("x-priority", 0)
+            remote.consumers[tag] = ChannelConsumer(
+                channel,
+                command.queue,
+                tag,
+                consume.no_ack,
+                consume.exclusive,
+                priority if isinstance(priority, int) else 0,
+                channel.prefetch_default,
+                arguments,
+            )
+            if command.queue.type.has_offsets:
+                start, is_named = self._stream_start, name_of(arguments) != ""
+                remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
+        elif isinstance(frame, m.BasicCancelOk):
+            remote.consumers.pop(frame.consumer_tag or "", None)
+        elif isinstance(frame, m.BasicGetEmpty):
+            channel.traffic.gets_empty += 1
+        if not getattr(request, "nowait", False):
+            channel.send(frame)
+        _resume_channel(channel)
+
+    def settle(self, number: int, tag: i64, outcome: int) -> None:
+        """Settle a delivery on the other node. After an ACK, the caller must call `send_acks`."""
+        if outcome == ACK:
+            append_ack(self._acks, number, tag, False)
+        elif outcome == FAIL:
+            self.send_method(number, m.BasicReject(int(tag), True))
+        else:
+            self.send_method(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
+
+
+def supports_claims(queue: Queue) -> bool:
+    """Return whether remote clients keep this queue's deliveries when a peer connection breaks.
+
+    If not, the queue's leader requeues those deliveries.
+    """
+    if queue.type.has_independent_consumers:
+        return False
+    return queue.placement is not None or queue.groups is not None
+
+
+def term_of(queue: Queue | None) -> int:
+    """Return the leadership term of a queue, or 0 if it has no mirrors."""
+    placement = None if queue is None else queue.placement
+    return 0 if placement is None else int(placement.term)
+
+
+def _track_delivery(
+    channel: Channel,
+    queue: Queue,
+    content: Content,
+    tag: i64,
+    consumer: ChannelConsumer | None,
+) -> None:
+    """Add a placeholder for a remote delivery to the channel's unacknowledged entries.
+
+    The placeholder's `deliveries` field stores the delivery tag on the remote node.
+    """
+    groups = queue.groups
+    placeholder = (
+        RELEASED_MESSAGE
+        if groups is None
+        else key_placeholder(key_of(content.message, groups.header))
+    )
+    entry = QueueEntry(placeholder, queue.line, content.index)
+    entry.queue_id = content.line_id
+    entry.deliveries = content.delivery_tag
+    if content.redelivered and queue.rules.counts_deliveries:
+        entry.counted_bytes = delivery_count_in(content.message.header)
+    entry.delivery_tag = tag
+    entry.consumer = consumer
+    entry.file = ON_REMOTE_NODE
+    if channel.prefetch_global != 0:
+        entry.counts_in_global_prefetch = True
+        channel.global_prefetch_used += 1
+    channel.add_source(entry.line.queue)
+    channel.unacked.add(entry)
+
+
+def _retry_get(channel: Channel, command: RemoteCommand | None) -> None:
+    """Retry a basic.get whose reply had to be discarded, if the channel is still waiting for it."""
+    if command is not None and channel.remote_command is command:
+        command.is_in_flight = False
+        _retry_command(channel)
+
+
+def _resume_channel(channel: Channel) -> None:
+    channel.waiting_position = 0
+    channel.remote_command = None
+    channel.client.run(channel.take_deferred())
+
+
+def _close_reason(close: Frame) -> tuple[int, str, int, int]:
+    """Return the reply code, explanation, class id and method id of a close method."""
+    method = cast("m.ChannelClose", close)
+    _, _, explanation = method.reply_text.partition(" - ")
+    return method.reply_code or 0, explanation, method.class_id or 0, method.method_id or 0
+
+
+# Entry points for connections and channels.
+
+
+def forward_command(client: Client, method: Method, redirect: Redirect) -> None:
+    """Forward a command to another node. Raises 404 if a durable queue's node is down."""
+    cluster = client.broker.cluster
+    channel = client.channels[int(method.channel)]
+    assert cluster is not None
+    if client.proxy_for:
+        channel.reply_when_durable(int(client.broker.journal.position), m.ChannelFlow(False))
+        return
+    queue = redirect.queue
+    node = cluster.controller() if redirect.node == CONTROLLER else redirect.node
+    if queue is not None and queue.durable and not cluster.can_have_leader(queue):
+        raise not_found(
+            f"home node '{cluster.name_of(node)}' of durable "
+            f"{queue_resource(queue.name, channel.vhost.name)} is down or inaccessible"
+        )
+    _dispatch(channel, RemoteCommand(node, method, queue))
+
+
+def _dispatch(channel: Channel, command: RemoteCommand) -> None:
+    """Send a command to its node and make the channel wait for the reply."""
+    client = channel.client
+    cluster = client.broker.cluster
+    assert cluster is not None
+    node = command.node
+    channel.waiting_position = WAITING_FOR_OTHER_NODE
+    channel.remote_command = command
+    if not node or node == cluster.node_id or not cluster.is_up(node):
+        client.broker.channels_awaiting_remote.append(channel)
+        return
+    attach_channel(client, channel, node, None)
+    _send_command(client.remote_sessions[node], channel, command)
+
+
+def _send_command(session: RemoteSession, channel: Channel, command: RemoteCommand) -> None:
+    """Forward a command, clearing its no-wait flag and filling in an omitted queue name."""
+    frame = command.method.frame
+    nowait = getattr(frame, "nowait", False)
+    if nowait:
+        frame.nowait = False  # type: ignore[attr-defined]  # these methods have it
+    if isinstance(frame, (m.QueueBind, m.QueueUnbind)) and not frame.queue:
+        frame.queue = channel.last_queue
+        frame.routing_key = frame.routing_key or channel.last_queue
+    elif isinstance(frame, (m.BasicConsume, m.BasicGet, m.QueuePurge, m.QueueDelete)):
+        frame.queue = frame.queue or channel.last_queue
+    session.send_request(int(channel.number), frame, command)
+    command.is_in_flight = True
+    if nowait:
+        frame.nowait = True  # type: ignore[attr-defined]
+
+
+def retry_waiting_commands(broker: Broker) -> None:
+    """Retry the commands that are waiting for another node, after a change in the cluster."""
+    channels = broker.channels_awaiting_remote
+    broker.channels_awaiting_remote = []
+    for channel in channels:
+        _retry_command(channel)
+
+
+def retry_bounced_commands(broker: Broker) -> None:
+    """Retry the commands that other nodes sent back unexecuted.
+
+    Call this on the controller once all nodes have applied its definition changes.
+    """
+    channels = broker.channels_awaiting_retry
+    broker.channels_awaiting_retry = []
+    for channel in channels:
+        _retry_command(channel)
+
+
+def _retry_command(channel: Channel) -> None:
+    """Retry the channel's remote command, unless it is already in flight."""
+    command = channel.remote_command
+    if command is None or command.is_in_flight:
+        return
+    channel.waiting_position = 0
+    channel.remote_command = None
+    channel.client.run([command.method, *channel.take_deferred()])
+
+
+def on_proxy_output(client: Client, node: str, data: bytes) -> None:
+    """Process output from the client's proxy on `node`."""
+    session = client.remote_sessions.get(node)
+    if session is not None:
+        session.receive(data)
+
+
+def on_session_lost(client: Client, node: str) -> None:
+    """Clean up a client's remote session after `node` became unreachable or closed the session.
+
+    The session's consumers are cancelled or detached, and its unanswered commands are retried.
+    """
+    session = client.remote_sessions.pop(node, None)
+    if session is None:
+        return
+    for number, remote in session.channels.items():
+        channel = client.channels.get(number)
+        if channel is None:
+            continue
+        for entry in channel.held_entries():
+            if entry.file == ON_REMOTE_NODE and entry.line.queue.leader == node:
+                # Clear the remote delivery tag, because a new session would reuse it for another
+                # message.
+                entry.deliveries = 0
+        for tag, consumer in remote.consumers.items():
+            if consumer.queue.placement is not None and not consumer.queue.deleted:
+                channel.detached_consumers[tag] = consumer
+            else:
+                client.cancel_notifier.notify(channel, tag)
+        command = channel.remote_command
+        if command is not None and command.is_in_flight and command.node == node:
+            command.is_in_flight = False
+            client.broker.channels_awaiting_remote.append(channel)
+
+
+def attach_channel(
+    client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None
+) -> None:
+    """Open the channel's counterpart on `node`, and register `consumer` there unless it is None."""
+    cluster = client.broker.cluster
+    assert cluster is not None
+    session = client.remote_sessions.get(node)
+    if session is None:
+        session = RemoteSession(client, node, cluster)
+        client.remote_sessions[node] = session
+    was_open = int(channel.number) in session.channels
+    remote = session.remote_channel(channel)
+    if consumer is not None:
+        remote.consumers[consumer.tag] = consumer
+        if was_open:
+            session.rejoin(channel, remote, consumer.tag)
+
+
+def close_channel(channel: Channel) -> None:
+    """Close a channel's counterparts on all other nodes."""
+    number = int(channel.number)
+    for session in channel.client.remote_sessions.values():
+        if session.channels.pop(number, None) is not None:
+            session.pending_channel_closes[number] = (
+                session.pending_channel_closes.get(number, 0) + 1
+            )
+            session.send_method(number, m.ChannelClose(200, "", 0, 0))
+
+
+def close_sessions(client: Client) -> None:
+    """Close all remote sessions of a disconnected client."""
+    for session in client.remote_sessions.values():
+        session.cluster.end_session(session.node, client.id)
+    client.remote_sessions = {}
+
+
+def on_output_drained(client: Client) -> None:
+    """Return flow control credit to other nodes after the client's output buffer was drained."""
+    for session in client.remote_sessions.values():
+        session.grant_credit()
+
+
+def redirect_if_remote(channel: Channel, tag: str) -> None:
+    """Raise Redirect if the consumer with this tag is on another node."""
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(int(channel.number))
+        if remote is not None and tag in remote.consumers:
+            raise Redirect(session.node)
+
+
+def has_consumer(channel: Channel, tag: str) -> bool:
+    """Return whether the channel has a remote or detached consumer with this tag."""
+    number = int(channel.number)
+    return tag in channel.detached_consumers or any(
+        number in session.channels and tag in session.channels[number].consumers
+        for session in channel.client.remote_sessions.values()
+    )
+
+
+def forward_qos(channel: Channel, method: m.BasicQos) -> None:
+    """Forward basic.qos to the channel's counterparts on other nodes."""
+    number = int(channel.number)
+    for session in channel.client.remote_sessions.values():
+        if number in session.channels:
+            session.send_request(number, method, None)
+
+
+def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[QueueEntry]:
+    """Forward the settlement of each remote delivery to the leader of its queue.
+
+    Return the entries from local queues, which the caller must settle.
+    """
+    local_entries: list[QueueEntry] = []
+    released: i64 = 0
+    for entry in entries:
+        if entry.file != ON_REMOTE_NODE:
+            local_entries.append(entry)
+            continue
+        number = int(channel.number)
+        queue = entry.line.queue
+        progress = None if entry.consumer is None else entry.consumer.progress
+        if progress is not None and outcome in (ACK, REJECT):
+            progress.settled(entry.index)
+        if queue.rules.holds_ids_until_finished:
+            channel.client.record_settled_job(number, queue)
+        if supports_claims(queue) and channel.client.broker.cluster is not None:
+            channel.client.broker.cluster.on_delivery_settled(
+                channel.client.id, number, entry, outcome
+            )
+        session = channel.client.remote_sessions.get(queue.leader)
+        if session is not None and number in session.channels and entry.deliveries != 0:
+            session.settle(number, entry.deliveries, outcome)
+        if entry.counts_in_global_prefetch:
+            entry.counts_in_global_prefetch = False
+            released += 1
+    remote_count = len(entries) - len(local_entries)
+    if remote_count > 0:
+        # This also bounds the leader's turns, which apply the settlements of a whole packet.
+        channel.client.broker.turn.add_work(remote_count * (1 if outcome == ACK else METHOD_WORK))
+        for session in channel.client.remote_sessions.values():
+            session.send_acks()
+    if released > 0:
+        channel.release_prefetch(released)
+    return local_entries
+
+
+def relay_held_deliveries(channel: Channel) -> None:
+    """Relay the deliveries that were held back by the channel's prefetch limit."""
+    number = int(channel.number)
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(number)
+        while remote is not None and remote.held_deliveries and not channel.is_full():
+            session.deliver(channel, remote, remote.held_deliveries.popleft())
+
+
+def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64:
+    """Publish to a replicated or remote queue, and return the journal position to wait for.
+
+    As with `Queue.publish`, the result is REFUSED if the queue rejects the message.
+    """
+    cluster = channel.client.broker.cluster
+    assert cluster is not None
+    confirms = channel.confirms
+    sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
+    if queue.role == REMOTE_LEADER:
+        channel.client.last_publish_node = queue.leader
+    if channel.publisher is None:
+        channel.publisher = ChannelPublisher(channel)
+    return cluster.publish(queue, message, flags, channel.publisher, sequence)
+
+
+def _introduction(client: Client) -> list[str]:
+    """Return the texts with which a session introduces a client to another node."""
+    texts = [client.name, client.host, client.user.qualified_name(), client.vhost_name]
+    hello = client.hello
+    if hello is not None:
+        texts.extend([string_field(hello.properties, key) for key in SHARED_CLIENT_PROPERTIES])
+    return texts

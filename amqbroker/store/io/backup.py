@@ -1,0 +1,272 @@
+"""Online backup: a consistent copy of a data directory that is in use.
+
+The directory is consistent between any two journal batches, because recovery must be able to resume
+from there after a crash. At such a moment the backup records file names and sizes, and deletions
+are suspended (see store/pinned_disk.py). Copying can then take as long as it needs. Immutable files
+are hard-linked, or copied if linking fails. Growing files are copied up to their recorded size.
+
+The copy is built as `<destination>.partial` and renamed once it is durable, so a directory with the
+final name is always complete. Each step is a blocking call, meant for a worker thread.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import Final, final
+
+from amqbroker.errors import DiskError
+from amqbroker.history.files import HistoryFile
+from amqbroker.history.files import list_files as list_history_files
+from amqbroker.store.directory import DAMAGED_SUFFIX, REASON_NAME
+from amqbroker.store.disk import HISTORY_DIRECTORY
+from amqbroker.store.format.mark import MARK_NAME
+from amqbroker.store.format.records import SNAPSHOT_NAMES, journal_number
+from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.io.open_file import sync_all
+
+PARTIAL_SUFFIX: Final = ".partial"
+# Maximum number of bytes copied per step, which bounds the delay in cancelling a backup.
+STEP_BYTES: Final = 8 * 1024 * 1024
+
+
+@final
+class GrowingFiles:
+    """Tells a backup which segment files may still grow, and which queues it can skip.
+
+    `transient_queues` holds the ids of queues that do not survive a restart.
+    """
+
+    def __init__(self, segments: set[str], transient_queues: set[int]) -> None:
+        self.segments = segments
+        self.transient_queues = transient_queues
+
+
+@final
+class _PlannedFile:
+    def __init__(self, name: str, size: int, grows: bool) -> None:
+        self.name = name
+        self.size = size
+        self.grows = grows
+
+
+@final
+class Backup:
+    """A backup in progress.
+
+    Call `begin`, record the file list between two batches, call `copy_step` until it returns False,
+    do the same with `copy_history_step`, and then call `finish`.
+    Each step may raise DiskError, after which the caller must call
+    `discard`.
+    """
+
+    def __init__(self, source: Path, destination: Path, set_aside_reason: str = "") -> None:
+        """With `set_aside_reason`, the destination may be inside the data directory."""
+        self.destination = destination
+        self.files = 0
+        self.linked_files = 0
+        self.bytes = 0
+        self._source = source
+        self._partial_path = destination.with_name(destination.name + PARTIAL_SUFFIX)
+        # Path of the incomplete backup directory, to be removed if the backup fails.
+        self._incomplete_path: Path | None = None
+        self._can_link = True
+        # Contents of the snapshot and `journal.last`, read early because they may be replaced.
+        self._small_files: dict[str, bytes] = {}
+        if set_aside_reason:
+            self._small_files[REASON_NAME] = f"{set_aside_reason}\n".encode()
+        self._planned_files: list[_PlannedFile] = []
+        # Number of bytes copied so far from the current file.
+        self._copied_bytes = 0
+        # The history files still to be copied, once they are listed. A set-aside copy has none.
+        self._history_files: list[HistoryFile] | None = [] if set_aside_reason else None
+
+    def begin(self) -> None:
+        """Validate the destination and create the partial directory."""
+        destination, partial = self.destination, self._partial_path
+        if not destination.is_absolute():
+            raise DiskError(f"the backup directory must be an absolute path, not {destination}")
+        source = self._source.resolve()
+        # realpath tolerates symlink loops, which a later system call reports as an error.
+        resolved = Path(os.path.realpath(destination))
+        if source in (resolved, *resolved.parents) and REASON_NAME not in self._small_files:
+            raise DiskError(f"the backup path {destination} is inside the data directory {source}")
+        for path in (destination, partial):
+            if os.path.lexists(path):
+                raise DiskError(f"{path} already exists, and a backup never overwrites")
+        try:
+            partial.mkdir(mode=0o700)
+            self._incomplete_path = partial
+            (partial / SEGMENTS_DIRECTORY).mkdir(mode=0o700)
+        except OSError as error:
+            raise _disk_error("create", partial, error) from error
+
+    def list_files(self, growing: GrowingFiles) -> None:
+        """Record the files to copy. No batch may be in flight, and deletions must be suspended."""
+        try:
+            numbers = {
+                number: name
+                for name in os.listdir(self._source)
+                if (number := _journal_number_or_zero(name))
+            }
+            last = max(numbers, default=0)
+            for number in sorted(numbers):
+                self._plan_file(numbers[number], number == last)
+            for name in sorted(os.listdir(self._source / SEGMENTS_DIRECTORY)):
+                segment = f"{SEGMENTS_DIRECTORY}/{name}"
+                queue_id = name.partition("-")[0]
+                if name.endswith(SEGMENT_SUFFIX) and not (
+                    queue_id.isdigit() and int(queue_id) in growing.transient_queues
+                ):
+                    self._plan_file(segment, segment in growing.segments)
+            for name in (*SNAPSHOT_NAMES, MARK_NAME):
+                path = self._source / name
+                if path.exists():
+                    self._small_files[name] = path.read_bytes()
+        except OSError as error:
+            raise _disk_error("read", self._source, error) from error
+
+    def copy_step(self) -> bool:
+        """Hard-link the next file, or copy its next chunk. Return False if no files remain."""
+        if not self._planned_files:
+            return False
+        planned = self._planned_files[0]
+        source, target = self._source / planned.name, self._partial_path / planned.name
+        try:
+            if planned.grows or not self._try_hard_link(source, target):
+                done = self._copy_chunk(source, target, planned.size)
+            else:
+                self.linked_files += 1
+                done = True
+        except OSError as error:
+            raise _disk_error("write", target, error) from error
+        if done:
+            self.files += 1
+            self.bytes += planned.size
+            self._copied_bytes = 0
+            del self._planned_files[0]
+        return True
+
+    def copy_history_step(self) -> bool:
+        """Copy the next history file, unless it is unreadable. Return False if none remain.
+
+        The history needs no consistent moment, because its readers ignore a torn block.
+        """
+        if self._history_files is None:
+            self._history_files = list_history_files(self._source)
+        if not self._history_files:
+            return False
+        source = self._history_files.pop().path
+        try:
+            data = source.read_bytes()
+        except OSError:
+            return True
+        directory = self._partial_path / HISTORY_DIRECTORY
+        try:
+            directory.mkdir(mode=0o700, exist_ok=True)
+            _write_synced(directory / source.name, data)
+            _sync_directory(directory)
+        except OSError as error:
+            raise _disk_error("write", directory, error) from error
+        self.files += 1
+        self.bytes += len(data)
+        return True
+
+    def finish(self) -> None:
+        """Write the snapshot and `journal.last`, sync the backup, and give it its final name."""
+        partial = self._partial_path
+        try:
+            for name, data in self._small_files.items():
+                _write_synced(partial / name, data)
+                self.files += 1
+                self.bytes += len(data)
+            _sync_directory(partial / SEGMENTS_DIRECTORY)
+            _sync_directory(partial)
+            if os.path.lexists(self.destination):
+                raise DiskError(f"{self.destination} was created during the backup")
+            os.rename(partial, self.destination)
+            self._incomplete_path = self.destination
+            _sync_directory(self.destination.parent)
+            self._incomplete_path = None
+        except OSError as error:
+            raise _disk_error("write", self.destination, error) from error
+
+    def discard(self) -> None:
+        """Remove the incomplete copy."""
+        if self._incomplete_path is not None:
+            shutil.rmtree(self._incomplete_path, ignore_errors=True)
+            self._incomplete_path = None
+
+    def _plan_file(self, name: str, grows: bool) -> None:
+        size = os.stat(self._source / name).st_size
+        self._planned_files.append(_PlannedFile(name, size, grows))
+
+    def _try_hard_link(self, source: Path, target: Path) -> bool:
+        if not self._can_link:
+            return False
+        try:
+            os.link(source, target)
+        except FileExistsError:
+            raise
+        except OSError:
+            # The target is on another file system, or links are unsupported or exhausted. Fall back
+            # to copying, which reports any other problem.
+            self._can_link = False
+        return self._can_link
+
+    def _copy_chunk(self, source: Path, target: Path, size: int) -> bool:
+        """Copy the next chunk of a file. Return True once the whole file is copied and synced."""
+        length = min(STEP_BYTES, size - self._copied_bytes)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | (0 if self._copied_bytes else os.O_EXCL)
+        source_fd = os.open(source, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            target_fd = os.open(target, flags, 0o600)
+            try:
+                self._copy_bytes(source_fd, target_fd, self._copied_bytes + length, source)
+                if self._copied_bytes == size:
+                    sync_all(target_fd)
+                    return True
+            finally:
+                os.close(target_fd)
+        finally:
+            os.close(source_fd)
+        return False
+
+    def _copy_bytes(self, source_fd: int, target_fd: int, end: int, source: Path) -> None:
+        while self._copied_bytes < end:
+            data = os.pread(
+                source_fd, min(1024 * 1024, end - self._copied_bytes), self._copied_bytes
+            )
+            if not data:
+                raise DiskError(
+                    f"{source} was truncated to {self._copied_bytes} bytes during the backup"
+                )
+            written = os.pwrite(target_fd, data, self._copied_bytes)
+            self._copied_bytes += written
+
+
+def _journal_number_or_zero(name: str) -> int:
+    """Return the number of a journal file, or 0 for any other name."""
+    return 0 if name.endswith(DAMAGED_SUFFIX) else journal_number(name) or 0
+
+
+def _write_synced(path: Path, data: bytes) -> None:
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(descriptor, "wb") as file:
+        file.write(data)
+        file.flush()
+        sync_all(descriptor)
+
+
+def _sync_directory(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        sync_all(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _disk_error(action: str, path: Path, error: OSError) -> DiskError:
+    reason = os.strerror(error.errno) if error.errno else str(error)
+    return DiskError(f"cannot {action} {error.filename or path}: {reason}")

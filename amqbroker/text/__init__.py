@@ -1,0 +1,5 @@
+"""Text utilities without broker state.
+
+patterns.py matches names against the regular expressions of permissions and policies. redaction.py
+keeps secrets out of reports, and spelling.py suggests corrections in error messages.
+"""

@@ -1,0 +1,16 @@
+"""Each queue column is declared once, together with its getter, API field and gauges."""
+
+from amqbroker.api.metrics import table as metric_table
+from amqbroker.management.listings.listing import QUEUES
+from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
+
+
+def test_column_and_metric_names_are_unique() -> None:
+    assert len(QUEUES.columns) == len(QUEUE_COLUMNS)
+    assert len({each.name for each in metric_table.QUEUE_METRIC_SPECS}) == len(
+        metric_table.QUEUE_METRIC_SPECS
+    )
+
+
+def test_a_column_with_a_gauge_is_hidden_while_the_leader_is_down() -> None:
+    assert all(column.leader_only for column in QUEUE_COLUMNS if column.gauges)

@@ -1,0 +1,42 @@
+"""The work lists of a turn have no duplicates, and are empty when the turn ends."""
+
+from __future__ import annotations
+
+from pamqp.commands import Basic
+
+from amqbroker.queues.context import Turn
+from tests.support.node import MemoryNode
+from tests.support.peer import Channel
+
+
+def test_a_new_turn_has_empty_work_lists() -> None:
+    turn = Turn()
+    assert (turn.scheduled_queues, turn.discards, turn.log_lines, turn.delivery_sequence) == (
+        [],
+        [],
+        [],
+        0,
+    )
+
+
+def test_queues_channels_and_clients_are_scheduled_once_per_turn(
+    node: MemoryNode, ch: Channel
+) -> None:
+    ch.declare_queue("q")
+    ch.confirm()
+    node.paused = True
+    for _ in range(3):
+        ch.publish(key="q")
+        ch.send(Basic.Qos(prefetch_count=1))
+    node.hand_over()
+    broker = node.broker
+    assert [queue.name for queue in broker.turn.scheduled_queues] == ["q"]
+    assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
+    assert broker.clients_with_output == [node.core_client(ch.peer)]
+    node.paused = False
+    node.run()
+    assert (
+        broker.turn.scheduled_queues,
+        broker.channels_to_confirm,
+        broker.clients_with_output,
+    ) == ([], [], [])

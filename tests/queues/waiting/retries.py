@@ -1,0 +1,15 @@
+"""Arguments and policies for delayed retries."""
+
+from __future__ import annotations
+
+from amqbroker.core.definitions.policy_changes import set_policy
+from amqbroker.queues.rules.policies import ALL, Policy
+
+WAITING = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
+
+
+def policy(node, **settings):
+    """Set the policy `p`, which matches every queue."""
+    definition = {name.replace("_", "-"): value for name, value in settings.items()}
+    set_policy(node.broker, node.vhost(), Policy("p", "", ALL, 0, definition), False)
+    node.run()

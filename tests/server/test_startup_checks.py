@@ -1,0 +1,73 @@
+"""The warning about the default password of the `guest` user.
+
+`--pause-links` keeps a broker from running the links in its data directory.
+"""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+
+from amqbroker.config import ConfigError, load
+from amqbroker.node import Node
+from amqbroker.server.startup_checks import warn_about_guest
+from amqbroker.store.journal.journal import Journal
+from tests.support.messages import PERSISTENT
+from tests.support.process import broker_process
+
+
+@pytest.mark.parametrize(
+    ("settings", "warning"),
+    [
+        ({}, ""),
+        ({"listeners": ["localhost:0", "[::1]:0", "127.0.0.2:0"]}, ""),
+        (
+            {"listeners": ["127.0.0.1:0", "0.0.0.0:5672"]},
+            "the broker listens on 0.0.0.0:5672, and user 'guest' still has the password 'guest': "
+            "it may log in from this host only (loopback_users), but any local user can do "
+            "so. Change the password (amqbroker ctl change_password guest) or delete the user "
+            "(amqbroker ctl delete_user guest)",
+        ),
+        (
+            {"listeners": ["[::]:5672"], "loopback_users": []},
+            "the broker listens on [::]:5672, and user 'guest' still has the password 'guest': it "
+            "may log in from anywhere: anyone who can reach the broker has full control of it. "
+            "Change the password (amqbroker ctl change_password guest) or delete the user "
+            "(amqbroker ctl delete_user guest)",
+        ),
+        ({"listeners": ["0.0.0.0:5672"], "users": [{"name": "guest", "password": "other"}]}, ""),
+        ({"listeners": ["0.0.0.0:5672"], "users": [{"name": "ann", "password": "guest"}]}, ""),
+    ],
+)
+def test_a_public_listener_with_the_default_guest_password_logs_a_warning(
+    settings: dict[str, object], warning: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = Node(load(options=settings), Journal(), None, Random(1), 0.0)
+    warn_about_guest(node.broker)
+    assert caplog.messages == ([warning] if warning else [])
+
+
+def test_paused_shovel_leaves_its_source_alone_until_it_is_resumed(tmp_path):
+    with broker_process(tmp_path / "source") as source:
+        remote = source.channel()
+        remote.declare_queue("q", durable=True)
+        ends = {"src-uri": source.uri, "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "d"}
+        with broker_process(tmp_path / "copy") as original:
+            original.channel().declare_queue("d", durable=True)
+            original.control("set_parameter", "shovel", "s", json.dumps(ends))
+            original.stop()
+        remote.publish(key="q", properties=PERSISTENT)
+        with broker_process(tmp_path / "copy", arguments=["--pause-links"]) as copy:
+            assert "paused" in copy.control("shovel_status")
+            assert copy.find_log("--pause-links .* so all shovels and upstreams are paused")
+            remote.wait_ready("q", 1)
+            copy.control("resume_link", "shovel", "s")
+            copy.channel().wait_ready("d", 1)
+
+
+def test_cluster_node_refuses_to_pause_the_links_of_its_cluster():
+    cluster = {"name": "east", "node": "a", "secret": "s" * 32, "zookeeper": {"hosts": ["zk:2181"]}}
+    with pytest.raises(ConfigError, match=r"links\.pause_at_start.*single broker"):
+        load(json.dumps({"cluster": cluster, "links": {"pause_at_start": True}}))

@@ -1,0 +1,42 @@
+"""The broker under systemd, and as the first process of a container."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from amqbroker.server.systemd import notify_ready
+from tests.support.process import broker_process
+
+
+@pytest.mark.parametrize("prefix", ["", "@"], ids=["path", "abstract"])
+def test_systemd_is_notified_when_the_broker_is_ready(tmp_path_factory, monkeypatch, prefix):
+    folder = tmp_path_factory.mktemp("n")
+    name = f"{prefix}{folder}/n"
+    monkeypatch.setenv("NOTIFY_SOCKET", name)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(name.replace("@", "\0"))
+        manager.settimeout(10)
+        with broker_process(folder / "data"):
+            assert manager.recv(100) == b"READY=1"
+
+
+def test_a_missing_notify_socket_logs_a_warning(tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "none"))
+    notify_ready()
+    assert "cannot report readiness" in caplog.text
+
+
+def test_signals_have_handlers_before_the_event_loop_runs(tmp_path):
+    """A container's process 1 ignores SIGTERM unless it has installed a handler."""
+    config = tmp_path / "config"
+    os.mkfifo(config)
+    command = [sys.executable, "-m", "amqbroker", "--config", config, "--data-dir", tmp_path]
+    # The open returns when the broker reads its configuration.
+    with subprocess.Popen(command) as process, open(config, "w"):
+        process.send_signal(signal.SIGHUP)
+        process.send_signal(signal.SIGTERM)
+        assert process.wait(10) == 0
