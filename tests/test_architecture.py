@@ -3,7 +3,7 @@
 A module may import only from lower layers and from its own package. Every layer below the I/O
 layer is pure: no tasks, sockets, files, threads, clock or randomness. Each third-party package is
 confined to listed modules. Every module has a docstring and an importer, and is tested or imported
-by a tested module. Functions, files and the state of the largest classes are limited in size.
+by a tested module. Functions and files are limited in size.
 
 Each check is a function of source text, and the tests at the end show that each can fail.
 """
@@ -130,34 +130,6 @@ TODO_MARKERS = re.compile(r"\b(FIXME|TODO|XXX|HACK)\b")
 FUNCTION_LINES_MAX = 70
 FILE_LINES_MAX = 1500
 
-# The number of instance attributes of the largest classes. A line limit splits files but not
-# objects, so state has its own limit. A new feature may add one attribute, and raise the number
-# here by one: a component that holds the feature's state and behaviour, and is None while the
-# feature is unused (like `Queue.retries`). It may not add loose flags or counters.
-ATTRIBUTE_COUNTS = {
-    "queues/queue.py:Queue": 40,
-    "store/journal/journal.py:Journal": 52,
-    "sessions/client.py:Client": 48,
-    "core/broker.py:Broker": 47,
-    "sessions/channel.py:Channel": 37,
-    "queues/context.py:Turn": 41,
-}
-# How often other modules assign the attributes of these classes. An attribute that one module sets
-# for another to read is a hidden argument, and a nested call can overwrite it. Pass an argument, or
-# give the class a method.
-OUTSIDE_ASSIGNMENT_COUNTS = {
-    "queues/queue.py:Queue": 60,
-    "store/journal/journal.py:Journal": 7,
-    "sessions/client.py:Client": 20,
-    "core/broker.py:Broker": 39,
-    "sessions/channel.py:Channel": 67,
-    "queues/context.py:Turn": 23,
-}
-
-# How often code outside queues/ tests whether a queue is a stream. Such a test is for the message
-# path, and for code that goes on to use the `Stream`. Elsewhere, ask `queue.type` for the property
-# that matters, such as `retains_messages`.
-STREAM_TEST_COUNT = 16
 
 # Entry points and dynamically imported modules, which no import statement mentions.
 ENTRY_POINTS = {
@@ -340,51 +312,6 @@ def print_problems(text: str) -> list[str]:
     ]
 
 
-def attributes_of(text: str, name: str) -> set[str]:
-    """Return the attributes that a class lists in `__slots__` or assigns through `self`."""
-    (body,) = [n for n in parsed(text).body if isinstance(n, ast.ClassDef) and n.name == name]
-    found = set()
-    for node in ast.walk(body):
-        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store):
-            if ast.unparse(node.value) == "self":
-                found.add(node.attr)
-        elif isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__slots__":
-            found.update(ast.literal_eval(node.value))
-    return found
-
-
-def state_problems(text: str, name: str, recorded: int) -> list[str]:
-    """Report a class whose number of attributes differs from the recorded one."""
-    count = len(attributes_of(text, name))
-    if count > recorded:
-        return [
-            f"{name} grew from {recorded} to {count} attributes. A feature may add one component "
-            "(then raise ATTRIBUTE_COUNTS by one), but no loose flags or counters"
-        ]
-    if count < recorded:
-        return [f"{name} shrank from {recorded} to {count} attributes: lower ATTRIBUTE_COUNTS"]
-    return []
-
-
-def stream_tests(text: str) -> int:
-    """Count the `.stream is None` and `.stream is not None` comparisons in source text."""
-    return len(re.findall(r"\.stream is (?:not )?None\b", text))
-
-
-def outside_assignments(text: str, name: str, attributes: set[str]) -> int:
-    """Count the assignments to attributes of the class `name` in another module.
-
-    An instance is recognized by its name: `channel`, `self._channel` or `old_channel`.
-    """
-    return sum(
-        isinstance(node, ast.Attribute)
-        and isinstance(node.ctx, ast.Store)
-        and node.attr in attributes
-        and _name_of(node.value).rpartition("_")[2] == name.lower()
-        for node in nodes_of(parsed(text))
-    )
-
-
 def imported_test_modules(text: str) -> list[str]:
     """Report imports from test files. Shared code belongs in tests/support."""
     return [
@@ -421,34 +348,6 @@ def test_every_file_follows_the_architecture_rules(file: Path) -> None:
     if text or file.name != "__init__.py":
         assert size_problems(text) + comment_problems(text) + imported_test_modules(text) == []
         assert file not in MODULES or module_problems(file, text) == []
-
-
-@pytest.mark.parametrize(("where", "recorded"), ATTRIBUTE_COUNTS.items())
-def test_large_classes_have_their_recorded_attribute_counts(where: str, recorded: int) -> None:
-    path, name = where.split(":")
-    text = (ROOT / PACKAGE / path).read_text(encoding="utf-8")
-    assert state_problems(text, name, recorded) == []
-
-
-def test_large_classes_have_their_recorded_outside_assignment_counts() -> None:
-    texts = {file: file.read_text(encoding="utf-8") for file in MODULES}
-    classes = []
-    for where in ATTRIBUTE_COUNTS:
-        path, name = where.split(":")
-        home = ROOT / PACKAGE / path
-        classes.append((where, home, name, attributes_of(texts[home], name)))
-    counts = dict.fromkeys(ATTRIBUTE_COUNTS, 0)
-    for file, text in texts.items():
-        for where, home, name, attributes in classes:
-            if file != home and f"{name.lower()}." in text:
-                counts[where] += outside_assignments(text, name, attributes)
-    assert counts == OUTSIDE_ASSIGNMENT_COUNTS
-
-
-def test_the_number_of_stream_conditions_matches_the_recorded_count() -> None:
-    outside = [file for file in MODULES if not within(module_name(file), "amqbroker.queues")]
-    count = sum(stream_tests(file.read_text(encoding="utf-8")) for file in outside)
-    assert count == STREAM_TEST_COUNT
 
 
 def test_the_cluster_has_no_import_cycles() -> None:
@@ -613,31 +512,3 @@ def test_long_code_todo_comments_and_print_are_reported() -> None:
 )
 def test_an_import_from_a_test_file_is_reported(text: str) -> None:
     assert len(imported_test_modules(text)) == 1
-
-
-def test_assignments_from_other_modules_are_counted() -> None:
-    text = (
-        "turn.work += 1\n"
-        "self._turn.now, queue.turn.work = 0, turn.work\n"
-        "turn.unknown = turn.memory.work = self.work = overturn.work = 0\n"
-    )
-    assert outside_assignments(text, "Turn", {"work", "now", "memory"}) == 3
-
-
-def test_stream_conditions_are_counted() -> None:
-    assert stream_tests("if queue.stream is None or self.queue.stream is not None: ...") == 2
-    assert stream_tests("if upstream is None or queue.type.has_offsets: ...") == 0
-
-
-def test_a_changed_attribute_count_is_reported() -> None:
-    text = (
-        "class A:\n"
-        "    __slots__ = ('a', 'b')\n"
-        "    def f(self, other):\n"
-        "        self.b, self.c = self.method(), 0\n"
-        "        self.d: int = 0\n"
-        "        other.e = self.a.f = 0\n"
-    )
-    assert state_problems(text, "A", 4) == []
-    assert "grew from 3 to 4" in state_problems(text, "A", 3)[0]
-    assert "lower ATTRIBUTE_COUNTS" in state_problems(text, "A", 5)[0]

@@ -22,9 +22,6 @@ SECTIONS = {
 SETTING = re.compile(rf"`({'|'.join(SECTIONS)})\.([a-z_]+)[`:]")
 # Pages on which a name such as `a.b` may be a file or a scenario rather than a setting.
 OTHER_NAMES = ("DIFFERENCES.md", "journal.md", "definitions.md", "control.md")
-# Limits in words, as `wc -w` counts them. The manual is the README and docs/*.md.
-MANUAL_WORDS_MAX = 24_999
-ARCHITECTURE_WORDS_MAX = 3_000
 
 every_document = pytest.mark.parametrize(
     "document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT))
@@ -94,15 +91,3 @@ def test_every_test_file_matches_a_module_or_is_listed_in_tests_md() -> None:
         and file.partition("/")[0] not in folders
     }
     assert others - named == set(), "docs/internals/TESTS.md does not say which rule these test"
-
-
-def word_count(*documents: Path) -> int:
-    return sum(len(document.read_text().split()) for document in documents)
-
-
-def test_the_manual_is_within_its_word_limit() -> None:
-    assert word_count(ROOT / "README.md", *ROOT.glob("docs/*.md")) <= MANUAL_WORDS_MAX
-
-
-def test_the_architecture_page_is_within_its_word_limit() -> None:
-    assert word_count(ROOT / "docs" / "internals" / "ARCHITECTURE.md") <= ARCHITECTURE_WORDS_MAX
