@@ -114,7 +114,7 @@ class Node:
         users = UserStore([], config.loopback_users)
         self._broker = Broker(config, make_offer(config), users, journal, random)
         self._broker.now = now
-        self._broker.turn.wall_clock.source = clock
+        self._broker.context.wall_clock.source = clock
         self._clock_offset = 0.0 if clock is None else clock() - now
         self._journal = journal
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
@@ -128,8 +128,8 @@ class Node:
         self._batch_block: i64 = 0
         self.compaction = Compaction(self._broker)
         self._alarm_notifier = AlarmNotifier(self._broker)
-        self._broker.turn.damage.node_id = "" if identity is None else identity.member.id
-        self._broker.turn.wall_clock.history.load(journal, self._broker.wall_ms(), now)
+        self._broker.context.damage.node_id = "" if identity is None else identity.member.id
+        self._broker.context.wall_clock.history.load(journal, self._broker.wall_ms(), now)
         if recovered is not None:
             restore(self._broker, recovered)
         self.cluster: Cluster | None = None
@@ -245,9 +245,9 @@ class Node:
     def journal_synced(self, position: int) -> None:
         """Record that all batches up to this position are durable."""
         self._journal.synced(position)
-        turn = self._broker.turn
-        if turn.damage.damaged_journal_files and not self._journal.health.is_repairing():
-            report_repaired_journal(turn)
+        context = self._broker.context
+        if context.damage.damaged_journal_files and not self._journal.health.is_repairing():
+            report_repaired_journal(context)
         self._broker.alarms.record_disk_write(self._batch_bytes)
         if self._gateway is not None and self._batch_block > 0:
             self._gateway.lost_writes.synced_block = self._batch_block
@@ -260,7 +260,7 @@ class Node:
         """
         self._broker.now = now
         if isinstance(request, ReadRequest):
-            messages_read(self._broker.turn, request, data, reason)
+            messages_read(self._broker.context, request, data, reason)
         elif isinstance(request, VerificationRead) and self.verifier is not None:
             self.verifier.on_read(request, data, reason)
 
@@ -310,8 +310,8 @@ class Node:
         self._broker.alarms.memory_watermark = watermark_bytes
         self._broker.memory.bytes_max = queue_bytes_max
         self._broker.memory.stream_buffers.balance()
-        self._broker.turn.blocked_quota.limit_to(watermark_bytes)
-        self._broker.turn.delayed_quota.limit_to(watermark_bytes)
+        self._broker.context.blocked_quota.limit_to(watermark_bytes)
+        self._broker.context.delayed_quota.limit_to(watermark_bytes)
 
     def limit_disk(self, free_bytes: int) -> None:
         """Set the free disk space below which publishers are blocked."""
@@ -370,29 +370,29 @@ class Node:
         and must be adjusted.
         """
         self._broker.now = now
-        turn = self._broker.turn
+        context = self._broker.context
         step = (
             0.0
-            if turn.wall_clock.source is None
-            else turn.wall_clock.source() - now - self._clock_offset
+            if context.wall_clock.source is None
+            else context.wall_clock.source() - now - self._clock_offset
         )
         if abs(step) < CLOCK_STEP_S:
             step = 0.0
         self._clock_offset += step
         if self._broker.cluster is not None:
             # Cluster time must not follow a step of a single node's clock.
-            turn.wall_clock.offset -= step
+            context.wall_clock.offset -= step
             step = 0.0
         if step * 1000 > TOLERANCE_MS:
-            turn.log(
+            context.log(
                 log.WARNING,
                 f"the clock has jumped forward by {step:.0f} s, or the machine was suspended. "
                 "TTLs, delays and the age limits of streams follow it",
             )
-        history, wall_ms = turn.wall_clock.history, turn.wall_ms()
+        history, wall_ms = context.wall_clock.history, context.wall_ms()
         if self._broker.cluster is not None:
             # Count the current time as stamped, because a mirror stores the stamps of other nodes.
-            wall_ms = turn.wall_clock.stamp_ms(now)
+            wall_ms = context.wall_clock.stamp_ms(now)
         if history.observe(wall_ms, now) or step != 0:
             for queue in self._broker.all_queues():
                 handle_clock_jump(queue, step)
@@ -416,8 +416,8 @@ class Node:
         broker.now = now
         if self._gateway is not None and self._gateway.progress():
             self._wake_waiters()
-        elif broker.turn.pending_watermarks.count > 0:
-            broker.turn.pending_watermarks.advance()
+        elif broker.context.pending_watermarks.count > 0:
+            broker.context.pending_watermarks.advance()
         self._update_cut_off()
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
@@ -435,9 +435,11 @@ class Node:
             self._run_deferred()
         if broker.dead_letters.has_work():
             broker.dead_letters.route_discarded()
-        if broker.turn.scheduled_queues and not (broker.turn.is_cut_off or self.holds_deliveries):
+        if broker.context.scheduled_queues and not (
+            broker.context.is_cut_off or self.holds_deliveries
+        ):
             self._serve_queues()
-        broker.turn.work = 0
+        broker.context.work = 0
         if broker.memory.needs_paging():
             reduce_memory(broker)
         if broker.channels_to_confirm:
@@ -468,15 +470,15 @@ class Node:
     def _run_deferred(self) -> None:
         """Run deferred tasks in order until the turn's work budget is used up."""
         broker = self._broker
-        turn = broker.turn
+        context = broker.context
         tasks = broker.deferred_jobs
         broker.deferred_jobs = []
-        turn.work = 0
+        context.work = 0
         done = 0
         for task in tasks:
             task.resume()
             done += 1
-            if turn.work >= turn.work_max:
+            if context.work >= context.work_max:
                 break
         broker.deferred_jobs = tasks[done:] + broker.deferred_jobs
 
@@ -486,15 +488,15 @@ class Node:
         Queues that are not reached are served first in the next turn.
         """
         broker = self._broker
-        turn = broker.turn
+        context = broker.context
         memory = broker.memory
-        queues = turn.scheduled_queues
-        turn.scheduled_queues = []
+        queues = context.scheduled_queues
+        context.scheduled_queues = []
         # Queues can compete for one prefetch limit or output buffer, so start with the queue that
         # was served least recently.
         if len(queues) > 1:
             queues.sort(key=last_served)
-        turn.work = 0
+        context.work = 0
         done = 0
         for queue in queues:
             has_work = deliver_with_gets(queue) if queue.consumers.waiting_gets else queue.deliver()
@@ -508,12 +510,12 @@ class Node:
                 for line in queue.priority_lines:
                     memory.check_tail(line)
             done += 1
-            if turn.work >= turn.work_max:
+            if context.work >= context.work_max:
                 break
         if self.has_links and self.relay.watchers:
             self.relay.on_queues_served(queues)
         if done < len(queues):
-            turn.scheduled_queues.extend(queues[done:])
+            context.scheduled_queues.extend(queues[done:])
         if memory.backlogged_lines:
             memory.write_backlogged_tails(self._can_write_to_disk())
 
@@ -528,7 +530,7 @@ class Node:
         replication.
         """
         broker = self._broker
-        broker.turn.pending_watermarks.restart()
+        broker.context.pending_watermarks.restart()
         durable = broker.durable_position()
         if self._journal.change_positions:
             self._journal.forget_committed_changes(durable)
@@ -568,8 +570,8 @@ class Node:
         if (
             broker.channels_to_confirm
             or broker.deferred_jobs
-            or broker.turn.pending_watermarks.unvisited_count > 0
-            or (broker.turn.scheduled_queues and not self._is_cut_off())
+            or broker.context.pending_watermarks.unvisited_count > 0
+            or (broker.context.scheduled_queues and not self._is_cut_off())
             or (self.has_links and self.relay.has_work())
             or self._link_definitions_version != broker.link_definitions_version
             or (self._gateway is not None and self._gateway.nodes.pace.is_behind)
@@ -595,9 +597,9 @@ class Node:
     def fire_timers(self, now: float) -> None:
         """Fire the timers that are due, with the work budget of one connection."""
         self._broker.now = now
-        turn = self._broker.turn
-        work_max = turn.work + turn.work_max // CONNECTION_SHARE_DIVISOR
-        self._broker.timers.fire(now, lambda: turn.work >= work_max)
+        context = self._broker.context
+        work_max = context.work + context.work_max // CONNECTION_SHARE_DIVISOR
+        self._broker.timers.fire(now, lambda: context.work >= work_max)
 
     def shut_down(self, reason: str, now: float) -> None:
         """Close every connection with 320 (CONNECTION_FORCED). That may take several turns."""
@@ -617,7 +619,7 @@ class Node:
         if self._journal.broken:
             return False
         self._broker.now = now
-        history = self._broker.turn.wall_clock.history
+        history = self._broker.context.wall_clock.history
         history.save(self._journal, self._broker.wall_ms(), now, is_stopping=True)
         if self.verifier is not None:
             self.verifier.stop()
@@ -700,7 +702,7 @@ class Node:
         return self._is_cut_off() or (client is not None and client.must_pause())
 
     def _update_cut_off(self) -> None:
-        self._broker.turn.is_cut_off = self._is_cut_off()
+        self._broker.context.is_cut_off = self._is_cut_off()
 
     def _is_cut_off(self) -> bool:
         """Return whether this node is cut off from the cluster. Its clients must then wait, because
@@ -719,7 +721,7 @@ class Node:
         if client is None or not client.has_published:
             return False
         slow_consumers = broker.clients_awaiting_space - (1 if client.awaits_buffer_space else 0)
-        return slow_consumers > 0 or broker.now - broker.turn.outpaced_at < PUBLISHER_YIELD_S
+        return slow_consumers > 0 or broker.now - broker.context.outpaced_at < PUBLISHER_YIELD_S
 
     def take_batch(self, now: float) -> Batch | None:
         """Take the journal batch that is due for writing, if any.
@@ -730,8 +732,8 @@ class Node:
         if self._gateway is not None:
             self._gateway.publish_numbers.flush()
         if journal.is_idle():
-            if self._broker.turn.dirty_caches:
-                caches, self._broker.turn.dirty_caches = self._broker.turn.dirty_caches, []
+            if self._broker.context.dirty_caches:
+                caches, self._broker.context.dirty_caches = self._broker.context.dirty_caches, []
                 for cache in caches:
                     cache.write()
             self._prepare_batch()
@@ -802,8 +804,8 @@ class Node:
 
     def take_log_lines(self) -> list[log.LogLine]:
         """Take the pending log lines."""
-        lines = self._broker.turn.log_lines
-        self._broker.turn.log_lines = []
+        lines = self._broker.context.log_lines
+        self._broker.context.log_lines = []
         return lines
 
     def release(self) -> None:
@@ -817,7 +819,7 @@ class Node:
             line.release_entries()
         for holder in broker.holders():
             holder.release_entries()
-        broker.turn.disposal.unused.clear()
+        broker.context.disposal.unused.clear()
         broker.dead_letters.release()
         self.compaction.release()
         self._journal.discard_pending()

@@ -131,11 +131,11 @@ def test_the_auto_delete_queues_of_a_closed_channel_are_freed_in_many_turns(node
     for number in range(count):
         ch.declare_queue(f"q{number}", auto_delete=True)
         ch.consume(f"q{number}")
-    node.broker.turn.work_max = node.broker.turn.disposal.references_per_batch = count
+    node.broker.context.work_max = node.broker.context.disposal.references_per_batch = count
     counts = [live_count("Queue")]
     node.paused = True
     node.lose(node.core_client(ch.peer).id)
-    while node.node.has_work() or node.broker.turn.disposal.unused:
+    while node.node.has_work() or node.broker.context.disposal.unused:
         node.now += BATCH_PAUSE_S
         node.node.fire_timers(node.now)
         node.node.end_turn(node.now)

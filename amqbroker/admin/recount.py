@@ -15,7 +15,7 @@ QUEUES_PER_SLICE: Final = 250
 
 async def current_census(broker: Broker) -> Census:
     """Return the node's census, once it includes every change that was made before the call."""
-    census = broker.turn.census
+    census = broker.context.census
     for count, queue in enumerate(census.changed_queues(), 1):
         census.recount(queue)
         if count % QUEUES_PER_SLICE == 0:

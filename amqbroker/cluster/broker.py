@@ -169,7 +169,7 @@ class BrokerDefinitions(Definitions):
                 continue
             queue = self._broker.queues_by_id.get(_integer_field(value, 0, b"id"))
             if (_type_in(value) if queue is None else queue.type).retains_messages:
-                mark_directory(self._broker.turn, self._broker.journal)
+                mark_directory(self._broker.context, self._broker.journal)
             if queue is not None:
                 mirrored.note_pending_term(queue.id, _integer_field(value, placement + 1, b"term"))
 
@@ -298,10 +298,10 @@ class BrokerHost(ClusterHost):
         self.gateway.repairs.set_aside(reason)
 
     def is_setting_data_aside(self) -> bool:
-        return self._broker.turn.damage.set_aside_reason != ""
+        return self._broker.context.damage.set_aside_reason != ""
 
     def set_wall_time(self, wall_s: float) -> None:
-        self._broker.turn.wall_clock.offset += wall_s - self.wall_time()
+        self._broker.context.wall_clock.offset += wall_s - self.wall_time()
 
     def wall_time(self) -> float:
         return self._broker.wall_ms() / 1000

@@ -293,12 +293,12 @@ class Handovers:
             self._resign_as_requested()
 
     def _resign_as_requested(self) -> None:
-        pace, turn = self._nodes.pace, self._broker.turn
+        pace, context = self._nodes.pace, self._broker.context
         allowance = pace.allowance()
         while self._resign_requests and allowance > 0:
-            queue_id, work = next(iter(self._resign_requests)), turn.work
+            queue_id, work = next(iter(self._resign_requests)), context.work
             self._resign(queue_id, self._resign_requests.pop(queue_id))
-            steps = 1 + int(turn.work - work) // DELIVERIES_PER_STEP
+            steps = 1 + int(context.work - work) // DELIVERIES_PER_STEP
             pace.spend(steps)
             allowance -= steps
         if self._resign_requests:

@@ -78,7 +78,7 @@ def join(
     gateway = ClusterGateway(broker, cluster, recovered)
     broker_definitions.gateway = host.gateway = gateway
     broker.cluster = gateway
-    broker.turn.forwarder = gateway
+    broker.context.forwarder = gateway
     for queue in broker.all_queues():
         if is_shared(queue.name):
             queue.role = SOLE_REPLICA if queue.leader in ("", gateway.node_id) else REMOTE_LEADER

@@ -29,7 +29,7 @@ from amqbroker.core.topology.delay_queues import delay_queue_for
 from amqbroker.core.topology.deletion_jobs import pace_queue_deletion
 from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.exchanges.base import Table
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.dead_letters.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
@@ -85,8 +85,10 @@ class Broker:
         self.memory = Memory(journal.segments, config.memory.queue_bytes_max)
         self.cleanup = Cleanup(self)
         traces = recorder_for(config.tracing)
-        self.turn = Turn(self.memory, self.holders, random, traces, self.cleanup.queue_deleted)
-        self.timers = self.turn.timers
+        self.context = QueueContext(
+            self.memory, self.holders, random, traces, self.cleanup.queue_deleted
+        )
+        self.timers = self.context.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}
         self.global_parameters: dict[str, str] = {}
@@ -146,16 +148,16 @@ class Broker:
 
     def log(self, level: int, text: str, **fields: object) -> None:
         """Queue a log line for the I/O layer to write."""
-        self.turn.log_lines.append(LogLine(level, text, fields))
+        self.context.log_lines.append(LogLine(level, text, fields))
 
     @property
     def now(self) -> float:
         """The monotonic time of the last input, in seconds."""
-        return self.turn.now
+        return self.context.now
 
     @now.setter
     def now(self, now: float) -> None:
-        self.turn.now = now
+        self.context.now = now
 
     def alarms_changed(self) -> None:
         """Block or unblock publishers after the alarms have been updated."""
@@ -197,7 +199,7 @@ class Broker:
 
     def wall_ms(self) -> i64:
         """Return the wall-clock time in milliseconds since the epoch."""
-        return self.turn.wall_ms()
+        return self.context.wall_ms()
 
     @property
     def memory_bytes(self) -> int:
@@ -232,9 +234,9 @@ class Broker:
             *self.external_holders,
         ]
         result.extend(self.cleanup.dropped)
-        result.extend(self.turn.retries.values())
-        result.extend(self.turn.blocked_groups.values())
-        result.extend(self.turn.skipped.values())
+        result.extend(self.context.retries.values())
+        result.extend(self.context.blocked_groups.values())
+        result.extend(self.context.skipped.values())
         result.extend(self.dead_letters.unroutable.by_queue.values())
         for client in self.clients.values():
             # mypyc compiles this loop without the view and iterator that `extend` would allocate.
@@ -284,11 +286,11 @@ class Broker:
         """
         if self.alarm_reason:
             return False
-        return self.is_disk_behind() or self.turn.discarded_count > NODE_UNROUTED_MAX
+        return self.is_disk_behind() or self.context.discarded_count > NODE_UNROUTED_MAX
 
     def must_defer_publishers(self) -> bool:
         """Return whether the jobs in `deferred_publishers` must keep waiting."""
-        return self.turn.is_cut_off or self.must_publishers_wait()
+        return self.context.is_cut_off or self.must_publishers_wait()
 
     def create_queue(
         self,
@@ -306,7 +308,7 @@ class Broker:
         the declaring client is connected; it defaults to this node.
         """
         queue = type_of(arguments).create_queue(
-            self.turn, self.next_queue_id, name, durable, auto_delete, owner, arguments
+            self.context, self.next_queue_id, name, durable, auto_delete, owner, arguments
         )
         self.next_queue_id += queue.reserved_id_count()
         if self.cluster is not None:
@@ -326,7 +328,7 @@ class Broker:
             self.queues_by_id[queue.id] = queue
         if queue.owner != 0:
             self.exclusive_queues.setdefault(queue.owner, {})[queue.id] = queue
-        self.turn.add_work(QUEUE_CREATION_COST)
+        self.context.add_work(QUEUE_CREATION_COST)
         position = vhost.add_queue(queue)
         if self.cluster is not None:
             self.cluster.queue_created(queue, from_snapshot)
@@ -383,7 +385,7 @@ class Broker:
             return int(queue.waiting_count()), vhost.drop_delay_queue(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
             self.cluster.queue_deleted(queue)
-        self.turn.add_work(QUEUE_DELETION_COST + vhost.binding_count_of(queue))
+        self.context.add_work(QUEUE_DELETION_COST + vhost.binding_count_of(queue))
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
             owned = self.exclusive_queues[queue.owner]

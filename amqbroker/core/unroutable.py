@@ -8,7 +8,7 @@ from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.wire.addresses import split_address
@@ -18,27 +18,29 @@ CELERY_EVENT_EXCHANGE: Final = "celeryev"
 CELERY_CONTROL_SUFFIX: Final = ".pidbox"
 
 
-def record_unroutable(turn: Turn, vhost: VirtualHost, message: Message, reason: Reason) -> None:
+def record_unroutable(
+    context: QueueContext, vhost: VirtualHost, message: Message, reason: Reason
+) -> None:
     """Count a message that reached no queue, for the exchange that it was published to.
 
     `reason` is UNROUTABLE or RETURNED.
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
-    if turn.traces is not None and not _needs_no_listener(name, routing_key):
-        turn.traces.unroutable(vhost.name, message, reason, turn.now)
+    if context.traces is not None and not _needs_no_listener(name, routing_key):
+        context.traces.unroutable(vhost.name, message, reason, context.now)
     if reason is reasons.RETURNED:
-        turn.ledger.totals.add(reason, 1)
+        context.ledger.totals.add(reason, 1)
         if exchange is not None:
             exchange.traffic.returned += 1
         return
     if exchange is not None:
         exchange.traffic.dropped += 1
     if _needs_no_listener(name, routing_key):
-        turn.ledger.totals.add(reasons.NO_LISTENER, 1)
+        context.ledger.totals.add(reasons.NO_LISTENER, 1)
     else:
-        turn.ledger.totals.add(reason, 1)
-        turn.ledger.drops.add(turn, reason, vhost.name, name, routing_key, 1)
+        context.ledger.totals.add(reason, 1)
+        context.ledger.drops.add(context, reason, vhost.name, name, routing_key, 1)
 
 
 def _needs_no_listener(exchange: str, routing_key: str) -> bool:

@@ -268,7 +268,7 @@ class VirtualHost(QueueHost):
         """Register a new or restored delay queue."""
         queue.vhost = self
         queue.is_delay_queue = True
-        queue.turn.census.add(queue)
+        queue.context.census.add(queue)
         exchange = queue.rules.dead_letter_exchange or ""
         self.delay_queues[(exchange, int(queue.rules.message_ttl_ms))] = queue
 
@@ -283,10 +283,10 @@ class VirtualHost(QueueHost):
         """Delete a delay queue and its messages, and return the journal position to wait for."""
         exchange = queue.rules.dead_letter_exchange or ""
         del self.delay_queues[(exchange, int(queue.rules.message_ttl_ms))]
-        if queue.turn.forwarder is not None:
-            queue.turn.forwarder.queue_deleted(queue)
+        if queue.context.forwarder is not None:
+            queue.context.forwarder.queue_deleted(queue)
         queue.delete()
-        queue.turn.free_queue(queue)
+        queue.context.free_queue(queue)
         if not queue.durable or self.journal is None:
             return 0
         return self.journal.undefine(encoding.queue_key(self.name, queue.name))
@@ -297,7 +297,7 @@ class VirtualHost(QueueHost):
             queue.set_rules(self.rules_for(queue))
         self.queues[queue.name] = queue
         queue.vhost = self
-        queue.turn.census.add(queue)
+        queue.context.census.add(queue)
         self._invalidate_queue_route(queue.name)
         if self.journal is None:
             return 0

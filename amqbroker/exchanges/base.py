@@ -290,7 +290,9 @@ class Exchange:
         return found
 
     def take_routing_work(self) -> i64:
-        """Return the units of `Turn.work` that expensive routes have used since the last call."""
+        """Return the units of `QueueContext.work` that expensive routes have used since the last
+        call.
+        """
         return 0
 
     def key_class(self, address: bytes, start: i64) -> object:

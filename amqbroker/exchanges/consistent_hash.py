@@ -52,7 +52,7 @@ PARTITIONS_MAX: Final = 1000
 SLOTS: Final = 65_536
 # The divisor that scales a 32-bit hash to the interval [0, 1).
 HASH_RANGE: Final = 4_294_967_296.0
-# The number of destinations that can be scored in one unit of `Turn.work`.
+# The number of destinations that can be scored in one unit of `QueueContext.work`.
 SCORES_PER_WORK: Final = 8
 
 

@@ -46,7 +46,7 @@ class ChartRecorder:
 
     def note_sample(self) -> None:
         """Remember the queues that the latest sampling pass has found to be active."""
-        self._active.update(self._broker.turn.census.active)
+        self._active.update(self._broker.context.census.active)
 
     def read(self, now_s: int) -> Iterator[None]:
         """Record the changes since the last reading. Yields after each small step."""
@@ -61,7 +61,7 @@ class ChartRecorder:
                     yield None
             yield None
         active, self._active = self._active, QueueMap()
-        for queue in chain(active, self._broker.turn.census.queues_to_sample()):
+        for queue in chain(active, self._broker.context.census.queues_to_sample()):
             if not (queue.deleted or queue.is_delay_queue):
                 self._read_queue(queue, now_s)
             yield None
@@ -124,7 +124,7 @@ class ChartRecorder:
 
     def _new_counts(self, key: bytes, history: History) -> Numbers:
         """Return the messages that a virtual host or the node has handled since the last call."""
-        number = int(self._broker.turn.sample_number)
+        number = int(self._broker.context.sample_number)
         before = self._counts.get(key, NO_COUNTS)
         self._counts[key] = tuple(samples(history, number, each, 1)[0] for each in COUNT_INDEXES)
         return _increase(before, self._counts[key])

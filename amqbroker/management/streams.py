@@ -93,7 +93,7 @@ class OffsetItem(NamedTuple):
 
 def _all_offsets(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[OffsetItem]:
     names: dict[QueueHost | None, list[str]] = {}
-    for queue in broker.turn.census.streams:
+    for queue in broker.context.census.streams:
         names.setdefault(queue.vhost, []).append(queue.name)
     for vhost in vhosts:
         for name in names.get(vhost, ()):

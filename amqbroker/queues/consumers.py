@@ -28,7 +28,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.streams.progress import Progress
@@ -225,13 +225,13 @@ class CapacityMeter:
 
     __slots__ = ("_busy_s", "_busy_since", "_sampled_at", "fraction")
 
-    def __init__(self, turn: Turn) -> None:
+    def __init__(self, context: QueueContext) -> None:
         self.fraction = 1.0
         self._busy_s = 0.0
         # The start of the current busy interval, or -1 if a consumer has capacity or no message is
         # waiting.
-        self._busy_since = turn.now
-        self._sampled_at = turn.sampled_at
+        self._busy_since = context.now
+        self._sampled_at = context.sampled_at
 
     def end_busy(self, now: float) -> None:
         """End the busy interval, because a consumer has capacity again."""
@@ -385,8 +385,8 @@ class Consumers:
         for consumer in ordered:
             consumer.queue_deleted()
         if ordered:
-            turn = ordered[0].queue.turn
-            turn.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER, turn.now)
+            context = ordered[0].queue.context
+            context.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER, context.now)
 
     def cancel_newest(self, count: int) -> None:
         """Cancel the newest consumers, except the active one, because the queue will be deleted."""
@@ -428,12 +428,12 @@ class Consumers:
                 consumer = None if following is group.first else following
         return credit
 
-    def mark_busy(self, turn: Turn) -> None:
+    def mark_busy(self, context: QueueContext) -> None:
         """Record that a message is waiting and no consumer can accept it."""
         if self._capacity_meter is not None:
-            self._capacity_meter.start_busy(turn.now)
+            self._capacity_meter.start_busy(context.now)
         elif self.all:
-            self._capacity_meter = CapacityMeter(turn)
+            self._capacity_meter = CapacityMeter(context)
 
     def sample(self, now: float) -> bool:
         """End the current sampling period of the consumer capacity statistic. Return whether the
@@ -491,7 +491,7 @@ class Consumers:
     def add_to_rotation(self, consumer: Consumer) -> None:
         """Add a consumer at the end of the rotation for its priority."""
         if self._capacity_meter is not None:
-            self._capacity_meter.end_busy(consumer.queue.turn.now)
+            self._capacity_meter.end_busy(consumer.queue.context.now)
         self._insert_into_rotation(consumer)
         self._update_only_consumer()
 

@@ -83,7 +83,7 @@ def _leave_to_collector(queue: Queue) -> None:
 
 
 @final
-class Turn:
+class QueueContext:
     """The work lists of the current turn, and the state that a node's queues share."""
 
     def __init__(

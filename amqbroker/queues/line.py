@@ -140,7 +140,7 @@ class Line:
         self.timed_index: i64 = NOT_TIMED
         # The time at which the latest latency measurement started.
         self.timing_started_at = 0.0
-        traces = queue.turn.traces
+        traces = queue.context.traces
         self.traced = None if traces is None else TracedLine(traces)
         # Arrivals from this time on and deliveries from this index on are timed or traced. The two
         # features share these fields, so that tracing adds no test to the message path.
@@ -169,7 +169,7 @@ class Line:
         queue = self.queue
         queue.traffic.published += 1
         queue.ledger.entered += 1
-        if queue.turn.now >= self.observed_from_time:
+        if queue.context.now >= self.observed_from_time:
             self._observe_arrival(message, False)
         self.next_index += 1
         self.memory.hold(message)
@@ -196,7 +196,7 @@ class Line:
         queue = self.queue
         queue.traffic.published += 1
         queue.ledger.entered += 1
-        is_traced = queue.turn.now >= self.observed_from_time and self._observe_arrival(
+        is_traced = queue.context.now >= self.observed_from_time and self._observe_arrival(
             message, True
         )
         log = self.log
@@ -216,12 +216,12 @@ class Line:
 
     def _observe_arrival(self, message: Message, is_direct: bool) -> bool:
         """Time the line's next message if a sample is due. Return whether it is traced."""
-        turn = self.queue.turn
-        is_due = turn.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
+        context = self.queue.context
+        is_due = context.now >= self.timing_started_at + LATENCY_SAMPLE_INTERVAL_S
         if is_due and self.timed_index == NOT_TIMED:
-            self.timing_started_at = turn.now
+            self.timing_started_at = context.now
             if is_direct:
-                turn.queueing_latency.add(0.0)
+                context.queueing_latency.add(0.0)
             self._set_timed(NOT_TIMED if is_direct else self.next_index)
         return self.traced is not None and self.traced.arrived(self, message)
 
@@ -243,8 +243,8 @@ class Line:
         """Record the queueing latency of an entry that leaves the queue, if it was being timed."""
         if entry.index == self.timed_index:
             self._set_timed(NOT_TIMED)
-            turn = self.queue.turn
-            turn.queueing_latency.add(turn.now - self.timing_started_at)
+            context = self.queue.context
+            context.queueing_latency.add(context.now - self.timing_started_at)
 
     def sample_arrivals(self, now: float, oldest: i64) -> None:
         """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any
@@ -327,7 +327,7 @@ class Line:
         self.unacked_bytes = 0
         self.dead_letter_bytes = 0
         if self.traced is not None:
-            self.traced.abandon(self.queue.turn.now)
+            self.traced.abandon(self.queue.context.now)
         if self.dead_letters is not None:
             for entry in self.dead_letters.entries():
                 entry.is_dead_lettering = False
@@ -382,7 +382,7 @@ class Line:
         if len(paged_out) < len(entries):
             self.ready.put_back([entry for entry in entries if not entry.message.is_evicted()])
         # Returning a message to its segment costs about twice as much as any other requeue.
-        self.queue.turn.add_work(len(paged_out))
+        self.queue.context.add_work(len(paged_out))
         paged_out.sort(key=index_of)
         backlog = self._ensure_backlog()
         # Close the open segment, whose index range must not grow to cover messages that were
@@ -425,7 +425,7 @@ class Line:
 
     def _trace_drops(self, first: i64, last: i64, reason: Reason) -> None:
         if self.traced is not None:
-            self.traced.dropped_ready(first, last, reason, self.queue.turn.now)
+            self.traced.dropped_ready(first, last, reason, self.queue.context.now)
 
     def release_entries(self) -> None:
         """Drop all references to entries at shutdown, without settling them."""

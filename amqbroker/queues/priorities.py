@@ -98,7 +98,7 @@ def open_line_log(line: Line, journal: Journal) -> None:
     directory afterwards.
     """
     if line.id >= ADDED and journal.require_feature(PRIORITIES):
-        line.queue.turn.log(
+        line.queue.context.log(
             INFO,
             "the data directory now has a queue with strict priorities, so releases before 0.5 can "
             "no longer open it",

@@ -51,7 +51,7 @@ from amqbroker.store.journal.journal import Journal
 from amqbroker.store.line_ids import rank_of
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.statistics.totals import Share
     from amqbroker.queues.streams.stream import Stream
     from amqbroker.queues.waiting.retries import Retries
@@ -84,6 +84,7 @@ class Queue:
         "_settings",
         "auto_delete",
         "consumers",
+        "context",
         "dead_letters",
         "deduplication",
         "deleted",
@@ -117,7 +118,6 @@ class Queue:
         "skipped",
         "stream",
         "traffic",
-        "turn",
         "unacked_count",
         "vhost",
         "watermark",
@@ -125,7 +125,7 @@ class Queue:
 
     def __init__(
         self,
-        turn: Turn,
+        context: QueueContext,
         queue_id: i64,
         name: str,
         durable: bool,
@@ -133,7 +133,7 @@ class Queue:
         owner: int,
         arguments: Table,
     ) -> None:
-        self.turn = turn
+        self.context = context
         self.vhost: QueueHost | None = None
         self.id: i64 = queue_id
         self.name = name
@@ -155,7 +155,7 @@ class Queue:
         self.replicator: Replicator | None = None
 
         # The base line: the only one, or the one of priority 0 with `x-max-priority`.
-        self.line = Line(self, queue_id, turn.memory)
+        self.line = Line(self, queue_id, context.memory)
         self.line.stores_transient = self.rules.queue_type.stores_transient
         # All lines of a priority queue, highest priority first.
         self.priority_lines: list[Line] | None = (
@@ -163,7 +163,7 @@ class Queue:
         )
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
-        self.ledger = Ledger(turn.wall_ms())
+        self.ledger = Ledger(context.wall_ms())
         self.share: Share | None = None  # In the node's totals; None after a change.
         self.consumers = Consumers(is_single_active(arguments))
 
@@ -244,7 +244,7 @@ class Queue:
             self.deduplication = None
         else:
             self.deduplication.rules_changed(rules.deduplication_header)
-        self.turn.census.rules_changed(self)
+        self.context.census.rules_changed(self)
         update_watermark(self)
         if rules.needs_message_checks() and not self.needs_message_checks:
             self.needs_message_checks = True
@@ -334,7 +334,7 @@ class Queue:
         if self.replicator is not None:
             self.replicator.line_created(new_line)
         lines.insert(position, new_line)
-        self.turn.census.line_added(self)
+        self.context.census.line_added(self)
         return new_line
 
     def first_line(self) -> Line:
@@ -419,8 +419,8 @@ class Queue:
             consumer = self.consumers.next_consumer()
             if consumer is not None and not consumer.must_defer_delivery(publisher):
                 self.consumers.rotate()
-                self.turn.delivery_sequence += 1
-                self.last_served_sequence = self.turn.delivery_sequence
+                self.context.delivery_sequence += 1
+                self.last_served_sequence = self.context.delivery_sequence
                 self.consumers.had_direct_delivery = True
                 self.touch()
                 return line.deliver_direct(message, consumer)
@@ -434,8 +434,8 @@ class Queue:
         its limits despite IGNORE_LIMITS, because it can tell the caller of a refusal at once.
         """
         if self.role != SOLE_REPLICA:
-            assert self.turn.forwarder is not None
-            return self.turn.forwarder.forward(self, message, flags)
+            assert self.context.forwarder is not None
+            return self.context.forwarder.forward(self, message, flags)
         return self.admit(message, flags)
 
     def line_for(self, message: Message) -> Line:
@@ -480,13 +480,13 @@ class Queue:
     def touch(self) -> None:
         """Note that the queue's figures may change in this turn (queues/statistics/totals.py)."""
         if self.share is not None:
-            self.turn.census.touch(self)
+            self.context.census.touch(self)
 
     def wake(self) -> None:
         """Schedule a delivery pass for the end of the turn."""
         if not self.is_scheduled:
             self.is_scheduled = True
-            self.turn.scheduled_queues.append(self)
+            self.context.scheduled_queues.append(self)
             self.touch()
 
     def deliver(self) -> bool:
@@ -502,7 +502,7 @@ class Queue:
         if self.pruner is not None and self.pruner.is_stalled():
             # The queue is woken again when dead-letter routing has caught up, or draining ends.
             if not self.is_draining_dead_letters():
-                self.turn.stalled_queues[self.id] = self
+                self.context.stalled_queues[self.id] = self
             return False
         return has_more_work
 
@@ -511,7 +511,7 @@ class Queue:
         Return False if work remains.
         """
         must_serve = (
-            self.needs_message_checks or self.turn.is_cut_off or self.consumers.can_any_take()
+            self.needs_message_checks or self.context.is_cut_off or self.consumers.can_any_take()
         )
         return not must_serve or self.serve()
 
@@ -546,7 +546,7 @@ class Queue:
         remains.
         """
         self.touch()
-        must_wait = self.turn.is_cut_off or self.consumers.awaited_requeues > 0
+        must_wait = self.context.is_cut_off or self.consumers.awaited_requeues > 0
         if self.is_delivering or must_wait or self._run_delivery_pass():
             self.wake()
             return False
@@ -581,7 +581,7 @@ class Queue:
         # `pruner` is None unless `needs_message_checks` was set when the pass began.
         pruner = self.ensure_pruner() if self.needs_message_checks else None
         drops_max: i64 = 0 if pruner is None else pruner.drop_budget()
-        wall_ms: i64 = 0 if pruner is None else self.turn.wall_ms()
+        wall_ms: i64 = 0 if pruner is None else self.context.wall_ms()
         drops: i64 = 0
         if pruner is not None and pruner.has_surplus():
             drops = length_limits.drop_surplus(self, drops_max)
@@ -616,11 +616,11 @@ class Queue:
                 break
             consumer = consumers.next_consumer()
             if consumer is None:
-                consumers.mark_busy(self.turn)
+                consumers.mark_busy(self.context)
                 if (
                     sent > 0 or consumers.had_direct_delivery
                 ) and ready.count > OUTPACED_BACKLOG_MIN:
-                    self.turn.outpaced_at = self.turn.now
+                    self.context.outpaced_at = self.context.now
                 break
             if pruner is not None and not self.start_delivery(ready.head(), will_wait=True):
                 break
@@ -654,13 +654,13 @@ class Queue:
         """
         self.consumers.had_direct_delivery = False
         if sent > 0 or drops > 0:
-            self.turn.delivery_sequence += 1
-            self.last_served_sequence = self.turn.delivery_sequence
+            self.context.delivery_sequence += 1
+            self.last_served_sequence = self.context.delivery_sequence
         pruner = self.pruner
         line = self.line if self.priority_lines is None else self.first_line()
         if line.ready.is_paged:
             line.read_ahead(pruner is not None and pruner.needs_head_read, drops > 0)
-        self.turn.add_work(1 + sent + drops)
+        self.context.add_work(1 + sent + drops)
         self.is_delivering = False
         if pruner is not None and pruner.is_overdue:
             return True
@@ -848,7 +848,7 @@ class Queue:
         Unacknowledged messages are dropped when they are settled or requeued.
         """
         self.deleted = True
-        self.turn.census.remove(self)
+        self.context.census.remove(self)
         if self.idle_timeout is not None:
             self.idle_timeout.cancel()
         if self.pruner is not None:

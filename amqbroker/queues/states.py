@@ -113,7 +113,7 @@ def bytes_in(queue: Queue, state: str) -> int:
 
 def oldest_age_s(queue: Queue, state: str) -> float:
     """Return the age of the oldest message in this state in seconds; 0 if there is none."""
-    return max(0.0, queue.turn.now - oldest_arrival(queue, state))
+    return max(0.0, queue.context.now - oldest_arrival(queue, state))
 
 
 def oldest_ready_s(queue: Queue) -> float:
@@ -148,7 +148,7 @@ def sample_ages(line: Line, oldest_unacked: i64) -> bool:
     """
     # If no message is unacknowledged, use the first ready message, which will be delivered next.
     line.oldest_unacked_index = line.first_index() if oldest_unacked == ALL else oldest_unacked
-    line.sample_arrivals(line.queue.turn.now, oldest_index(line))
+    line.sample_arrivals(line.queue.context.now, oldest_index(line))
     return not line.arrivals.covers(line.first_index(), line.next_index)
 
 
@@ -210,5 +210,5 @@ def retry_now(queue: Queue) -> int:
     retries = queue.retries
     if retries is not None:
         retries.make_all_due()
-        retries.requeue_due(queue.turn.now)
+        retries.requeue_due(queue.context.now)
     return count

@@ -22,7 +22,7 @@ from amqbroker.queue_options import ARGUMENTS, POLICY_KEYS
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 # The default number of replicas of a quorum queue.
@@ -101,7 +101,7 @@ class QueueType:
 
     def create_queue(
         self,
-        turn: Turn,
+        context: QueueContext,
         queue_id: int,
         name: str,
         durable: bool,
@@ -117,7 +117,7 @@ class QueueType:
         # Imported here because queue.py depends on this module.
         from amqbroker.queues.queue import Queue
 
-        return Queue(turn, queue_id, name, durable, auto_delete, owner, arguments)
+        return Queue(context, queue_id, name, durable, auto_delete, owner, arguments)
 
     def check_arguments(self, resource: str, arguments: Table) -> None:
         """Raise 406 for arguments that break a rule which queue_options.py cannot express."""

@@ -1,7 +1,7 @@
 """Work that is spread over several turns (iterations of the event loop).
 
-A long operation first calls `Turn.connection_work_limit` to get its work budget. A command that
-exhausts the budget raises `TurnExhausted`, and is called again in the next turn to continue.
+A long operation first calls `QueueContext.connection_work_limit` to get its work budget. A command
+that exhausts the budget raises `TurnExhausted`, and is called again in the next turn to continue.
 Background jobs, which no caller waits for, subclass `Work`.
 """
 

@@ -99,7 +99,7 @@ class Application:
             self._reopen_delay_s = REOPEN_MIN_S
         logger.error("this node closes its connections, and will reopen its data directory")
         self.earlier_damage = DiskDamage()
-        self.earlier_damage.add_counts(node.broker.turn.damage)
+        self.earlier_damage.add_counts(node.broker.context.damage)
         self.earlier_damage.found_count += 1
         self.was_draining = admin.under_maintenance
         self.were_listeners_suspended = listeners.are_suspended

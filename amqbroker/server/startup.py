@@ -282,7 +282,7 @@ def _watch_disk(
     tasks.start_soon(SetAside(runner, directory, directory.path).run)
     if application is None:
         return
-    runner.node.broker.turn.damage.add_counts(application.earlier_damage)
+    runner.node.broker.context.damage.add_counts(application.earlier_damage)
     set_draining(runner, admin, is_draining=application.was_draining)
     if application.were_listeners_suspended:
         listeners.suspend()

@@ -361,7 +361,7 @@ class Channel(Holder):
         by_queue: dict[int, list[QueueEntry]] = {}
         queues: list[Queue] = []
         counted = clear_global_prefetch_flags(entries)
-        self.client.broker.turn.add_work(len(entries))
+        self.client.broker.context.add_work(len(entries))
         for entry in entries:
             self.release_delivery(entry)
             queue = entry.line.queue
@@ -435,7 +435,7 @@ class Channel(Holder):
 
     def roll_back(self, transaction: Transaction) -> None:
         """Discard a transaction's publishes, and make its deliveries unacknowledged again."""
-        transaction.discard_publishes(self.client.broker.turn)
+        transaction.discard_publishes(self.client.broker.context)
         self.unacked.restore(transaction.take_settled_entries())
 
     def release_entries(self) -> None:

@@ -316,17 +316,17 @@ class Client(TimerTarget):
         during an alarm or on a node that is cut off. Unexecuted commands are put at the front of
         the pending list, because they were received before the commands that are already in it.
         """
-        turn = self.broker.turn
-        work_max = turn.work if self.awaits_peer() else turn.connection_work_limit()
+        context = self.broker.context
+        work_max = context.work if self.awaits_peer() else context.connection_work_limit()
         done: i64 = 0
         count: i64 = len(commands)
         while done < count:
             command = commands[done]
-            if turn.work >= work_max and not ignores_budget:
+            if context.work >= work_max and not ignores_budget:
                 self.pending_commands.prepend(commands[done:])
                 return
             done += 1
-            turn.add_work(1)
+            context.add_work(1)
             try:
                 self._handle(command)
             except TurnExhausted:
@@ -402,7 +402,7 @@ class Client(TimerTarget):
                     if not self.broker.journal.broken:
                         raise TurnExhausted
                 self.has_published = True
-                if self.broker.turn.is_cut_off and not self.proxy_for:
+                if self.broker.context.is_cut_off and not self.proxy_for:
                     raise TurnExhausted
                 if self.broker.has_publish_limits and self._is_over_limit(command):
                     ensure_read_ahead(self)
@@ -414,7 +414,7 @@ class Client(TimerTarget):
                 ack(channel, command)
         elif isinstance(command, Method):
             # `run` has already counted one unit.
-            self.broker.turn.add_work(METHOD_WORK - 1)
+            self.broker.context.add_work(METHOD_WORK - 1)
             if command.channel == 0:
                 connection_methods.handle(self, command.frame)
             else:
@@ -629,7 +629,7 @@ class Client(TimerTarget):
         self.channels = {}
         self._channel = None
         self._adjust_channel_count(-len(channels))
-        self.broker.turn.add_work(CLOSE_COST * (1 + len(channels)))
+        self.broker.context.add_work(CLOSE_COST * (1 + len(channels)))
         for channel in channels:
             channel.tear_down()
             events.channel_closed(channel)

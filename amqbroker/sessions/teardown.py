@@ -52,7 +52,7 @@ class RequeueJob(Work):
         """Requeue deliveries until the turn's budget is used up."""
         channel = self._channel
         broker = channel.client.broker
-        work_max = broker.turn.connection_work_limit()
+        work_max = broker.context.connection_work_limit()
         try:
             self._update_left_queues(work_max)
             if channel.transaction is not None:
@@ -78,19 +78,19 @@ class RequeueJob(Work):
             # Release the consumers now, or their deleted queues would all be freed in one turn.
             consumers, self._consumers = self._consumers, []
             references = len(consumers) * REFERENCES_PER_CONSUMER
-            broker.turn.disposal.add(consumers, references, broker.turn.now)
+            broker.context.disposal.add(consumers, references, broker.context.now)
 
     def _requeue_some(self, work_max: int) -> None:
         channel = self._channel
         broker = channel.client.broker
-        turn = broker.turn
+        context = broker.context
         other_jobs = broker.cleanup.requeue_job_count()
         is_new = id(channel) not in broker.closing_channels
         if other_jobs == 0 or (is_new and channel.unacked.count <= SETTLE_BATCH_SIZE):
-            while channel.unacked.count > 0 and turn.work < work_max:
+            while channel.unacked.count > 0 and context.work < work_max:
                 self._requeue(SETTLE_BATCH_SIZE)
         elif not is_new:
-            turn.add_work(SHARED_BATCH_WORK)
+            context.add_work(SHARED_BATCH_WORK)
             self._requeue(max(SETTLE_BATCH_SIZE // (other_jobs + 1), SHARED_BATCH_MIN))
 
     def _requeue(self, count_max: int) -> None:
@@ -123,9 +123,9 @@ class RequeueJob(Work):
     def _update_left_queues(self, work_max: int) -> None:
         broker = self._channel.client.broker
         while self._left_queues:
-            if broker.turn.work >= work_max:
+            if broker.context.work >= work_max:
                 raise TurnExhausted
-            broker.turn.add_work(1)
+            broker.context.add_work(1)
             broker.on_consumer_removed(self._channel.vhost, self._left_queues.pop())
 
 
@@ -168,10 +168,10 @@ class ExclusiveQueueCleanup(Work):
             self._broker.cleanup.closed_owners.pop(self._owner, None)
 
     def _delete_some(self) -> None:
-        turn = self._broker.turn
-        work_max = turn.connection_work_limit()
+        context = self._broker.context
+        work_max = context.connection_work_limit()
         while self.queues:
-            if turn.work >= work_max:
+            if context.work >= work_max:
                 return
             queue = self.queues[-1]
             cluster = self._broker.cluster

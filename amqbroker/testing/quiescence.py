@@ -57,7 +57,7 @@ def _is_busy(thread: BrokerThread) -> bool:
             return True
         if client.id in runner.paused_connections or _has_unprocessed_input(client):
             return True
-    return broker.turn.pending_watermarks.count > 0
+    return broker.context.pending_watermarks.count > 0
 
 
 def _is_waiting_for_other_nodes(broker: Broker, gateway: ClusterGateway) -> bool:

@@ -412,7 +412,7 @@ class Lease(TimerTarget):
     def _apply_outcome(self, entries: list[QueueEntry], outcome: int) -> None:
         queue = self.queue
         self._leases.leased_count -= len(entries)
-        self._leases.broker.turn.add_work(len(entries))
+        self._leases.broker.context.add_work(len(entries))
         for entry in entries:
             entry.outstanding = False
             queue.remove_unacked(entry)

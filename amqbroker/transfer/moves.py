@@ -281,7 +281,7 @@ class Move(ExternalHolder):
             scanned < scan_max and len(self._publisher.sent_messages) < count and self._scan_next()
         ):
             scanned += 1
-        self._broker.turn.add_work(scanned)
+        self._broker.context.add_work(scanned)
         return scanned
 
     def _scan_next(self) -> bool:
@@ -373,7 +373,7 @@ class Move(ExternalHolder):
         """Make a message of a delay queue due. Return False if it is due already."""
         message = scanned.message
         exchange = self.vhost.exchanges.get(self.queue.rules.dead_letter_exchange or "")
-        if exchange is None or remaining_delay_ms(message, self._broker.turn) <= 0:
+        if exchange is None or remaining_delay_ms(message, self._broker.context) <= 0:
             return False
         header = with_edited_headers(message.header, {DEADLINE_HEADER: 0}, [])
         # A dead-letter marker must remain the first header.

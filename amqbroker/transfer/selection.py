@@ -199,11 +199,11 @@ def age_s(line: Line, index: int, message: Message) -> float:
     restart (queues/statistics/arrivals.py), so the `timestamp` property is used if it gives a
     greater age.
     """
-    turn = line.queue.turn
-    wall_s = int(turn.wall_ms()) / 1000
+    context = line.queue.context
+    wall_s = int(context.wall_ms()) / 1000
     if line.queue.type.has_offsets:
         return max(wall_s - int(time_of(message)) / 1000, 0.0)
-    age = line.arrivals.age(turn.now, index)
+    age = line.arrivals.age(context.now, index)
     timestamp = _timestamp(message)
     return max(age, wall_s - timestamp) if timestamp > 0 else age
 
@@ -214,11 +214,11 @@ def _timestamp(message: Message) -> int:
 
 def _is_surely_newer(line: Line, index: int, message: Message, limit_s: float) -> bool:
     """Return whether a message whose `age_s` is below the limit cannot be much older than that."""
-    age_max_s = line.arrivals.age_max(line.queue.turn.now, index)
+    age_max_s = line.arrivals.age_max(line.queue.context.now, index)
     if age_max_s <= limit_s * AGE_TOLERANCE or line.queue.type.has_offsets:
         return True
     # Some publishers send milliseconds, which read as a time in the future.
-    return 0 < _timestamp(message) <= int(line.queue.turn.wall_ms()) // 1000
+    return 0 < _timestamp(message) <= int(line.queue.context.wall_ms()) // 1000
 
 
 def _is_written_as(value: object, text: str) -> bool:

@@ -16,7 +16,7 @@ def publisher(cluster, full=()):
     """Return a channel on `c`, a node that serves one of the bound queues per turn."""
     for name, leader in LEADERS.items():
         declared(cluster, leader, name, **(FULL if name in full else {})).bind(name, "amq.fanout")
-    broker(cluster, "c").turn.fan_out_max = 1
+    broker(cluster, "c").context.fan_out_max = 1
     return channel(cluster, "c")
 
 
@@ -59,7 +59,7 @@ def test_a_failover_between_two_queues_loses_nothing(cluster):
 def test_a_commit_reaches_all_queues_in_order(cluster):
     ch = publisher(cluster)
     ch.call(Tx.Select(), Tx.SelectOk)
-    broker(cluster, "c").turn.work_max = 16
+    broker(cluster, "c").context.work_max = 16
     for body in (b"1", b"2"):
         ch.publish(body, exchange="amq.fanout", properties=PERSISTENT)
     ch.call(Tx.Commit(), Tx.CommitOk)

@@ -26,7 +26,7 @@ def holding_worker(cluster, count=COUNT):
     for _ in range(count):
         worker.expect_delivery()
     worker.cancel("worker")
-    broker(cluster, "b").turn.work_max = 16
+    broker(cluster, "b").context.work_max = 16
     return worker
 
 

@@ -259,7 +259,7 @@ def test_a_commit_waits_for_acks_that_the_leader_executes_over_several_turns(clu
         for each in client.channels.values()
         if each.committing
     ]
-    broker(cluster, "b").turn.work_max = 16
+    broker(cluster, "b").context.work_max = 16
     cluster.late = set()
     cluster.until(lambda: not committing.committing)
     assert queue(cluster, "b").unacked_count == 0

@@ -306,7 +306,7 @@ def test_many_waiting_queues_are_examined_a_few_per_turn(cluster):
         ch.declare_queue(name, durable=True, arguments=QUORUM)
     cluster.advance(1.0)
     node, worker = cluster.nodes["b"].node, channel(cluster, "b")
-    pending = node.broker.turn.pending_watermarks
+    pending = node.broker.context.pending_watermarks
     pending.visits_max = 2
     cluster.slow_disks = {"c"}
     for name in names:

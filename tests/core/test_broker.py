@@ -192,7 +192,7 @@ def test_wall_ms_reads_the_clock_on_every_call() -> None:
     broker = make_broker()
     broker.now = 2.5
     assert broker.wall_ms() == 2_500
-    broker.turn.wall_clock.source = iter([1_002.5, 1_000.25]).__next__
+    broker.context.wall_clock.source = iter([1_002.5, 1_000.25]).__next__
     assert [broker.wall_ms(), broker.wall_ms()] == [1_002_500, 1_000_250]
 
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from amqbroker.core import route_cache
 from amqbroker.core.vhost import CLASS_ROUTES_ADMITTED_MAX, VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.queue import Queue
 from amqbroker.wire.properties import encode_header
 
@@ -24,7 +24,7 @@ def make_vhost():
     """Return a virtual host whose queue `c` is reached through amq.direct with the key `x`."""
     vhost = VirtualHost("/", None)
     for number, name in enumerate("abc", 1):
-        vhost.add_queue(Queue(Turn(), number, name, False, False, 0, {}))
+        vhost.add_queue(Queue(QueueContext(), number, name, False, False, 0, {}))
     vhost.bind(vhost.exchange("amq.direct"), Binding(Destination(QUEUE, "c"), "x", {}))
     return vhost
 

@@ -30,14 +30,14 @@ def test_a_direct_reply_counts_as_unroutable_once_its_requester_is_gone(node, ch
     ch.cancel("replies")
     server.publish(b"late", key=address)
     assert counted(node) == (1, 0)
-    assert node.broker.turn.ledger.drops.current() == []
+    assert node.broker.context.ledger.drops.current() == []
 
 
 @pytest.mark.parametrize("name", ["celeryev", "celery.pidbox", "reply.celery.pidbox"])
 def test_celery_broadcasts_are_counted_but_not_reported(node, ch, name):
     ch.declare_exchange(name, "fanout")
     ch.publish(b"m", exchange=name)
-    ledger = node.broker.turn.ledger
+    ledger = node.broker.context.ledger
     assert (counted(node, name), ledger.drops.current()) == ((1, 0), [])
     assert ledger.totals.count(reasons.NO_LISTENER) == 1
     assert ledger.totals.count(reasons.UNROUTABLE) == 0
@@ -49,5 +49,5 @@ def test_an_unroutable_delayed_message_is_counted_when_its_delay_ends(node, ch):
     assert counted(node, "later") == (0, 0)
     node.advance(2)
     assert counted(node, "later") == (1, 0)
-    assert node.broker.turn.ledger.totals.count(reasons.UNROUTABLE) == 1
-    assert node.broker.turn.ledger.totals.count(reasons.MOVED) == 0
+    assert node.broker.context.ledger.totals.count(reasons.UNROUTABLE) == 1
+    assert node.broker.context.ledger.totals.count(reasons.MOVED) == 0

@@ -59,14 +59,14 @@ def _sometimes_paced(step):
         if run.numbers % 2 == 0:
             step(run)
             return
-        turn = run.node.node.broker.turn
-        work_max, turn.work_max = turn.work_max, CONNECTION_SHARE_DIVISOR
+        context = run.node.node.broker.context
+        work_max, context.work_max = context.work_max, CONNECTION_SHARE_DIVISOR
         with (
             patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1),
             patch("amqbroker.queues.waiting.groups.BLOCK_BATCH_SIZE", 1),
         ):
             step(run)
-        turn.work_max = work_max
+        context.work_max = work_max
 
     return paced
 

@@ -65,7 +65,7 @@ class Node:
         self._loop.close()
 
     def _configure(self):
-        self.node.broker.turn.fan_out_max = self._fan_out_max
+        self.node.broker.context.fan_out_max = self._fan_out_max
         # Verify the files in every tick, in chunks that split their blocks.
         self.node.start_verification()
         self.node.verifier.pass_interval_s = TICK_MS / 1000
@@ -83,7 +83,7 @@ class Node:
             node.now = max(node.now, due)
             node.pass_deadline()
             node.run()
-        assert self.node.broker.turn.damage.found_count == 0, node.log_lines
+        assert self.node.broker.context.damage.found_count == 0, node.log_lines
 
     def tick(self):
         """Advance the clock by one tick at once, so that all timers due in it fire in the same

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from pamqp.commands import Basic
 
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 
 
 def test_a_new_turn_has_empty_work_lists() -> None:
-    turn = Turn()
-    assert (turn.scheduled_queues, turn.discards, turn.log_lines, turn.delivery_sequence) == (
+    context = QueueContext()
+    assert (
+        context.scheduled_queues,
+        context.discards,
+        context.log_lines,
+        context.delivery_sequence,
+    ) == (
         [],
         [],
         [],
@@ -30,13 +35,13 @@ def test_queues_channels_and_clients_are_scheduled_once_per_turn(
         ch.send(Basic.Qos(prefetch_count=1))
     node.hand_over()
     broker = node.broker
-    assert [queue.name for queue in broker.turn.scheduled_queues] == ["q"]
+    assert [queue.name for queue in broker.context.scheduled_queues] == ["q"]
     assert [channel.number for channel in broker.channels_to_confirm] == [ch.number]
     assert broker.clients_with_output == [node.core_client(ch.peer)]
     node.paused = False
     node.run()
     assert (
-        broker.turn.scheduled_queues,
+        broker.context.scheduled_queues,
         broker.channels_to_confirm,
         broker.clients_with_output,
     ) == ([], [], [])

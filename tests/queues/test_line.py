@@ -64,7 +64,10 @@ def test_message_age_and_queueing_latency_are_reported(node: MemoryNode, ch: Cha
     ch.publish(b"3", key="q")
     node.advance(20)
     ch.must_get("q")
-    assert (broker.turn.queueing_latency.seconds, sum(broker.turn.queueing_latency.counts)) == (
+    assert (
+        broker.context.queueing_latency.seconds,
+        sum(broker.context.queueing_latency.counts),
+    ) == (
         20,
         1,
     )

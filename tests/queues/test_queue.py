@@ -7,7 +7,7 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.message import SETTLED, VOLATILE
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.queue import DELIVERIES_PER_TURN, last_served
 from amqbroker.queues.rules.effective import Rules
@@ -19,24 +19,24 @@ from tests.support.peer import Channel
 
 
 def test_a_queue_is_scheduled_once_per_turn_however_often_it_is_woken() -> None:
-    turn = Turn()
-    queue = make_queue(turn=turn)
+    context = QueueContext()
+    queue = make_queue(context=context)
     for _ in range(3):
         queue.enqueue(make_message())
     queue.wake()
-    assert turn.scheduled_queues == [queue]
-    turn.scheduled_queues = []
+    assert context.scheduled_queues == [queue]
+    context.scheduled_queues = []
     assert not queue.deliver()
     queue.enqueue(make_message())
-    assert turn.scheduled_queues == [queue]
+    assert context.scheduled_queues == [queue]
 
 
 def test_the_dead_letter_backlog_is_bounded_by_count_and_size() -> None:
-    turn = Turn()
-    queue = make_queue(turn=turn)
+    context = QueueContext()
+    queue = make_queue(context=context)
     entry = make_entry(queue, 0)
     backlog = queue.ensure_dead_letters()
-    for turn.unrouted_max, turn.unrouted_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
+    for context.unrouted_max, context.unrouted_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
         assert not backlog.is_full()
         backlog.schedule([entry], REJECTED)
         assert backlog.is_full()
@@ -167,8 +167,10 @@ def _read(node: MemoryNode, ch: Channel, everything: bool) -> list[Message]:
 
 
 def test_the_least_recently_served_queue_is_served_first() -> None:
-    turn = Turn()
-    queues = [make_queue(name, queue_id=number, turn=turn) for number, name in enumerate("abc")]
+    context = QueueContext()
+    queues = [
+        make_queue(name, queue_id=number, context=context) for number, name in enumerate("abc")
+    ]
     queues[0].last_served_sequence, queues[2].last_served_sequence = 9, 4
     assert [queue.name for queue in sorted(queues, key=last_served)] == ["b", "c", "a"]
 

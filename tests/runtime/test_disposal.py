@@ -38,7 +38,7 @@ def test_few_objects_are_not_kept():
 
 @pytest.mark.parametrize("is_purged", [True, False], ids=["purge", "new header"])
 def test_many_groups_are_freed_in_batches(node, ch, is_purged):
-    disposal = node.broker.turn.disposal
+    disposal = node.broker.context.disposal
     disposal.references_per_batch = 1
     ch.declare_queue("q", arguments={"x-group-header": "g"})
     for number in range(2 * GROUPS):
@@ -56,7 +56,7 @@ def test_many_groups_are_freed_in_batches(node, ch, is_purged):
 
 
 def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_freed_later(node, ch):
-    disposal = node.broker.turn.disposal
+    disposal = node.broker.context.disposal
     disposal.references_per_batch = 1
     ch.declare_queue("q")
     for tags in ("z", "ba", "y"):
@@ -68,7 +68,7 @@ def test_the_consumers_of_a_deleted_queue_are_sorted_only_within_channels_and_fr
 
 
 def test_the_publishes_of_a_large_rollback_are_freed_in_batches(node, ch):
-    disposal = node.broker.turn.disposal
+    disposal = node.broker.context.disposal
     disposal.references_per_batch = 2 * REFERENCES_PER_PUBLISH
     ch.declare_queue("q")
     ch.call(Tx.Select(), Tx.SelectOk)

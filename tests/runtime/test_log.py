@@ -13,6 +13,6 @@ def test_log_levels_match_the_logging_module() -> None:
 def test_a_log_line_keeps_its_structured_fields() -> None:
     broker = make_broker()
     broker.log(log.WARNING, "connection a -> b: late", connection="a -> b", channel=3)
-    line = broker.turn.log_lines[0]
+    line = broker.context.log_lines[0]
     assert (line.level, line.text) == (log.WARNING, "connection a -> b: late")
     assert line.fields == {"connection": "a -> b", "channel": 3}

@@ -64,10 +64,10 @@ def test_shutdown_waits_for_the_backlog_of_events_but_not_for_later_ones():
     ch, core = node.channel(), node.broker
     ch.declare_queue("events", durable=True)
     ch.bind("events", EVENT_EXCHANGE, "test")
-    core.turn.work_max = CONNECTION_SHARE_DIVISOR
+    core.context.work_max = CONNECTION_SHARE_DIVISOR
 
     def emit_in_a_busy_turn(count):
-        core.turn.add_work(OVERRUN_FACTOR * core.turn.work_max)
+        core.context.add_work(OVERRUN_FACTOR * core.context.work_max)
         for _ in range(count):
             core.events.emit("test", {})
 

@@ -406,7 +406,7 @@ def test_a_protocol_error_is_logged_as_error_and_a_forced_close_as_info(node: Me
     for code, level in ((errors.CONNECTION_FORCED, log.INFO), (errors.FRAME_ERROR, log.ERROR)):
         client = node.core_client(node.channel().peer)
         client.close(errors.ConnectionException(code, "the reason"))
-        assert node.broker.turn.log_lines[-1].level == level
+        assert node.broker.context.log_lines[-1].level == level
 
 
 def test_a_connection_can_be_force_closed_during_the_handshake(node: MemoryNode) -> None:

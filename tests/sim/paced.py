@@ -46,11 +46,11 @@ def _check_settlements(broker):
 def _smallest_budget(_cluster, node):
     _check_settlements(node.node.broker)
     node.node.compaction.visits_per_turn = 1
-    node.node.broker.turn.work_max = 16
-    node.node.broker.turn.fan_out_max = 1
-    node.node.broker.turn.pending_watermarks.visits_max = 1
+    node.node.broker.context.work_max = 16
+    node.node.broker.context.fan_out_max = 1
+    node.node.broker.context.pending_watermarks.visits_max = 1
     node.node.broker.cleanup.releases_per_turn = 1
-    node.node.broker.turn.disposal.references_per_batch = 1
+    node.node.broker.context.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
     return 1 + len(node.node.broker.queues_by_id) // 8
 

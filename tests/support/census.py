@@ -18,7 +18,7 @@ COLUMNS = columns_for(QUEUE_METRIC_SPECS, {"state": "state"})
 
 def recount(broker):
     """Recount the changed queues, and return the census."""
-    census = broker.turn.census
+    census = broker.context.census
     for queue in census.changed_queues():
         census.recount(queue)
     return census
@@ -72,7 +72,7 @@ def _check_rows(broker):
 
 
 def _check_watch_lists(broker, served):
-    watched = broker.turn.census.watch_lists
+    watched = broker.context.census.watch_lists
     for queue in served:
         if queue not in watched.pending and not watched.variants_of(queue):
             assert not problems_of(broker, queue), queue.name

@@ -84,7 +84,7 @@ class PowerCutNode(MemoryNode):
 
     def cut_power(self) -> None:
         """Discard a random part of the unsynced data, and restart."""
-        assert core(self.node).turn.damage.found_count == 0
+        assert core(self.node).context.damage.found_count == 0
         draws = self._draws
         self.folder.disk.crash(
             kept_bytes=draws.choice([0, 7, 100, 1 << 20]),

@@ -12,7 +12,7 @@ from amqbroker.core.recovery.restore import restore
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.channel import Channel as CoreChannel
@@ -30,10 +30,14 @@ def make_message(body: bytes = b"m", *, persistent: bool = False, key: str = "q"
 
 
 def make_queue(
-    name: str = "q", *, queue_id: int = 1, arguments: Table | None = None, turn: Turn | None = None
+    name: str = "q",
+    *,
+    queue_id: int = 1,
+    arguments: Table | None = None,
+    context: QueueContext | None = None,
 ) -> Queue:
     """Return a transient queue that belongs to no virtual host."""
-    return Queue(turn or Turn(), queue_id, name, False, False, 0, arguments or {})
+    return Queue(context or QueueContext(), queue_id, name, False, False, 0, arguments or {})
 
 
 def make_entry(queue: Queue, index: int, *, tag: int = 0) -> QueueEntry:

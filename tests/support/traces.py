@@ -20,7 +20,7 @@ def sampled(number=1):
 
 def take_stages(node):
     """Take a node's ended stages."""
-    return node.broker.turn.traces.take(1_000_000)
+    return node.broker.context.traces.take(1_000_000)
 
 
 def outline(stages):

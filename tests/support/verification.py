@@ -32,7 +32,7 @@ class VerifiedNode(PowerCutNode):
         self.read_errors = {}
         super().__init__(Random(1), (2_000,), is_encrypted=is_encrypted)
         self.disk, broker = self.folder.disk, core(self.node)
-        self.damage = broker.turn.damage
+        self.damage = broker.context.damage
         broker.memory.bytes_max = 0 if pages else 1 << 30
         broker.memory.outbox.messages_max = 100
         broker.journal.compaction_policy.sparse_divisor = 1 << 20

@@ -227,10 +227,10 @@ def test_settling_a_lease_counts_towards_the_turns_work(ch: Channel, lender: Len
     ch.declare_queue("q")
     ch.fill("q", *[b"m"] * 50)
     lender.open(count=50).start_expiry(10)
-    turn = lender.leases.broker.turn
-    before = turn.work
+    context = lender.leases.broker.context
+    before = context.work
     lender.leases.settle(lender.node.queue("q"), "a", 0, ACK)
-    assert turn.work >= before + 50
+    assert context.work >= before + 50
 
 
 def test_a_lease_alone_does_not_trigger_auto_delete(ch: Channel, lender: Lender) -> None:
@@ -298,7 +298,7 @@ def test_lease_deliveries_are_counted_and_traced(
     ch.fill("q", b"1")
     node.advance(3)
     lender.open().start_expiry(10)
-    assert node.broker.turn.queueing_latency.seconds == 3
+    assert node.broker.context.queueing_latency.seconds == 3
     assert ch.get_bodies("copies") == [b"1"]
     lender.settle("a", 1, ACK)
     for traffic in (node.queue("q").traffic, node.vhost().traffic):

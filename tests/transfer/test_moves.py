@@ -53,7 +53,7 @@ def test_a_moved_message_is_counted_and_has_no_bcc_header(ch: Channel, node: Mem
     carry_out(node, move)
     move.end()
     assert ch.must_get("other", no_ack=True).properties.headers == {"h": 1}
-    assert node.broker.turn.queueing_latency.seconds == 3
+    assert node.broker.context.queueing_latency.seconds == 3
     for traffic in (node.queue("q").traffic, node.vhost().traffic):
         assert (traffic.gets, traffic.acknowledged) == (1, 1)
 
@@ -102,9 +102,9 @@ def test_skipped_messages_are_evicted_under_memory_pressure(ch: Channel, node: M
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
     move = begin(node, "q", routing_key="none")
-    before = node.broker.turn.work
+    before = node.broker.context.work
     move.send_batch(100, 1000)
-    assert node.broker.turn.work >= before + 5
+    assert node.broker.context.work >= before + 5
     memory = node.broker.memory
     memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")

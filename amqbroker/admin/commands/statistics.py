@@ -105,7 +105,7 @@ class Statistics:
         await anyio.lowlevel.checkpoint()
         files = _count_open_files()
         first = max(self._first_sample, broker.history.first_known())
-        samples = min(samples, int(broker.turn.sample_number) - first)
+        samples = min(samples, int(broker.context.sample_number) - first)
         minutes = min(minutes, max(1, self._sampled_minutes()))
         cluster = broker.cluster
         facts: Result = {
@@ -143,7 +143,9 @@ class Statistics:
         return Rows(list(NODE_COLUMNS), iter([[broker.name, facts]]))
 
     def _sampled_minutes(self) -> int:
-        return int(self._runner.node.broker.turn.minute) - self._first_sample // SAMPLES_PER_MINUTE
+        return (
+            int(self._runner.node.broker.context.minute) - self._first_sample // SAMPLES_PER_MINUTE
+        )
 
     async def _reachability(self) -> Result:
         """Report whether ZooKeeper is unreachable, and the number of unreachable nodes."""
@@ -171,7 +173,7 @@ def _recent_series(
 
     The extra sample allows `count` rates to be computed. `at_ms` is the time of the newest sample.
     """
-    sample_number = int(broker.turn.sample_number)
+    sample_number = int(broker.context.sample_number)
     found: Result = {"at_ms": sample_number * SAMPLE_INTERVAL_S * 1000}
     count = max(2, min(count + 1, SAMPLES_PER_HOUR))
     for name, indexes in known.items():
@@ -181,11 +183,11 @@ def _recent_series(
 
 def _per_minute_series(broker: Broker, count: int) -> Result:
     """Return the node's last `count` + 1 per-minute samples of each series, newest first."""
-    minute = int(broker.turn.minute)
+    minute = int(broker.context.minute)
     found: Result = {"at_ms": minute * 60_000}
     for name, indexes in SERIES.items():
         found[name] = samples(
-            broker.turn.minute_history, minute, indexes, min(count + 1, MINUTE_SAMPLES_MAX)
+            broker.context.minute_history, minute, indexes, min(count + 1, MINUTE_SAMPLES_MAX)
         )
     return found
 
@@ -207,13 +209,13 @@ def _vhost_series(broker: Broker, samples: int, sampled: set[str], vhost: Virtua
 
 def _vhost_totals(broker: Broker, vhost: VirtualHost) -> Result:
     """Return a virtual host's numbers of blocked, delayed and dead-lettering messages."""
-    totals = broker.turn.census.totals([vhost])
+    totals = broker.context.census.totals([vhost])
     return {name: totals[name] for name in TOTALS}
 
 
 def _count_objects(broker: Broker) -> Result:
     """Count the node's objects and messages. Exchange and queue counts are cluster-wide."""
-    totals = broker.turn.census.totals(list(broker.vhosts.values()))
+    totals = broker.context.census.totals(list(broker.vhosts.values()))
     channels = [each for client in broker.local_clients() for each in client.channels.values()]
     return {
         "connections": broker.open_connections,

@@ -65,7 +65,7 @@ async def _page_of_queues(
     page = await select_page(api, request, sort_column)
     keys, known = page["items"], {}
     intervals, step = requested_range(request, "lengths")
-    at_ms = int(api.broker.turn.sample_number) * SAMPLE_INTERVAL_S * 1000
+    at_ms = int(api.broker.context.sample_number) * SAMPLE_INTERVAL_S * 1000
     all_columns = [*columns, *(["ready_samples"] if intervals else [])]
     for vhost in dict.fromkeys(vhost for vhost, _ in keys):
         names = [name for key_vhost, name in keys if key_vhost == vhost]

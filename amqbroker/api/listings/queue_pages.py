@@ -225,7 +225,7 @@ async def _first_by_value(
     def entry(key: Key) -> Entry[Position] | None:
         vhost = broker.vhosts.get(key[0])
         queue = None if vhost is None else vhost.queues.get(key[1])
-        if queue is None or broker.turn.census.category_of(queue) not in names:
+        if queue is None or broker.context.census.category_of(queue) not in names:
             return None
         if matches is not None and not matches(key[1]):
             return None

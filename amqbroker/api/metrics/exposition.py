@@ -199,7 +199,7 @@ class Metrics:
 
     def _wait_histogram(self) -> bytes:
         """Return the histogram of queue wait times, sampled at one message per queue per second."""
-        waits = self._api.broker.turn.queueing_latency
+        waits = self._api.broker.context.queueing_latency
         help_text = (
             "Time that messages waited in queues, sampled at one message per queue per second"
         )

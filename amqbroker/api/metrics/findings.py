@@ -84,8 +84,8 @@ async def finding_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
                 gauges.add(variant, row)
         await anyio.lowlevel.checkpoint()
     gauges.add_drops(broker)
-    gauges.add_losses(kinds.MESSAGES_LOST, broker.turn.damage.losses, broker.turn.now)
-    gauges.add_losses(kinds.OVERTAKEN, broker.turn.ledger.overtaken, broker.turn.now)
+    gauges.add_losses(kinds.MESSAGES_LOST, broker.context.damage.losses, broker.context.now)
+    gauges.add_losses(kinds.OVERTAKEN, broker.context.ledger.overtaken, broker.context.now)
     gauges.add_damage(broker)
     for queue in findings.lagging_queues(NAMED_QUEUES_MAX):
         if queue.vhost is not None:

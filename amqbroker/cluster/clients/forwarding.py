@@ -617,7 +617,7 @@ class Forwarding(ReplicaCountListener):
 
     def _answer_for_missing_queue(self, node: str, publish: ForwardedPublish) -> None:
         """Refuse, drop or ask again for a publish to a queue that this node does not have."""
-        queue_id, totals = publish.queue_id, self._broker.turn.ledger.totals
+        queue_id, totals = publish.queue_id, self._broker.context.ledger.totals
         is_dead_letter = publish.flags & IGNORE_LIMITS != 0
         if self._deleted_queues.was_closed(queue_id) and not is_dead_letter:
             totals.add(reasons.REFUSED, 1)

@@ -182,7 +182,7 @@ class StatusExchange:
         if is_idle or journal.synced_position != self._last_synced_position:
             self._last_synced_position = journal.synced_position
             self._disk_progress_at = now
-        if not self._broker.turn.damage.set_aside_reason:
+        if not self._broker.context.damage.set_aside_reason:
             self._not_copying_at = now
         # A node stores nothing new while it sets its data aside.
         stalled_s = now - min(self._disk_progress_at, self._not_copying_at)

@@ -34,7 +34,7 @@ from amqbroker.store.ranges import Ranges, difference, split
 from amqbroker.store.segments.backlog import Backlog, SegmentSlice
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
     from amqbroker.store.segments.segment import Segment
 
@@ -308,14 +308,14 @@ class CatchUp(Transfer):
         if queue.stream is not None and self._unreadable_until > 0:
             queue.stream.record_unreadable(self._unreadable_until)
         elif self._unreadable_count > 0:
-            queue.turn.log(
+            queue.context.log(
                 ERROR,
                 f"queue '{queue.name}' has lost {self._unreadable_count} messages that cannot be "
                 "read for a mirror, and no intact replica can take over. Check the disk",
                 queue=queue.name,
                 event="messages_lost",
             )
-        queue.turn.damage.count_loss(queue, self._unreadable_count)
+        queue.context.damage.count_loss(queue, self._unreadable_count)
         self.mirror.send_catch_up_limit(self._replica.line, 0)
 
     # Reading from segments.
@@ -348,7 +348,9 @@ class CatchUp(Transfer):
             return False
         return log.backlog.segment_of(segment.first) is segment
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         """Send the missing messages in a chunk read from a segment. `data` is None if the read
         failed.
         """
@@ -358,7 +360,7 @@ class CatchUp(Transfer):
             return
         if data is None:
             # No other node has the unreadable messages, so the mirror skips them too.
-            turn.damage.count_segment(segment)
+            context.damage.count_segment(segment)
             self._send_from_journal(segment, segment.last + 1)
             return
         log = self._replica.line.log
@@ -373,7 +375,7 @@ class CatchUp(Transfer):
         while reader.next_block():
             if self._missing_indexes.overlaps(reader.first, reader.last):
                 self._send_block(segment, reader, log.counts)
-        if retry_if_stopped(turn, request, segment, reader):
+        if retry_if_stopped(context, request, segment, reader):
             # The messages are not lost, so the mirror must not count as in sync without them.
             self._is_reading = True
             return

@@ -76,7 +76,7 @@ class LostWrites:
         if block <= self._recovered_block or self._is_reported:
             return
         self._is_reported = True
-        self._broker.turn.damage.found_count += 1
+        self._broker.context.damage.found_count += 1
         self._broker.log(
             log.ERROR,
             f"the journal ended with block {self._recovered_block} at startup, but this node had "

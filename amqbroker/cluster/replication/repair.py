@@ -79,7 +79,7 @@ class Repairs:
         self._nodes = nodes
         self._definition_log = definition_log
         self._states = states
-        self._damage = broker.turn.damage
+        self._damage = broker.context.damage
         self.by_queue_id: dict[int, Repair] = {}
         # The number of replicas repaired since the last log line.
         self._repaired_count = 0
@@ -164,7 +164,7 @@ class Repairs:
     def began_leading(self, queue: Queue) -> None:
         """Trust a replica that leads: from now on, it defines what the queue contains."""
         if self.is_damaged(queue):
-            self._broker.turn.log(
+            self._broker.context.log(
                 log.ERROR,
                 f"queue '{queue.name}' continues from a damaged replica, because no other replica "
                 "has all its messages. The messages in the damaged data are lost",

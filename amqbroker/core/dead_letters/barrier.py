@@ -82,7 +82,7 @@ class DeadLetterBarrier:
         broker = self._broker
         if self._phase == IDLE:
             self._phase = COMMITTING
-            self._messages_in_round = broker.turn.discarded_count
+            self._messages_in_round = broker.context.discarded_count
             self._awaited_position = broker.journal.barrier_position()
         if self._phase == COMMITTING and broker.is_durable(self._awaited_position):
             self._phase = AWAITING_MIRRORS
@@ -95,6 +95,6 @@ class DeadLetterBarrier:
     def _await_mirrors(self) -> None:
         cluster = self._broker.cluster
         if cluster is not None:
-            queues = {discard.queue.id: discard.queue for discard in self._broker.turn.discards}
+            queues = {discard.queue.id: discard.queue for discard in self._broker.context.discards}
             for queue in queues.values():
                 cluster.await_mirrors(queue)

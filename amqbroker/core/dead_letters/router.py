@@ -8,7 +8,7 @@ ones wait behind it.
 
 Dead letters wait for a slow disk whenever publishers would (`must_wait_for_disk`). Meanwhile, queue
 rules stop discarding messages that would need dead-lettering, and their queues wait in
-`turn.stalled`. If the backlog still grows, because consumers reject messages or new messages
+`context.stalled`. If the backlog still grows, because consumers reject messages or new messages
 displace old ones, publishers are paused. Dead letters from a replicated queue also wait for its
 mirrors (barrier.py). A target below `min-in-sync` is treated as full.
 
@@ -242,8 +242,8 @@ class DeadLettering(TimerTarget):
 
     def route_discarded(self) -> None:
         """Dead-letter discarded messages, up to the limit for one turn."""
-        turn = self._broker.turn
-        discards = turn.discards
+        context = self._broker.context
+        discards = context.discards
         budget: i64 = DEAD_LETTERS_PER_TURN
         if self.should_retry:
             budget -= self._retry_blocked(budget)
@@ -264,22 +264,22 @@ class DeadLettering(TimerTarget):
                 break
             entry = discard.entries[discard.position]
             discard.position += 1
-            turn.discarded_count -= 1
+            context.discarded_count -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
             budget -= self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
             budget -= vhost_of(discard.queue).take_routing_work()
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
-        if turn.stalled_queues and turn.discarded_count < NODE_UNROUTED_MAX:
-            stalled = turn.stalled_queues
-            turn.stalled_queues = {}
+        if context.stalled_queues and context.discarded_count < NODE_UNROUTED_MAX:
+            stalled = context.stalled_queues
+            context.stalled_queues = {}
             for queue in stalled.values():
                 queue.wake()
 
     def has_work(self) -> bool:
         """Return whether any dead letter can be routed or retried now."""
-        discards = self._broker.turn.discards
+        discards = self._broker.context.discards
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
         return (
             self.should_retry
@@ -402,9 +402,9 @@ class DeadLettering(TimerTarget):
     def entries(self) -> list[QueueEntry]:
         """Return the entries that are being dead-lettered. The list may contain duplicates."""
         entries = [pending.entry for _, pending in self._unsynced_entries]
-        for discard in self._broker.turn.discards:
+        for discard in self._broker.context.discards:
             entries.extend(discard.entries[discard.position :])
-        for postponed in self._broker.turn.postponed_discards.values():
+        for postponed in self._broker.context.postponed_discards.values():
             entries.extend([entry for discard in postponed for entry in discard.entries])
         if self._fan_out is not None:
             entries.append(self._fan_out.pending.entry)
@@ -438,19 +438,19 @@ class DeadLettering(TimerTarget):
         The new leader will dead-letter those entries again.
         """
         entries: list[QueueEntry] = []
-        turn = self._broker.turn
+        context = self._broker.context
         if queue.dead_letters is not None:
             queue.dead_letters.schedule_postponed()
         kept: list[DiscardBatch] = []
-        for discard in turn.discards:
+        for discard in context.discards:
             if discard.queue is queue:
                 unrouted = discard.entries[discard.position :]
-                turn.discarded_count -= len(unrouted)
+                context.discarded_count -= len(unrouted)
                 self._barrier.reset()
                 entries.extend(unrouted)
             else:
                 kept.append(discard)
-        turn.discards = kept
+        context.discards = kept
         unsynced = self._unsynced_entries
         self._unsynced_entries = [item for item in unsynced if item[1].queue is not queue]
         for _, pending in unsynced:
@@ -488,8 +488,8 @@ class DeadLettering(TimerTarget):
         self._overflowed_letters = []
         self._fan_out = None
         self._unsynced_entries = []
-        self._broker.turn.discards = []
-        self._broker.turn.postponed_discards.clear()
+        self._broker.context.discards = []
+        self._broker.context.postponed_discards.clear()
 
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""
@@ -645,13 +645,13 @@ class DeadLettering(TimerTarget):
     def _start_delivery(
         self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
     ) -> i64:
-        if len(targets) <= self._broker.turn.fan_out_max:
+        if len(targets) <= self._broker.context.fan_out_max:
             return self._deliver_now(pending, message, targets, may_wait)
         self._fan_out = LetterFanOut(pending, message, targets, may_wait)
         return 1
 
     def _continue_fan_out(self, fan_out: LetterFanOut) -> i64:
-        targets = fan_out.take_targets(self._broker.turn.fan_out_max)
+        targets = fan_out.take_targets(self._broker.context.fan_out_max)
         if fan_out.is_finished():
             self._fan_out = None
         else:

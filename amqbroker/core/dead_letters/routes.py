@@ -39,7 +39,7 @@ def next_hop(broker: Broker, queue: Queue, message: Message) -> tuple[Message, l
     exchange = vhost.exchanges.get(queue.rules.dead_letter_exchange or "")
     if exchange is None or not exchange.delays:
         return message, []
-    remaining_ms = remaining_delay_ms(message, broker.turn)
+    remaining_ms = remaining_delay_ms(message, broker.context)
     if remaining_ms > 0:
         return message, [delay_queue_for(broker, vhost, exchange, remaining_ms)]
     message = without_deadline_header(message)
@@ -65,7 +65,7 @@ def _route_delayed(
         if is_cacheable and not result.is_indirect:
             vhost.class_routes.add(exchange, message.address, queues)
     if not queues:
-        record_unroutable(broker.turn, vhost, message, reasons.UNROUTABLE)
+        record_unroutable(broker.context, vhost, message, reasons.UNROUTABLE)
     for queue in queues:
         if has_other_headers and not queue.has_hidden_headers and may_have_hidden_headers(header):
             queue.enable_header_hiding()

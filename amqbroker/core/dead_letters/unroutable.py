@@ -122,7 +122,7 @@ class KeptLetters(WaitingMessages):
         """
         queue = self.queue
         if not self.is_sweeping():
-            return self.needs_sweep and queue.turn.now >= self.paused_until
+            return self.needs_sweep and queue.context.now >= self.paused_until
         backlog = queue.ensure_dead_letters()
         is_busy = backlog.loader is not None or backlog.unrouted_count >= SLICE_SIZE
         return not is_busy and not queue.is_suspended
@@ -143,7 +143,9 @@ class KeptLetters(WaitingMessages):
         else:
             self._retry_slice()
         if not self.is_sweeping() and self._examined_count > SLICE_SIZE:
-            self.paused_until = self.queue.turn.now + int(self._examined_count) * PAUSE_PER_ITEM_S
+            self.paused_until = (
+                self.queue.context.now + int(self._examined_count) * PAUSE_PER_ITEM_S
+            )
 
     def _retry_slice(self) -> None:
         backlog = self.queue.ensure_dead_letters()
@@ -262,9 +264,9 @@ class UnroutableLetters(TimerTarget):
             self._wake_after_pause(kept)
 
     def _wake_after_pause(self, kept: KeptLetters) -> None:
-        turn = kept.queue.turn
-        if kept.paused_until > turn.now:
-            turn.timers.set(kept.paused_until, self, 0)
+        context = kept.queue.context
+        if kept.paused_until > context.now:
+            context.timers.set(kept.paused_until, self, 0)
 
     def on_timer(self, kind: int, now: float) -> None:
         """Do nothing: the turn that follows the timer finds the work."""

@@ -32,7 +32,7 @@ class DeadLetterWarnings:
     def target_refuses(self, queue: Queue, target: Queue) -> None:
         """Warn that a queue's dead letters wait for a target."""
         if self._is_due(queue, str(target.id)):
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because {_resource(target)} is full "
                 "or cannot be reached. Consume from that queue, raise its limit, or start the "
@@ -42,7 +42,7 @@ class DeadLetterWarnings:
     def no_route(self, queue: Queue, keys: list[str]) -> None:
         """Warn that a queue's dead letters wait for a route."""
         if self._is_due(queue, "unroutable"):
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because exchange "
                 f"'{queue.rules.dead_letter_exchange}' routes them to no queue (routing key: "
@@ -54,7 +54,7 @@ class DeadLetterWarnings:
         rules = queue.rules
         is_surprising = rules.keeps_dead_letters and rules.overflow == DROP_HEAD
         if is_surprising and self._is_due(queue, "overflow"):
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are dropped despite at-least-once, because "
                 "messages over a length limit cannot wait for their target. Set overflow to "
@@ -65,7 +65,7 @@ class DeadLetterWarnings:
         """Warn that a target gets no copy of a dead letter that has died there before."""
         path = ", ".join([target.name, *letter.deaths.queues()])
         if self._is_due(queue, f"cycle {path}"):
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are not sent to queue '{target.name}', "
                 f"because they would form a cycle and no consumer rejected them (most recent "
@@ -76,7 +76,7 @@ class DeadLetterWarnings:
 
     def _is_due(self, queue: Queue, subject: str) -> bool:
         key = f"{queue.id} {subject}"
-        if key in self._logged or not self._budget.try_spend(queue.turn.now):
+        if key in self._logged or not self._budget.try_spend(queue.context.now):
             return False
         if len(self._logged) >= WARNINGS_MAX:
             self._logged = {}

@@ -34,7 +34,7 @@ def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) ->
     """Build an empty queue from its stored definition, without adding it to a virtual host."""
     settings = read_settings(table)
     queue = type_of(settings.arguments).create_queue(
-        broker.turn,
+        broker.context,
         _as_int(table["id"]),
         name,
         durable,

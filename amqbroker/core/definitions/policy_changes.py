@@ -105,7 +105,7 @@ class PolicyChange(Work):
         for queue in self._queues[self._next_queue_index : end]:
             if not queue.deleted:
                 self._update_queue(queue)
-        self._broker.turn.add_work(end - self._next_queue_index)
+        self._broker.context.add_work(end - self._next_queue_index)
         self._next_queue_index = end
         changes = self._vhost.policy_changes
         if end == len(self._queues):

@@ -109,10 +109,10 @@ class Notifications(Work):
         self._backlog.append(notification)
         self.published_count += 1
         self._backlog_bytes += notification.size_bytes
-        turn = self._broker.turn
+        context = self._broker.context
         if not self._is_enqueuing:
             # Each notification pays for one step, so that steady traffic cannot outpace the job.
-            if turn.work < OVERRUN_FACTOR * turn.work_max:
+            if context.work < OVERRUN_FACTOR * context.work_max:
                 self._enqueue_oldest()
             while self._backlog_bytes > BACKLOG_BYTES_MAX:
                 self._enqueue_oldest()
@@ -135,9 +135,9 @@ class Notifications(Work):
     def resume(self) -> None:
         """Enqueue notifications until this job's share of the turn's budget is used up."""
         self._is_scheduled = False
-        turn = self._broker.turn
-        work_max = turn.connection_work_limit()
-        while self._backlog and turn.work < work_max:
+        context = self._broker.context
+        work_max = context.connection_work_limit()
+        while self._backlog and context.work < work_max:
             self._enqueue_oldest()
         self._schedule_backlog()
 
@@ -157,15 +157,15 @@ class Notifications(Work):
 
     def _enqueue_oldest(self) -> None:
         """Enqueue the oldest notification in its next queues."""
-        turn, oldest = self._broker.turn, self._backlog[0]
-        queues = oldest.take_queues(turn.fan_out_max)
+        context, oldest = self._broker.context, self._backlog[0]
+        queues = oldest.take_queues(context.fan_out_max)
         if oldest.is_finished():
             self._backlog.popleft()
             self.finished_count += 1
             self._backlog_bytes -= oldest.size_bytes
             if not self._backlog:
                 self._shared_routes.clear()
-        turn.add_work(max(1, len(queues)))
+        context.add_work(max(1, len(queues)))
         self._is_enqueuing = True
         try:
             for queue in queues:

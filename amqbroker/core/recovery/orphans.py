@@ -35,7 +35,7 @@ def keep_orphans(broker: Broker, recovered: Recovered) -> None:
     journal = broker.journal
     if not (recovered.has_journal_damage() or has_orphans(broker)):
         return
-    orphans = broker.turn.damage.orphans
+    orphans = broker.context.damage.orphans
     for log_id, state in journal.queue_states.items():
         if state.live or state.segments:
             orphans[log_id] = recovered.messages.pop(log_id, [])
@@ -57,7 +57,7 @@ def has_orphans(broker: Broker) -> bool:
 
 def adopt_orphans(broker: Broker, queue: Queue) -> bool:
     """Give a queue that has just opened its logs the orphans it owns. Return whether it had any."""
-    orphans = broker.turn.damage.orphans
+    orphans = broker.context.damage.orphans
     if not orphans or not (
         -queue.id in orphans or any(line.id in orphans for line in queue.lines())
     ):
@@ -68,7 +68,7 @@ def adopt_orphans(broker: Broker, queue: Queue) -> bool:
 
 def drop_orphans(broker: Broker) -> None:
     """Drop the messages that no queue has adopted."""
-    journal, orphans = broker.journal, broker.turn.damage.orphans
+    journal, orphans = broker.journal, broker.context.damage.orphans
     if has_orphans(broker):
         for queue in broker.all_queues():
             # A policy may have switched deduplication on after the queue was created.
@@ -89,11 +89,11 @@ def drop_orphans(broker: Broker) -> None:
 def move_orphans_to_lost_and_found(broker: Broker) -> None:
     """Create a queue in `lost+found` for each lost definition, and drop the other orphans."""
     for queue_id in sorted(_recorded_ids(broker)):
-        if queue_id not in broker.turn.damage.orphans:
+        if queue_id not in broker.context.damage.orphans:
             continue
         name = f"queue-{queue_id}"
         table: Table = {"id": queue_id, "auto_delete": False, "arguments": {}}
-        table["leader"] = broker.turn.damage.node_id
+        table["leader"] = broker.context.damage.node_id
         queue = read_queue(broker, name, table)
         broker.add_queue(ensure_vhost(broker, LOST_VHOST), queue)
         adopt_orphans(broker, queue)
@@ -134,7 +134,7 @@ def _undeleted_ids(broker: Broker, recovered: Recovered) -> list[int]:
             deleted.append((queue.id, queue.id + queue.reserved_id_count()))
     return [
         log_id
-        for log_id in broker.turn.damage.orphans
+        for log_id in broker.context.damage.orphans
         if base_id(log_id) >= recovered.snapshot_queue_id
         and not any(first <= base_id(log_id) < end for first, end in deleted)
     ]

@@ -57,7 +57,7 @@ def restore(broker: Broker, recovered: Recovered) -> None:
             was_clean=recovered.clean and not recovered.problems,
         )
     keep_orphans(broker, recovered)
-    if not (broker.turn.damage.node_id and has_orphans(broker)):
+    if not (broker.context.damage.node_id and has_orphans(broker)):
         move_orphans_to_lost_and_found(broker)
 
 
@@ -115,7 +115,7 @@ def _restore_binding(
         vhost = ensure_vhost(broker, reader.name())
         source, binding = encoding.read_binding(reader)
         is_complete = source in vhost.exchanges and vhost.has_destination(binding.destination)
-        if is_complete or not broker.turn.damage.node_id:
+        if is_complete or not broker.context.damage.node_id:
             vhost.restore_binding(source, binding)
 
 
@@ -159,6 +159,6 @@ def _restore_queue(broker: Broker, vhost: VirtualHost, name: str, table: Table) 
         return queue
     vhost.queues[name] = queue
     queue.vhost = vhost
-    broker.turn.census.add(queue)
+    broker.context.census.add(queue)
     broker.start_expiry(vhost, queue)
     return queue

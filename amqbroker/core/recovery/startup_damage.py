@@ -18,7 +18,7 @@ NAMES_MAX: Final = 20
 
 def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
     """Add recovery's problems to the node's record. Call this after the queues are restored."""
-    damage, journal = broker.turn.damage, broker.journal
+    damage, journal = broker.context.damage, broker.journal
     problems = recovered.repaired + recovered.problems
     for problem in problems:
         if problem.affects_journal:
@@ -43,7 +43,7 @@ def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool
 
     A cluster node calls this again once it has the cluster's definitions, which may add queues.
     """
-    damage = broker.turn.damage
+    damage = broker.context.damage
     reported = damage.reported_queue_ids
     if reported is None:
         return

@@ -119,7 +119,7 @@ class JournalScan(Scan):
         if numbers and numbers[-1] == max(journal.files_by_number):
             checks.append(MarkCheck())
         if self._id_file_name:
-            checks.append(TextCheck(self._id_file_name, self.broker.turn.damage.node_id))
+            checks.append(TextCheck(self._id_file_name, self.broker.context.damage.node_id))
         self._checks = checks
 
     def has_files(self) -> bool:
@@ -131,7 +131,7 @@ class JournalScan(Scan):
     def is_in_use(self, check: FileCheck) -> bool:
         journal = self.broker.journal
         if isinstance(check, TextCheck):
-            return not self.broker.turn.damage.is_id_file_damaged
+            return not self.broker.context.damage.is_id_file_damaged
         number = journal_number(check.name)
         if number is not None:
             return number in journal.files_by_number and number > journal.health.last_suspect_file
@@ -145,12 +145,12 @@ class JournalScan(Scan):
         return not self.broker.alarms.is_disk_low_or_full()
 
     def report(self, check: FileCheck, problem: str) -> None:
-        turn = self.broker.turn
-        report_damaged_file(turn, check.name, f"offset {check.offset}: {problem}")
+        context = self.broker.context
+        report_damaged_file(context, check.name, f"offset {check.offset}: {problem}")
         if isinstance(check, TextCheck):
-            turn.damage.is_id_file_damaged = True
+            context.damage.is_id_file_damaged = True
         else:
-            turn.damage.damaged_journal_files[check.name] = True
+            context.damage.damaged_journal_files[check.name] = True
             self.broker.journal.replace_files()
 
 

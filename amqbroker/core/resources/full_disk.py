@@ -76,7 +76,7 @@ def serve_unwritten_reads(broker: Broker) -> list[FileRead]:
         if data is None or not isinstance(request, ReadRequest):
             remaining.append(request)
         else:
-            messages_read(broker.turn, request, data, "")
+            messages_read(broker.context, request, data, "")
     memory.reads = []
     return remaining
 

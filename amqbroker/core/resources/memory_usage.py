@@ -136,8 +136,8 @@ def _add_shared_usage(broker: Broker, usage: MemoryUsage) -> None:
     usage.messages = broker.memory.bytes
     usage.unacked += broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
     usage.buffers += broker.journal.encoded_bytes()
-    usage.queues = broker.turn.census.queue_bytes
-    for queue in broker.turn.census.deduplicating:
+    usage.queues = broker.context.census.queue_bytes
+    for queue in broker.context.census.deduplicating:
         if queue.deduplication is not None and queue.vhost is not None:
             usage.add_deduplication_ids(queue.deduplication, queue.name, queue.vhost.name)
     for vhost in broker.vhosts.values():

@@ -170,7 +170,7 @@ class Cleanup(Work):
         self._requeue_some()
         self._close_some()
         if self.dropped:
-            self._broker.turn.add_work(self.dropped[0].release_some(self.releases_per_turn))
+            self._broker.context.add_work(self.dropped[0].release_some(self.releases_per_turn))
             if self.dropped[0].entries.count == 0:
                 del self.dropped[0]
             if self._broker.cluster is not None:
@@ -190,9 +190,9 @@ class Cleanup(Work):
             self._broker.deferred_jobs.append(self)
 
     def _requeue_some(self) -> None:
-        turn = self._broker.turn
-        work_max = turn.connection_work_limit()
-        while self._requeue_jobs and turn.work < work_max:
+        context = self._broker.context
+        work_max = context.connection_work_limit()
+        while self._requeue_jobs and context.work < work_max:
             self._requeue_jobs.popleft().resume()
 
     def _close_some(self) -> None:
@@ -218,12 +218,12 @@ class Cleanup(Work):
 
     def _dismantle(self, queue: Queue) -> None:
         """Drop every component that refers back to a deleted queue."""
-        turn = queue.turn
+        context = queue.context
         if self._no_queue is None:
-            self._no_queue = Queue(turn, 0, "", False, False, 0, {})
+            self._no_queue = Queue(context, 0, "", False, False, 0, {})
             self._no_queue.delete()
         # Code that still has the queue finds it empty.
-        queue.line = Line(self._no_queue, queue.id, turn.memory)
+        queue.line = Line(self._no_queue, queue.id, context.memory)
         queue.priority_lines = None
         queue.dead_letters = None
         queue.deduplication = None

@@ -106,7 +106,7 @@ def is_shared(name: str) -> bool:
 def _new_queue(broker: Broker, exchange: Exchange, queue_id: int, ttl_ms: int) -> Queue:
     arguments: Table = {"x-message-ttl": ttl_ms, "x-dead-letter-exchange": exchange.name}
     name = f"{DELAY_QUEUE_PREFIX}{queue_id}"
-    return Queue(broker.turn, queue_id, name, exchange.durable, False, 0, arguments)
+    return Queue(broker.context, queue_id, name, exchange.durable, False, 0, arguments)
 
 
 def _persist(broker: Broker, vhost: VirtualHost, queue: Queue) -> int:

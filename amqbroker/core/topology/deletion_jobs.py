@@ -52,7 +52,7 @@ class Deletion(Work):
 
     def resume(self) -> None:
         if may_delete(self.broker) and self.exists():
-            self.step(self.broker.turn.connection_work_limit())
+            self.step(self.broker.context.connection_work_limit())
         self.is_running = may_delete(self.broker) and self.exists()
         if self.is_running:
             self.broker.deferred_jobs.append(self)
@@ -117,7 +117,7 @@ class DestinationDeletion(Deletion):
                     )
         elif not vhost.unbind_exchange_batch(target) and self._delete_partitions(target):
             vhost.remove_exchange(target)
-        broker.turn.add_work(UNBIND_COST * UNBINDS_PER_TURN)
+        broker.context.add_work(UNBIND_COST * UNBINDS_PER_TURN)
 
     def _delete_partitions(self, exchange: Exchange) -> bool:
         """Delete one batch of partitions, and return whether the exchange fits into it too."""

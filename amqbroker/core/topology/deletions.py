@@ -59,24 +59,24 @@ class VhostDeletion(Deletion):
         for client in list(self.broker.clients.values()):
             if client.vhost is self.vhost:
                 client.force_close(f"{self.describe()} is deleted")
-                if self.broker.turn.work >= work_max:
+                if self.broker.context.work >= work_max:
                     return False
         return True
 
     def _delete_topology(self, work_max: int) -> bool:
         """Delete queues and exchanges until `work_max`, and return whether none remain."""
-        turn, vhost = self.broker.turn, self.vhost
+        context, vhost = self.broker.context, self.vhost
         # Each deletion costs at least one unit, so the budget ends before these lists do.
-        count_max = max(0, work_max - int(turn.work)) + 1
+        count_max = max(0, work_max - int(context.work)) + 1
         for queue in list(islice(vhost.queues.values(), count_max)):
-            if turn.work >= work_max or vhost.unbind_queue_batch(queue):
+            if context.work >= work_max or vhost.unbind_queue_batch(queue):
                 return False
             self.broker.delete_queue(vhost, queue)
         # The predeclared exchanges go last and together, because other nodes still have clients.
         for exchange in list(islice(filter(_is_declared, vhost.exchanges.values()), count_max)):
-            if turn.work >= work_max or vhost.unbind_exchange_batch(exchange):
+            if context.work >= work_max or vhost.unbind_exchange_batch(exchange):
                 return False
-            turn.add_work(EXCHANGE_DELETION_COST + exchange.binding_count())
+            context.add_work(EXCHANGE_DELETION_COST + exchange.binding_count())
             vhost.remove_exchange(exchange)
         for exchange in list(vhost.exchanges.values()):
             vhost.remove_exchange(exchange)
@@ -122,7 +122,7 @@ def finish_deletions(broker: Broker, *, was_clean: bool) -> None:
             continue
         _log_resumption(job)
         while job.exists():
-            job.step(broker.turn.work + broker.turn.work_max)
+            job.step(broker.context.work + broker.context.work_max)
 
 
 def _interrupted_deletions(broker: Broker) -> list[Deletion]:

@@ -19,7 +19,7 @@ class DiskHealth:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._damage = broker.turn.damage
+        self._damage = broker.context.damage
         # The number of damaged segments in use, by line id.
         self._segment_counts: Counter[int] = Counter()
         if self._damage.found_count > 0:

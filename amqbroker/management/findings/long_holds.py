@@ -41,7 +41,7 @@ def _old_deliveries(queue: Queue, held_min_s: float) -> Iterator[tuple[float, Ch
         if times is None:
             continue
         for entry in channel.unacked.from_tag(0, DELIVERIES_PER_CHANNEL_MAX):
-            held_s = times.age(queue.turn.now, entry.delivery_tag)
+            held_s = times.age(queue.context.now, entry.delivery_tag)
             if held_s < held_min_s:
                 break
             if entry.consumer is consumer:

@@ -146,7 +146,7 @@ def _is_stalled(queue: Queue) -> bool:
 
 
 def _unconsumed(queue: Queue, backlog: Problem) -> Problem | None:
-    was_parked = kinds.DEAD_LETTERS in queue.turn.census.watch_lists.variants_of(queue)
+    was_parked = kinds.DEAD_LETTERS in queue.context.census.watch_lists.variants_of(queue)
     purpose = queue_purposes.purpose_of(queue, was_parked)
     if purpose == queue_purposes.WORK:
         return backlog
@@ -235,5 +235,5 @@ def _change(queue: Queue, index: int, seconds: int) -> int:
 
 def _value_ago(queue: Queue, index: int, seconds: int) -> int:
     """Return a value of the sample that was taken `seconds` before the latest one."""
-    number = int(queue.turn.sample_number) - seconds // SAMPLE_INTERVAL_S
+    number = int(queue.context.sample_number) - seconds // SAMPLE_INTERVAL_S
     return int(queue.traffic.history.value_at(number, index))

@@ -50,7 +50,7 @@ class Findings:
         """`lacks_replicas` selects the queues that are reported as UNREPLICATED."""
         self._broker = broker
         self._lacks_replicas = lacks_replicas
-        self._watched = broker.turn.census.watch_lists
+        self._watched = broker.context.census.watch_lists
 
     def pending_queues(self) -> list[Queue]:
         """Return the queues to `inspect` before a report. Recount the census first."""
@@ -138,13 +138,13 @@ def drop_findings(broker: Broker, vhost: str, limit: int = LISTED_QUEUES_MAX) ->
     `reason` is `DropSeries.detail`. An empty `vhost` selects all virtual hosts.
     """
     by_kind: dict[str, list[DropSeries]] = {}
-    for series in broker.turn.ledger.drops.current():
+    for series in broker.context.ledger.drops.current():
         if vhost in ("", series.vhost):
             by_kind.setdefault(series.reason.name, []).append(series)
     rows: list[Row] = []
     for kind, found in by_kind.items():
         for each in nlargest(limit, found, key=lambda series: series.count):
-            age_s = round(broker.turn.now - each.latest_at, 1)
+            age_s = round(broker.context.now - each.latest_at, 1)
             rows.append(
                 [kind, each.vhost, each.name, int(each.count), 0.0, age_s, each.detail, "", ""]
             )

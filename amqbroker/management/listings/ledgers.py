@@ -30,4 +30,4 @@ def queue_ledger(queue: Queue) -> dict[str, object]:
 
 def node_totals(broker: Broker) -> dict[str, int]:
     """Return the node's counts since its start, including deleted queues and exchanges."""
-    return {each.name: broker.turn.ledger.totals.count(each) for each in NODE_REASONS}
+    return {each.name: broker.context.ledger.totals.count(each) for each in NODE_REASONS}

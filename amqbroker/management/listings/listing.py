@@ -200,7 +200,7 @@ def channel_name(channel: Channel) -> str:
 
 def _sample_number(broker: Broker) -> int:
     """Return the number of the latest statistics sample."""
-    return int(broker.turn.sample_number)
+    return int(broker.context.sample_number)
 
 
 def _queues(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[QueueItem]:
@@ -239,7 +239,7 @@ def rows_of_down_queues(broker: Broker, columns: list[str]) -> Iterator[dict[str
 
     None is yielded for each other queue, but only while there is such a leader.
     """
-    leaders = broker.turn.census.remote_leaders()
+    leaders = broker.context.census.remote_leaders()
     if any(_stands_in_for(broker, leader) for leader in leaders):
         for vhost, queue in _all_queues(list(broker.vhosts.values())):
             if queue.role == REMOTE_LEADER and _stands_in_for(broker, queue.leader):
@@ -415,7 +415,9 @@ SENT_BYTES_INDEX: Final = 1
 
 def _byte_rate(client: Client, index: int) -> dict[str, object]:
     return {
-        "rate": rate(client.byte_counters.history, int(client.broker.turn.sample_number), (index,))
+        "rate": rate(
+            client.byte_counters.history, int(client.broker.context.sample_number), (index,)
+        )
     }
 
 
@@ -499,7 +501,7 @@ CHANNELS: Final[ListingSpec[Channel]] = ListingSpec(
             "message_stats",
             lambda channel: message_stats(
                 channel.current_traffic(),
-                int(channel.client.broker.turn.sample_number),
+                int(channel.client.broker.context.sample_number),
                 CHANNEL_COUNTERS,
             ),
         ),
@@ -521,7 +523,7 @@ class ConsumerItem(NamedTuple):
 
 def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerItem]:
     by_vhost: dict[QueueHost | None, list[Queue]] = {vhost: [] for vhost in vhosts}
-    for queue in broker.turn.census.queues_with_consumers():
+    for queue in broker.context.census.queues_with_consumers():
         if queue.vhost in by_vhost:
             by_vhost[queue.vhost].append(queue)
     for vhost in vhosts:

@@ -289,7 +289,7 @@ class QueueItem:
         return self._length_rate("messages_unacknowledged")
 
     def _sample_number(self) -> int:
-        return int(self.queue.turn.sample_number)
+        return int(self.queue.context.sample_number)
 
     def _rate(self, indexes: tuple[int, ...]) -> float:
         return rate(self.queue.traffic.history, self._sample_number(), indexes)
@@ -307,7 +307,7 @@ def likeness_of(item: QueueItem) -> object:
     consumers, placement = queue.consumers, queue.placement
     if (
         states.held_count(queue) > 0
-        or queue.traffic.history.has_changed_since(queue.turn.sample_number)
+        or queue.traffic.history.has_changed_since(queue.context.sample_number)
         or queue.type.has_offsets
         or queue.deduplication is not None
         or consumers.has_exclusive()

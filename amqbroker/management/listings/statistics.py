@@ -107,7 +107,7 @@ def sampled_intervals(queue: Queue) -> int:
     """Return the number of past sampling intervals for which a queue's samples are real."""
     # The ledger starts when this node begins to serve the queue.
     first = int(queue.ledger.since_ms) // (SAMPLE_INTERVAL_S * 1000)
-    return int(queue.turn.sample_number) - max(first, queue.traffic.history.first_known())
+    return int(queue.context.sample_number) - max(first, queue.traffic.history.first_known())
 
 
 def queue_totals(broker: Broker) -> dict[str, object]:
@@ -115,7 +115,7 @@ def queue_totals(broker: Broker) -> dict[str, object]:
 
     Ages are maxima instead of sums. The caller must first recount the changed queues.
     """
-    census, now = broker.turn.census, broker.turn.now
+    census, now = broker.context.census, broker.context.now
     totals = census.totals(list(broker.vhosts.values()))
     ages = {state: census.oldest_age_s(state, now) for state in STATES}
     return {

@@ -214,7 +214,7 @@ class Extent(Collector):
         self.ids: list[str] = []
 
     def add(self, match: Match) -> None:
-        if self._ignores_due and remaining_delay_ms(match.message, match.line.queue.turn) <= 0:
+        if self._ignores_due and remaining_delay_ms(match.message, match.line.queue.context) <= 0:
             return
         if match.state in (READY, BLOCKED, DELAYED):
             self.indexes[match.line.id].add(match.position[1], match.position[1])

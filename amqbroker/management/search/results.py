@@ -109,7 +109,7 @@ def _why_ready(queue: Queue) -> str:
 def _due_in_s(broker: Broker, match: Match) -> float | None:
     queue, entry = match.line.queue, match.entry
     if queue.is_delay_queue:
-        return _seconds(remaining_delay_ms(match.message, broker.turn))
+        return _seconds(remaining_delay_ms(match.message, broker.context))
     retries = queue.retries
     if match.state != DELAYED or retries is None or entry is None:
         return _until_eta_s(match)
@@ -125,7 +125,7 @@ def _until_eta_s(match: Match) -> float | None:
     except ValueError:
         return None
     due_ms = 1000 * due.replace(tzinfo=due.tzinfo or UTC).timestamp()
-    return _seconds(due_ms - int(match.line.queue.turn.wall_ms())) or None
+    return _seconds(due_ms - int(match.line.queue.context.wall_ms())) or None
 
 
 def holder_of(broker: Broker, match: Match) -> dict[str, object] | None:

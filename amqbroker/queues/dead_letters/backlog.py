@@ -77,7 +77,7 @@ class DeadLetterBacklog:
             entry.line.add_dead_letter(entry)
             if entry.line.traced is not None:
                 entry.line.traced.dead_lettering(entry, reason)
-        self.queue.turn.dead_letter_counts[reason] += len(entries)
+        self.queue.context.dead_letter_counts[reason] += len(entries)
         self.queue.traffic.dead_lettered += len(entries)
         self.route(entries, reason)
 
@@ -97,7 +97,7 @@ class DeadLetterBacklog:
         queue = self.queue
         batch = DiscardBatch(queue, entries, reason)
         if self.is_draining and reason in (EXPIRED, MAXLEN):
-            queue.turn.postponed_discards.setdefault(queue.id, []).append(batch)
+            queue.context.postponed_discards.setdefault(queue.id, []).append(batch)
             self.postponed_count += len(entries)
         else:
             self._submit(batch)
@@ -106,20 +106,20 @@ class DeadLetterBacklog:
             self.unrouted_bytes += entry.message.cost
 
     def _submit(self, batch: DiscardBatch) -> None:
-        turn = self.queue.turn
-        turn.discards.append(batch)
-        turn.discarded_count += len(batch.entries)
+        context = self.queue.context
+        context.discards.append(batch)
+        context.discarded_count += len(batch.entries)
 
     def schedule_postponed(self) -> None:
         """Schedule the postponed dead letters for routing on this node."""
-        for batch in self.queue.turn.postponed_discards.pop(self.queue.id, []):
+        for batch in self.queue.context.postponed_discards.pop(self.queue.id, []):
             self._submit(batch)
         self.postponed_count = 0
 
     def take_refused(self) -> list[QueueEntry]:
         """Remove and return the refused publishes among the postponed dead letters."""
         refused: list[QueueEntry] = []
-        batches = self.queue.turn.postponed_discards.get(self.queue.id, [])
+        batches = self.queue.context.postponed_discards.get(self.queue.id, [])
         for batch in batches:
             refused.extend([each for each in batch.entries if each.delivery_tag == NEVER_ENQUEUED])
             batch.entries = [each for each in batch.entries if each.delivery_tag != NEVER_ENQUEUED]
@@ -144,10 +144,10 @@ class DeadLetterBacklog:
 
     def is_full(self) -> bool:
         """Return whether the unrouted dead letters have reached their count or size limit."""
-        turn = self.queue.turn
+        context = self.queue.context
         return (
-            self.unrouted_count >= turn.unrouted_max
-            or self.unrouted_bytes >= turn.unrouted_bytes_max
+            self.unrouted_count >= context.unrouted_max
+            or self.unrouted_bytes >= context.unrouted_bytes_max
         )
 
     def mark_routed(self, entry: QueueEntry) -> None:

@@ -33,7 +33,7 @@ from amqbroker.store.format.segment_file import SegmentReader
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
     from amqbroker.queues.line import Line
     from amqbroker.store.segments.segment import Segment
@@ -84,8 +84,8 @@ class DeadLetterLoader(ReadHandler):
         while self._discards and not self._is_reading:
             if queue.is_suspended or self._backlog.is_full():
                 return
-            if queue.turn.discarded_count >= NODE_UNROUTED_MAX:
-                queue.turn.stalled_queues[queue.id] = queue
+            if queue.context.discarded_count >= NODE_UNROUTED_MAX:
+                queue.context.stalled_queues[queue.id] = queue
                 return
             first = self._discards[0]
             loaded = self._take_loaded(first)
@@ -103,7 +103,7 @@ class DeadLetterLoader(ReadHandler):
     def close(self) -> None:
         """Stop loading, because all entries are done or another node now leads the queue."""
         for segment in self._pinned_segments.values():
-            self._queue.turn.memory.outbox.unpin(segment)
+            self._queue.context.memory.outbox.unpin(segment)
         self._pinned_segments = {}
         self._discards.clear()
         self._backlog.loader = None
@@ -115,7 +115,7 @@ class DeadLetterLoader(ReadHandler):
             if entry.message.is_evicted():
                 segment = self._segment_of(entry)
                 self._pinned_segments[(entry.line.id, entry.index)] = segment
-                queue.turn.memory.outbox.pin(segment)
+                queue.context.memory.outbox.pin(segment)
         # If too many delayed messages had suspended the queue, deleting it lets loading continue.
         queue.wake()
 
@@ -153,26 +153,28 @@ class DeadLetterLoader(ReadHandler):
     def should_retry(self, request: ReadRequest) -> bool:
         return bool(self._discards)
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         if not self._discards:
             return
         self._is_reading = False
         first = self._discards[0]
         entry = first.entries[first.position]
         if data is None:
-            self._drop_unreadable(turn, request, reason)
+            self._drop_unreadable(context, request, reason)
         else:
             segment = self._segment_of(entry)
             stops = has_other_source(self._queue)
             reader = segment.reader(data, request.offset, segment.offset, False, stops)
             self._load(entry.line, reader)
-            if retry_if_stopped(turn, request, segment, reader):
+            if retry_if_stopped(context, request, segment, reader):
                 self._is_reading = True
                 return
             for offset, problem in reader.problems:
                 name = self._queue.name
                 text = f"queue '{name}': {request.name}, offset {offset}: {problem}"
-                turn.log(log.ERROR, text, queue=name)
+                context.log(log.ERROR, text, queue=name)
             if entry.message.is_evicted():
                 # The message is later in the file, unless the file is truncated.
                 is_complete = len(data) == request.length and reader.offset < segment.offset
@@ -182,7 +184,7 @@ class DeadLetterLoader(ReadHandler):
                     length = max(reader.needed_bytes, SMALL_READ_BYTES)
                     self._request_read(entry, segment, reader.offset, length)
                     return
-                self._drop_unreadable(turn, request, "the message is missing from its segment")
+                self._drop_unreadable(context, request, "the message is missing from its segment")
         self.resume()
 
     def _next_paged_out(self, line: Line) -> dict[int, QueueEntry]:
@@ -217,14 +219,14 @@ class DeadLetterLoader(ReadHandler):
         for entry in transient:
             line.backlog.adjust_unacked_transient(entry.index, -1)
 
-    def _drop_unreadable(self, turn: Turn, request: ReadRequest, reason: str) -> None:
+    def _drop_unreadable(self, context: QueueContext, request: ReadRequest, reason: str) -> None:
         """Drop the first entry, whose message is unreadable, and log the loss."""
         first = self._discards[0]
         entry = first.entries[first.position]
         first.position += 1
         entry.line.settle(entry, reasons.DAMAGE)
-        turn.damage.count_loss(self._queue, 1)
-        turn.log(
+        context.damage.count_loss(self._queue, 1)
+        context.log(
             log.ERROR,
             f"queue '{self._queue.name}' has lost a dead letter that cannot be read from "
             f"{request.name}: {reason}",

@@ -189,7 +189,9 @@ class DeduplicationCache(TimerTarget):
     def open_log(self, journal: Journal) -> None:
         """Open the log that preserves a durable queue's ids across restarts."""
         self._log = journal.logs.get(-self._queue.id) or journal.open_queue(-self._queue.id)
-        self._next_index = max(self._log.next_index, self._queue.turn.wall_ms() << INDEX_TIME_SHIFT)
+        self._next_index = max(
+            self._log.next_index, self._queue.context.wall_ms() << INDEX_TIME_SHIFT
+        )
 
     def count(self) -> int:
         """Return the number of cached ids."""
@@ -209,7 +211,7 @@ class DeduplicationCache(TimerTarget):
     def with_link_id(self, message: Message) -> Message:
         """Return the message for the leader to store: with a link id, if the queue assigns them."""
         queue = self._queue
-        return queue.turn.link_ids.stamp(message) if queue.rules.has_link_ids else message
+        return queue.context.link_ids.stamp(message) if queue.rules.has_link_ids else message
 
     def id_of(self, message: Message) -> bytes:
         """Return the message's deduplication id, normalized so that equal ids have equal bytes.
@@ -236,7 +238,7 @@ class DeduplicationCache(TimerTarget):
         message_id = self._id_to_check(message)
         if not message_id:
             return False
-        wall_ms = self._queue.turn.wall_ms()
+        wall_ms = self._queue.context.wall_ms()
         if self._is_remembered(self._header_digest, wall_ms):
             return True
         has_unknown_types = wall_ms < self._unknown_types_until
@@ -263,10 +265,10 @@ class DeduplicationCache(TimerTarget):
     def _due_ms(self, deadline: i64, wall_ms: i64) -> i64:
         """Return when an id expires, allowing for a clock that was set back (queues/clock.py)."""
         queue = self._queue
-        history = queue.turn.wall_clock.history
+        history = queue.context.wall_clock.history
         if history.set_back_from_ms == 0 or history.is_trusted(-queue.id, deadline):
             return deadline
-        return history.deadline_ms(deadline, queue.rules.cache_ttl_ms, wall_ms, queue.turn.now)
+        return history.deadline_ms(deadline, queue.rules.cache_ttl_ms, wall_ms, queue.context.now)
 
     def _contains(self, digest: bytes, wall_ms: i64) -> bool:
         return self._deadlines[digest[0] % SHARD_COUNT].get(digest, 0) > wall_ms
@@ -280,16 +282,16 @@ class DeduplicationCache(TimerTarget):
             self.unfinished.guards.add(original[0], original[1])
         self.dropped_count += 1
         ledger.record(self._queue, reasons.DUPLICATE, 1)
-        traces = self._queue.turn.traces
+        traces = self._queue.context.traces
         if traces is not None:
             traces.refused(self._queue, message, reasons.DUPLICATE)
-        if self._queue.turn.now >= self._next_duplicate_log_at:
+        if self._queue.context.now >= self._next_duplicate_log_at:
             self._log_dropped(is_unfinished=original is not None)
         return True
 
     def _log_dropped(self, *, is_unfinished: bool) -> None:
         queue = self._queue
-        self._next_duplicate_log_at = queue.turn.now + LOG_INTERVAL_S
+        self._next_duplicate_log_at = queue.context.now + LOG_INTERVAL_S
         vhost = "" if queue.vhost is None else queue.vhost.name
         names = [f"'{name}'" for name in self._header_names]
         headers = "link id" if self._is_link_id and not is_unfinished else " and ".join(names)
@@ -299,7 +301,7 @@ class DeduplicationCache(TimerTarget):
             else f"it accepted a message with the same {headers} less than "
             f"{queue.rules.cache_ttl_ms} ms ago"
         )
-        queue.turn.log(
+        queue.context.log(
             log.INFO,
             f"queue '{queue.name}' in vhost '{vhost}' dropped a duplicate "
             f"({self.dropped_count} so far): {reason}. This is logged at most once a minute",
@@ -331,12 +333,12 @@ class DeduplicationCache(TimerTarget):
 
     def _new_deadline(self) -> i64:
         queue = self._queue
-        return queue.turn.wall_clock.stamp_ms(queue.turn.now) + queue.rules.cache_ttl_ms
+        return queue.context.wall_clock.stamp_ms(queue.context.now) + queue.rules.cache_ttl_ms
 
     def _schedule_write(self) -> None:
         if not self._is_write_scheduled:
             self._is_write_scheduled = True
-            self._queue.turn.dirty_caches.append(self)
+            self._queue.context.dirty_caches.append(self)
 
     def _read_id(self, header: bytes) -> bytes:
         """Return the deduplication id in a content header, and store the id's digest in
@@ -372,7 +374,7 @@ class DeduplicationCache(TimerTarget):
             return
         unfinished = self.unfinished or UnfinishedIds(self._queue)
         unfinished.find_messages()
-        wall_ms = self._queue.turn.wall_ms()
+        wall_ms = self._queue.context.wall_ms()
         for entry in self.entries():
             is_persistent = entry.message.persistent
             converted: list[bytes] = []
@@ -464,7 +466,7 @@ class DeduplicationCache(TimerTarget):
             self._log.journal.end_replacing()
 
     def _track_entry(self, entry: Entry) -> None:
-        self._queue.turn.memory.hold(entry.message)
+        self._queue.context.memory.hold(entry.message)
         self.log_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
         self._record_count += len(entry.message.body) // RECORD_BYTES
         self._entries.append(entry)
@@ -472,7 +474,7 @@ class DeduplicationCache(TimerTarget):
     def _settle(self, entry: Entry) -> None:
         self.log_bytes -= entry.message.cost + ENTRY_OVERHEAD_BYTES
         self._record_count -= len(entry.message.body) // RECORD_BYTES
-        self._queue.turn.memory.release(entry.message)
+        self._queue.context.memory.release(entry.message)
         if entry.state != VOLATILE and self._log is not None:
             self._log.settle(entry)
 
@@ -501,11 +503,11 @@ class DeduplicationCache(TimerTarget):
 
     def _trust_loaded_deadlines(self, *, is_from_peer: bool) -> None:
         queue = self._queue
-        queue.turn.wall_clock.history.trust_found(
+        queue.context.wall_clock.history.trust_found(
             -queue.id,
             self._unknown_types_until,
             queue.rules.cache_ttl_ms,
-            queue.turn.wall_ms(),
+            queue.context.wall_ms(),
             is_from_peer=is_from_peer,
         )
 
@@ -581,13 +583,13 @@ class DeduplicationCache(TimerTarget):
             self._set_timer(EVICTION_PAUSE_S)
 
     def _set_timer(self, wait_s: float) -> None:
-        turn = self._queue.turn
+        context = self._queue.context
         self._cancel_timer()
-        self._timer = turn.timers.set(turn.now + wait_s, self, 0)
+        self._timer = context.timers.set(context.now + wait_s, self, 0)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
-            self._queue.turn.timers.cancel(self._timer)
+            self._queue.context.timers.cancel(self._timer)
             self._timer = None
 
     def _evict_batch(self) -> None:
@@ -596,7 +598,7 @@ class DeduplicationCache(TimerTarget):
             # The mirror is about to reorder its records, or to discard one of two sets.
             self._set_timer(UNFINISHED_EVICTION_INTERVAL_S)
             return
-        wall_ms = self._queue.turn.wall_ms()
+        wall_ms = self._queue.context.wall_ms()
         # Evicting the record of an unfinished message only moves it to the end of the log. That is
         # worthwhile when most records are not needed.
         needed: i64 = 0 if self.unfinished is None else self.unfinished.message_count()
@@ -656,7 +658,7 @@ class DeduplicationCache(TimerTarget):
         if self._header_names and self.unfinished is None and not self._has_warned_full:
             self._has_warned_full = True
             queue = self._queue
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"queue '{queue.name}' has reached its limit of {queue.rules.cache_size} "
                 "deduplication ids and is evicting the oldest ones before they expire. Raise "
@@ -866,7 +868,7 @@ class DeduplicationCache(TimerTarget):
         """Add records received from the leader."""
         self._write_pending()
         are_older = bool(self._leader_entries) or self._lacks_only_older_ids()
-        wall_ms = self._queue.turn.wall_ms()
+        wall_ms = self._queue.context.wall_ms()
         for record in split_records(records):
             deadline = read_i64_be(record, 0)
             if deadline == GUARDED:

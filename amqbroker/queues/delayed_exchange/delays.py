@@ -26,7 +26,7 @@ from amqbroker.queues.delayed_exchange.delay_headers import DEADLINE_HEADER as D
 from amqbroker.wire.properties import with_edited_headers
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 
@@ -55,28 +55,30 @@ def enqueue(queue: Queue, message: Message) -> i64:
 
 def stamped(queue: Queue, message: Message) -> tuple[Message, i64]:
     """Return the message as a delay queue stores it, and the time at which it leaves that queue."""
-    wall_ms = queue.turn.wall_clock.arrival_ms(queue.turn.now)
+    wall_ms = queue.context.wall_clock.arrival_ms(queue.context.now)
     delay = delay_headers.requested_delay_ms(message.header)
     if delay > 0:
         # The message is newly published, so any deadline header in it is untrusted.
         until = wall_ms + delay
         message = _with_header(message, delay_headers.with_deadline(message.header, delay, until))
     else:
-        until = _due_ms(message.header, queue.turn)
+        until = _due_ms(message.header, queue.context)
     return message, max(min(wall_ms + queue.rules.message_ttl_ms, until), 1)
 
 
-def remaining_delay_ms(message: Message, turn: Turn) -> int:
+def remaining_delay_ms(message: Message, context: QueueContext) -> int:
     """Return the remaining delay in milliseconds, which is 0 or negative once it has elapsed."""
-    return int(_due_ms(message.header, turn) - turn.wall_ms())
+    return int(_due_ms(message.header, context) - context.wall_ms())
 
 
-def _due_ms(header: bytes, turn: Turn) -> i64:
+def _due_ms(header: bytes, context: QueueContext) -> i64:
     """Return the end of a waiting message's delay, allowing for a clock that was set back."""
     until = delay_headers.deadline_ms(header)
-    history = turn.wall_clock.history
+    history = context.wall_clock.history
     delay: i64 = 0 if history.set_back_from_ms == 0 else delay_headers.original_delay_ms(header)
-    return until if delay <= 0 else history.deadline_ms(until, delay, turn.wall_ms(), turn.now)
+    return (
+        until if delay <= 0 else history.deadline_ms(until, delay, context.wall_ms(), context.now)
+    )
 
 
 def without_deadline_header(message: Message) -> Message:

@@ -36,7 +36,7 @@ def start_final_waits(queue: Queue, entries: list[QueueEntry]) -> list[QueueEntr
     waits = queue.retries or FinalWaits(queue)
     if not isinstance(waits, FinalWaits):
         return entries
-    wall_ms = queue.turn.wall_ms()
+    wall_ms = queue.context.wall_ms()
     wait_ms_max: i64 = FINAL_WAIT_MS_MAX if _may_wait(queue) else 0
     others: list[QueueEntry] = []
     for entry in entries:
@@ -56,12 +56,12 @@ def start_final_waits(queue: Queue, entries: list[QueueEntry]) -> list[QueueEntr
 
 
 def _may_wait(queue: Queue) -> bool:
-    turn = queue.turn
-    memory, quota = turn.memory, turn.delayed_quota
+    context = queue.context
+    memory, quota = context.memory, context.delayed_quota
     return (
         memory.bytes < memory.bytes_max - memory.bytes_max // FREE_MEMORY_DIVISOR
         and quota.count < quota.count_max // QUOTA_DIVISOR
-        and turn.wall_clock.history.set_back_from_ms == 0
+        and context.wall_clock.history.set_back_from_ms == 0
         # A migration is taking the queue's messages to another broker.
         and not queue.consumers.all
     )
@@ -76,14 +76,14 @@ class FinalWaits(Retries):
     __slots__ = ()
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
-        turn = self._queue.turn
-        self.add_with_tag(entry, turn.wall_ms() + i64((due_at - turn.now) * 1000) - 1)
+        context = self._queue.context
+        self.add_with_tag(entry, context.wall_ms() + i64((due_at - context.now) * 1000) - 1)
 
     def due_at(self, entry: QueueEntry) -> float:
-        turn = self._queue.turn
-        remaining_ms = _remaining_ms(entry, turn.wall_ms())
+        context = self._queue.context
+        remaining_ms = _remaining_ms(entry, context.wall_ms())
         # The extra millisecond covers rounding errors between the two clocks.
-        return turn.now + (float(remaining_ms + 1) / 1000 if remaining_ms > 0 else 0.0)
+        return context.now + (float(remaining_ms + 1) / 1000 if remaining_ms > 0 else 0.0)
 
     def has_any_due(self, time_ms: i64) -> bool:
         """Return whether a deadline is at or before this time."""
@@ -98,7 +98,7 @@ class FinalWaits(Retries):
 
     def requeue_due(self, now: float) -> None:
         """Have a batch of due messages routed."""
-        wall_ms = self._queue.turn.wall_ms()
+        wall_ms = self._queue.context.wall_ms()
         due: list[QueueEntry] = []
         while len(due) < REQUEUE_BATCH_SIZE:
             entry = self._by_due_time.first()

@@ -94,7 +94,7 @@ class RateLimit(TimerTarget):
         self.rate = rate
         # The clock read `_clock_base` at the monotonic time `_clock_since`.
         self._clock_base = 0.0
-        self._clock_since = queue.turn.now
+        self._clock_since = queue.context.now
         # The least recently used bucket comes first.
         self._buckets: OrderedDict[bytes, Bucket] = OrderedDict()
         self._bytes: i64 = 0
@@ -115,7 +115,7 @@ class RateLimit(TimerTarget):
             # A smaller bucket with the same tokens is full that much earlier.
             self._clock_base += float(max(self.rate.burst - rate.burst, 0))
         if rate.per_second != self.rate.per_second:
-            self._clock_base, self._clock_since = self._clock(), self._queue.turn.now
+            self._clock_base, self._clock_since = self._clock(), self._queue.context.now
             self._holds_back_until = -1.0
         self.rate = rate
         self._set_timer()
@@ -140,7 +140,9 @@ class RateLimit(TimerTarget):
             self._bytes += BUCKET_BYTES + len(key)
             return True
         if self._tokens_in(bucket, clock) == 0:
-            self._holds_back_until = self._queue.turn.now + max(RECENT_S, 1 / self.rate.per_second)
+            self._holds_back_until = self._queue.context.now + max(
+                RECENT_S, 1 / self.rate.per_second
+            )
             return False
         bucket.full_at = clock + self._missing(bucket, clock) + 1.0
         self._buckets.move_to_end(key)
@@ -172,7 +174,7 @@ class RateLimit(TimerTarget):
 
     def holds_back(self) -> bool:
         """Return whether a message has lately found no token."""
-        return self._queue.turn.now <= self._holds_back_until
+        return self._queue.context.now <= self._holds_back_until
 
     def stop_waiting(self) -> None:
         """Cancel all wake-ups, because no message waits here any more. The tokens stay."""
@@ -194,7 +196,9 @@ class RateLimit(TimerTarget):
         self._set_timer()
 
     def _clock(self) -> float:
-        return self._clock_base + (self._queue.turn.now - self._clock_since) * self.rate.per_second
+        return (
+            self._clock_base + (self._queue.context.now - self._clock_since) * self.rate.per_second
+        )
 
     def _missing(self, bucket: Bucket, clock: float) -> float:
         """Return how many tokens a bucket lacks. The number is negative while it catches up."""
@@ -219,17 +223,17 @@ class RateLimit(TimerTarget):
 
     def _set_timer(self) -> None:
         """Set the timer for the next awaited token. Keep a timer that fires earlier."""
-        turn, timer = self._queue.turn, self._timer
+        context, timer = self._queue.context, self._timer
         if self._arrivals:
             delay_s = (self._arrivals[0][0] - self._clock()) / self.rate.per_second
-            deadline = turn.now + max(delay_s, TIMER_DELAY_MIN_S)
+            deadline = context.now + max(delay_s, TIMER_DELAY_MIN_S)
             if timer is not None and timer.deadline <= deadline:
                 return
-            self._timer = turn.timers.set(deadline, self, 0)
+            self._timer = context.timers.set(deadline, self, 0)
         else:
             self._timer = None
         if timer is not None:
-            turn.timers.cancel(timer)
+            context.timers.cancel(timer)
 
     def _make_room(self, clock: float) -> None:
         """Forget up to two full buckets, and others if the memory limit requires it.
@@ -256,7 +260,7 @@ class RateLimit(TimerTarget):
             return
         self._has_warned = True
         queue = self._queue
-        queue.turn.log(
+        queue.context.log(
             WARNING,
             f"queue '{queue.name}' has reached its limit with {len(self._buckets)} groups whose "
             "delivery rate it tracks: the least recently served groups get a new burst early. "

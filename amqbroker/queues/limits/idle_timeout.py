@@ -23,7 +23,7 @@ class IdleTimeout(TimerTarget):
     def __init__(self, queue: Queue, now: float) -> None:
         self.queue = queue
         self.last_used_at = now
-        self._timer: Timer = queue.turn.timers.set(self._deadline(), self, 0)
+        self._timer: Timer = queue.context.timers.set(self._deadline(), self, 0)
 
     def expire(self) -> None:
         """Delete the queue."""
@@ -31,7 +31,7 @@ class IdleTimeout(TimerTarget):
 
     def cancel(self) -> None:
         """Stop the timer and detach the timeout from its queue."""
-        self.queue.turn.timers.cancel(self._timer)
+        self.queue.context.timers.cancel(self._timer)
         self.queue.idle_timeout = None
 
     def on_timer(self, kind: int, now: float) -> None:
@@ -47,7 +47,7 @@ class IdleTimeout(TimerTarget):
         if deadline <= now:
             self.expire()
         else:
-            self._timer = queue.turn.timers.set(deadline, self, kind)
+            self._timer = queue.context.timers.set(deadline, self, kind)
 
     def _deadline(self) -> float:
         return self.last_used_at + self.queue.rules.expires_ms / 1000

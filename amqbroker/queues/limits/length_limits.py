@@ -207,8 +207,8 @@ def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
     source queue.
     """
     record(queue, reasons.REFUSED, 1)
-    if queue.turn.traces is not None:
-        queue.turn.traces.refused(queue, message, reasons.REFUSED)
+    if queue.context.traces is not None:
+        queue.context.traces.refused(queue, message, reasons.REFUSED)
     rules = queue.rules
     if rules.overflow != REJECT_PUBLISH_DLX or rules.dead_letter_exchange is None:
         return
@@ -281,7 +281,7 @@ def _drop_until_within_limits(
 ) -> i64:
     dropped: list[QueueEntry] = []
     reason = MAXLEN
-    wall_ms = queue.turn.wall_ms()
+    wall_ms = queue.context.wall_ms()
     drops: i64 = 0
     while True:
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:

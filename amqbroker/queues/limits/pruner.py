@@ -50,7 +50,7 @@ class Pruner(TimerTarget):
         if queue.rules.dead_letter_exchange is None:
             return DROPS_PER_TURN
         postponed: i64 = 0 if queue.dead_letters is None else queue.dead_letters.postponed_count
-        unrouted = queue.turn.discarded_count + postponed
+        unrouted = queue.context.discarded_count + postponed
         return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
 
     def is_stalled(self) -> bool:
@@ -106,20 +106,20 @@ class Pruner(TimerTarget):
         expires_at = next_expiry(self._queue)
         if expires_at == 0 or self._queue.is_draining_dead_letters():
             return
-        turn = self._queue.turn
+        context = self._queue.context
         # The extra millisecond covers rounding errors between the wall clock and the monotonic
         # clock.
-        deadline = turn.now + (expires_at + 1 - turn.wall_ms()) / 1000
+        deadline = context.now + (expires_at + 1 - context.wall_ms()) / 1000
         # Keep a timer that fires earlier. It wakes the queue, and this method then runs again.
         if self._timer is None or self._timer.deadline > deadline:
             self.cancel_timer()
-            self._timer = turn.timers.set(deadline, self, 0)
+            self._timer = context.timers.set(deadline, self, 0)
 
     def cancel_timer(self) -> bool:
         """Cancel the expiry timer, and return whether it was set."""
         if self._timer is None:
             return False
-        self._queue.turn.timers.cancel(self._timer)
+        self._queue.context.timers.cancel(self._timer)
         self._timer = None
         return True
 

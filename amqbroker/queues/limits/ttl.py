@@ -58,15 +58,15 @@ def deadline_of(queue: Queue, message: Message) -> i64:
         ttl_ms = own_ms
     if ttl_ms == NO_LIMIT:
         return 0
-    return max(queue.turn.wall_clock.arrival_ms(queue.turn.now) + ttl_ms, 1)
+    return max(queue.context.wall_clock.arrival_ms(queue.context.now) + ttl_ms, 1)
 
 
 def due_ms(queue: Queue, entry: QueueEntry) -> i64:
     """Return when a message expires, or 0 for never. This is its stored deadline, unless that was
     stamped before the clock was set back (queues/clock.py).
     """
-    turn = queue.turn
-    history = turn.wall_clock.history
+    context = queue.context
+    history = context.wall_clock.history
     if history.set_back_from_ms == 0 or entry.expires_at == 0:
         return entry.expires_at
     ttl_ms: i64 = -1 if queue.is_delay_queue else properties.expiration_ms(entry.message.header)
@@ -75,30 +75,30 @@ def due_ms(queue: Queue, entry: QueueEntry) -> i64:
         if queue_ttl_ms == NO_LIMIT or history.is_trusted(queue.id, entry.expires_at):
             return entry.expires_at
         ttl_ms = queue_ttl_ms
-    return history.deadline_ms(entry.expires_at, ttl_ms, turn.wall_ms(), turn.now)
+    return history.deadline_ms(entry.expires_at, ttl_ms, context.wall_ms(), context.now)
 
 
 def trust_stored_deadline(queue: Queue, expires_at: i64, *, is_from_peer: bool) -> None:
     """Keep `due_ms` from shortening a deadline, from disk or a peer, that a longer TTL made."""
     if expires_at != 0:
-        turn, ttl_ms = queue.turn, queue.rules.message_ttl_ms
+        context, ttl_ms = queue.context, queue.rules.message_ttl_ms
         ttl_ms = 0 if ttl_ms == NO_LIMIT else ttl_ms
-        turn.wall_clock.history.trust_found(
-            queue.id, expires_at, ttl_ms, turn.wall_ms(), is_from_peer=is_from_peer
+        context.wall_clock.history.trust_found(
+            queue.id, expires_at, ttl_ms, context.wall_ms(), is_from_peer=is_from_peer
         )
 
 
 def trust_earlier_ttls(queue: Queue, rules: Rules) -> None:
     """Keep the deadlines of a queue's messages and ids, because `rules` may lower their TTLs."""
-    old, turn = queue.rules, queue.turn
-    history = turn.wall_clock.history
+    old, context = queue.rules, queue.context
+    history = context.wall_clock.history
     is_lower = rules.message_ttl_ms == NO_LIMIT or rules.message_ttl_ms < old.message_ttl_ms
     is_used = max([line.next_index for line in queue.lines()]) > 0
     if old.message_ttl_ms != NO_LIMIT and is_lower and is_used:
-        history.trust_earlier_ttl(queue.id, old.message_ttl_ms, turn.wall_ms())
+        history.trust_earlier_ttl(queue.id, old.message_ttl_ms, context.wall_ms())
     cache = queue.deduplication
     if cache is not None and rules.cache_ttl_ms < old.cache_ttl_ms and cache.count() > 0:
-        history.trust_earlier_ttl(-queue.id, old.cache_ttl_ms, turn.wall_ms())
+        history.trust_earlier_ttl(-queue.id, old.cache_ttl_ms, context.wall_ms())
 
 
 def is_head_live(queue: Queue, wall_ms: i64) -> bool:
@@ -123,7 +123,7 @@ def may_be_overdue(line: Line, index: i64, expires_from: i64) -> bool:
     queue = line.queue
     if expires_from == 0 or index >= line.offered_index:
         return False
-    wall_ms = queue.turn.wall_ms()
+    wall_ms = queue.context.wall_ms()
     entry = line.ready.find(index)
     if entry is None and queue.skipped is not None:
         skipped = queue.skipped.entries.between(line.id, index, index + 1, 1)
@@ -145,7 +145,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     disk and may have expired, the pruner is told to read it. If more drops are due than `drops_max`
     allows, the pruner is marked as overdue.
     """
-    wall_ms = queue.turn.wall_ms()
+    wall_ms = queue.context.wall_ms()
     expired: list[QueueEntry] = []
     if queue.groups is not None or queue.skipped is not None:
         expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max, include_new)
@@ -238,7 +238,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bo
         return False
     if segment.expires_from > wall_ms:
         pruner = queue.ensure_pruner()
-        if queue.turn.wall_clock.history.set_back_from_ms != 0 and (
+        if queue.context.wall_clock.history.set_back_from_ms != 0 and (
             pruner.inspected_index != segment.first
         ):
             # Only the message itself tells whether its deadline was stamped in the future.

@@ -14,7 +14,7 @@ from amqbroker.runtime import log
 
 if TYPE_CHECKING:
     from amqbroker.message import Entry
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
     from amqbroker.store.segments.segment import Segment
 
@@ -86,7 +86,7 @@ class DiskDamage:
 
 def has_other_source(queue: Queue) -> bool:
     """Return whether another node has all confirmed messages of the queue, even if it is down."""
-    placement, own_id = queue.placement, queue.turn.damage.node_id
+    placement, own_id = queue.placement, queue.context.damage.node_id
     # A single broker that runs on the data of a cluster node still has that node's placements.
     if placement is None or not own_id:
         return False
@@ -95,35 +95,35 @@ def has_other_source(queue: Queue) -> bool:
 
 def report_damaged_segment(queue: Queue, segment: Segment, offset: int, problem: str) -> None:
     """Log and count a damaged segment, once, and request the repair of a replicated queue."""
-    turn = queue.turn
+    context = queue.context
     is_repairable = has_other_source(queue)
     if is_repairable:
-        turn.damage.new_reports.append(queue)
-    if not turn.damage.count_segment(segment):
+        context.damage.new_reports.append(queue)
+    if not context.damage.count_segment(segment):
         return
     remedy = REPAIR_ADVICE if is_repairable else ""
     text = f"queue '{queue.name}': {segment.name}, offset {offset}: {problem}{remedy}"
-    turn.log(log.ERROR, text, queue=queue.name, event="damage_found")
+    context.log(log.ERROR, text, queue=queue.name, event="damage_found")
 
 
-def report_damaged_file(turn: Turn, name: str, problem: str) -> None:
+def report_damaged_file(context: QueueContext, name: str, problem: str) -> None:
     """Log and count a damaged file whose contents are also in memory."""
-    turn.damage.found_count += 1
-    turn.log(
+    context.damage.found_count += 1
+    context.log(
         log.ERROR,
         f"{name}, {problem}. The broker repairs it from memory. Check the disk",
         event="damage_found",
     )
 
 
-def report_repaired_file(turn: Turn, name: str) -> None:
+def report_repaired_file(context: QueueContext, name: str) -> None:
     """Log and count a file that has been written again or is no longer needed."""
-    turn.damage.repair_count += 1
-    turn.log(log.WARNING, f"the damaged file {name} has been replaced", event="repaired")
+    context.damage.repair_count += 1
+    context.log(log.WARNING, f"the damaged file {name} has been replaced", event="repaired")
 
 
-def report_repaired_journal(turn: Turn) -> None:
+def report_repaired_journal(context: QueueContext) -> None:
     """Log and count the files that a finished `Journal.replace_files` has repaired."""
-    for name in turn.damage.damaged_journal_files:
-        report_repaired_file(turn, name)
-    turn.damage.damaged_journal_files = {}
+    for name in context.damage.damaged_journal_files:
+        report_repaired_file(context, name)
+    context.damage.damaged_journal_files = {}

@@ -29,7 +29,7 @@ from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.line import Line
     from amqbroker.store.segments.segment import Segment
 
@@ -182,7 +182,9 @@ class UnreadLoader(ReadHandler):
         """Return False: an unreadable message stays in its queue, so nothing is lost."""
         return False
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         """Handle the completed read, so that `advance` can continue."""
         line, segment = request.line, self._passing
         self._is_reading = False

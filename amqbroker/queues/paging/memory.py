@@ -33,7 +33,7 @@ from amqbroker.store.segments.outbox import (
 )
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
 
@@ -97,7 +97,9 @@ class ReadHandler:
         """Return whether a failed read should be retried."""
         raise NotImplementedError
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         """Handle a completed read. If it failed, `data` is None and `reason` describes the
         error.
         """

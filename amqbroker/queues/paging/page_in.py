@@ -26,7 +26,7 @@ from amqbroker.store.encryption.keyring import SKIP_ADVICE, TAMPERED_BLOCK
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
     from amqbroker.store.segments.segment import Segment
 
@@ -45,21 +45,21 @@ RESOURCE_ERRORS: Final = ("Too many open files", "Cannot allocate memory")
 class ReadRetry(TimerTarget):
     """A timer that retries a failed read."""
 
-    def __init__(self, turn: Turn, request: ReadRequest) -> None:
-        self._turn = turn
+    def __init__(self, context: QueueContext, request: ReadRequest) -> None:
+        self._context = context
         self._request = request
 
     def on_timer(self, kind: int, now: float) -> None:
         self._request.attempts += 1
-        self._turn.memory.reads.append(self._request)
+        self._context.memory.reads.append(self._request)
 
 
-def _retry_later(turn: Turn, request: ReadRequest) -> None:
-    turn.timers.set(turn.now + READ_RETRY_DELAY_S, ReadRetry(turn, request), 0)
+def _retry_later(context: QueueContext, request: ReadRequest) -> None:
+    context.timers.set(context.now + READ_RETRY_DELAY_S, ReadRetry(context, request), 0)
 
 
 def retry_if_stopped(
-    turn: Turn, request: ReadRequest, segment: Segment, reader: SegmentReader
+    context: QueueContext, request: ReadRequest, segment: Segment, reader: SegmentReader
 ) -> bool:
     """Repeat a read later if it stopped at its first block. Return whether it did."""
     queue = request.line.queue
@@ -67,41 +67,45 @@ def retry_if_stopped(
         if segment.tampered_offset == request.offset:
             segment.tampered_offset = -1
         if reader.problems:
-            turn.damage.count_segment(segment)
+            context.damage.count_segment(segment)
         return False
     if has_other_source(queue):
         report_damaged_segment(queue, segment, request.offset, reader.stop_reason)
     elif segment.tampered_offset != request.offset:
         segment.tampered_offset = request.offset
-        turn.damage.count_segment(segment)
+        context.damage.count_segment(segment)
         discard = "purge the queue" if queue.stream is None else "delete the stream"
         advice = f"The queue cannot deliver past it: restore the file, or {discard}"
         if reader.stop_reason != TAMPERED_BLOCK:
             advice += f", or {SKIP_ADVICE}"
         problem = f"{reader.stop_reason}. {advice}"
-        _log_problem(turn, queue, request.name, request.offset, problem)
+        _log_problem(context, queue, request.name, request.offset, problem)
     request.attempts = 0
-    _retry_later(turn, request)
+    _retry_later(context, request)
     return True
 
 
-def _awaits_repair(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> bool:
+def _awaits_repair(
+    context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+) -> bool:
     """Return whether a failed or short read is repeated until another replica takes over."""
     queue, queue_log = request.line.queue, request.line.log
     segment = None if queue_log is None else queue_log.backlog.segment_named(request.name)
     if segment is None or not has_other_source(queue):
         if segment is not None and data is not None:
-            turn.damage.count_segment(segment)
+            context.damage.count_segment(segment)
         return False
     if data is not None:
         report_damaged_segment(queue, segment, request.offset + len(data), "the file ends early")
     elif request.attempts >= REPAIRABLE_RETRIES_MAX and not reason.endswith(RESOURCE_ERRORS):
         report_damaged_segment(queue, segment, request.offset, reason)
-    _retry_later(turn, request)
+    _retry_later(context, request)
     return True
 
 
-def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+def messages_read(
+    context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+) -> None:
     """Handle a completed segment read. If it failed, `data` is None and `reason` describes the
     error.
     """
@@ -109,42 +113,42 @@ def messages_read(turn: Turn, request: ReadRequest, data: bytes | None, reason: 
     is_incomplete = data is None or len(data) < request.length
     if reader is not None:
         may_retry = is_incomplete and reader.should_retry(request)
-        if may_retry and _awaits_repair(turn, request, data, reason):
+        if may_retry and _awaits_repair(context, request, data, reason):
             return
         if may_retry and data is None and request.attempts < READ_ATTEMPTS_MAX:
-            _retry_later(turn, request)
+            _retry_later(context, request)
         else:
-            reader.piece_read(turn, request, data, reason)
+            reader.piece_read(context, request, data, reason)
         return
     line = request.line
     queue = line.queue
     backlog = line.backlog
     if queue.deleted or backlog is None or backlog.generation != request.generation:
         return
-    if is_incomplete and _awaits_repair(turn, request, data, reason):
+    if is_incomplete and _awaits_repair(context, request, data, reason):
         return
     if data is not None:
-        _load(turn, request, data)
+        _load(context, request, data)
     elif request.attempts < (DAMAGED_ATTEMPTS_MAX if backlog.is_damaged() else READ_ATTEMPTS_MAX):
         if request.attempts == 1:
-            turn.log(
+            context.log(
                 log.WARNING,
                 f"queue '{queue.name}' cannot read {request.name} at offset {request.offset}: "
                 f"{reason}. Deliveries are suspended while it retries for a minute. Check the disk",
                 queue=queue.name,
             )
-        _retry_later(turn, request)
+        _retry_later(context, request)
         return
     else:
         segment = backlog.segment_being_read()
-        turn.damage.count_segment(segment)
+        context.damage.count_segment(segment)
         lost = backlog.read_failed()
         line.ready.load([], 0, 0, lost, backlog.next_index)
         _report_loss(queue, segment, [(request.offset, reason)], lost)
     queue.wake()
 
 
-def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
+def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     """Decode segment data into entries, and add them to the line's ready list."""
     line = request.line
     queue = line.queue
@@ -207,7 +211,7 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
             body_bytes += len(message.body)
             entries.append(entry)
     segment = backlog.segment_being_read()
-    if retry_if_stopped(turn, request, segment, reader):
+    if retry_if_stopped(context, request, segment, reader):
         return
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
@@ -215,8 +219,8 @@ def _load(turn: Turn, request: ReadRequest, data: bytes) -> None:
     _report_loss(queue, segment, reader.problems, lost)
 
 
-def _log_problem(turn: Turn, queue: Queue, name: str, offset: int, problem: str) -> None:
-    turn.log(
+def _log_problem(context: QueueContext, queue: Queue, name: str, offset: int, problem: str) -> None:
+    context.log(
         log.ERROR, f"queue '{queue.name}': {name}, offset {offset}: {problem}", queue=queue.name
     )
 
@@ -225,16 +229,16 @@ def _report_loss(
     queue: Queue, segment: Segment, problems: list[tuple[int, str]], lost: int
 ) -> None:
     """Log the problems that a read has found, and count the messages that it has skipped."""
-    turn = queue.turn
+    context = queue.context
     for offset, problem in problems:
-        _log_problem(turn, queue, segment.name, offset, problem)
+        _log_problem(context, queue, segment.name, offset, problem)
     if lost > 0:
         record(queue, reasons.DAMAGE, lost)
         if queue.deduplication is not None:
             queue.deduplication.find_messages()
         if not segment.is_loss_counted:
-            turn.damage.count_loss(queue, lost)
-        turn.log(
+            context.damage.count_loss(queue, lost)
+        context.log(
             log.ERROR,
             f"queue '{queue.name}' has lost {lost} messages that cannot be read from "
             f"{segment.name}. The file is preserved under a different name",

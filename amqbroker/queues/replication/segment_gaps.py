@@ -16,7 +16,7 @@ from amqbroker.store.format.records import FILE_HEADER_BYTES
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
     from amqbroker.store.journal.queue_log import QueueLog
     from amqbroker.store.segments.segment import Segment
@@ -66,7 +66,9 @@ class HoleReader(ReadHandler):
         """Return whether a failed read should be retried."""
         return self._queue.role == REMOTE_LEADER
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         """Record the holes of the segment that was read. If the segment is unreadable, the mirror
         drops it and fetches its messages from the leader.
         """

@@ -216,7 +216,7 @@ class Watermark:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._queue.turn.pending_watermarks.add(self)
+            self._queue.context.pending_watermarks.add(self)
 
     def _is_committed(self, position: i64) -> bool:
         replicator = self._queue.replicator

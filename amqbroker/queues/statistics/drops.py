@@ -17,7 +17,7 @@ from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.runtime import log
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 # A series of drops ends when this long has passed without one.
@@ -47,7 +47,7 @@ class Losses:
             return
         key = (queue.vhost.name, queue.name)
         earlier_count, _ = self.by_queue.pop(key, (0, 0.0))
-        self.by_queue[key] = (earlier_count + count, queue.turn.now)
+        self.by_queue[key] = (earlier_count + count, queue.context.now)
         if len(self.by_queue) > QUEUES_MAX:
             del self.by_queue[next(iter(self.by_queue))]
 
@@ -125,7 +125,7 @@ class Drops:
         self._budget = LineBudget()
 
     def add(
-        self, turn: Turn, reason: Reason, vhost: str, name: str, detail: str, count: i64
+        self, context: QueueContext, reason: Reason, vhost: str, name: str, detail: str, count: i64
     ) -> None:
         """Record that the queue or exchange `name` has dropped messages."""
         key = (reason.name, vhost, name)
@@ -137,26 +137,26 @@ class Drops:
             self._series[key] = series
         series.detail = detail
         series.count += count
-        series.latest_at = turn.now
+        series.latest_at = context.now
         if series.logged_count == 0:
-            self._log(turn, series)
+            self._log(context, series)
 
-    def review(self, turn: Turn) -> None:
+    def review(self, context: QueueContext) -> None:
         """Log the summaries that are due, and forget the series that have ended."""
         for key, series in list(self._series.items()):
-            if turn.now >= series.latest_at + SERIES_END_S:
+            if context.now >= series.latest_at + SERIES_END_S:
                 del self._series[key]
-            elif series.count > series.logged_count and turn.now >= series.next_line_at:
-                self._log(turn, series)
+            elif series.count > series.logged_count and context.now >= series.next_line_at:
+                self._log(context, series)
 
     def current(self) -> list[DropSeries]:
         """Return the series that have not ended."""
         return list(self._series.values())
 
-    def _log(self, turn: Turn, series: DropSeries) -> None:
-        if not self._budget.try_spend(turn.now):
+    def _log(self, context: QueueContext, series: DropSeries) -> None:
+        if not self._budget.try_spend(context.now):
             return
-        turn.log(log.WARNING, series.describe(), vhost=series.vhost, reason=series.reason.name)
+        context.log(log.WARNING, series.describe(), vhost=series.vhost, reason=series.reason.name)
         series.logged_count = series.count
-        series.next_line_at = turn.now + series.interval_s
+        series.next_line_at = context.now + series.interval_s
         series.interval_s = min(series.interval_s * INTERVAL_FACTOR, INTERVAL_MAX_S)

@@ -95,7 +95,7 @@ class Ledger:
 def open_ledger(queue: Queue, held: i64) -> None:
     """Start a new ledger, because this node begins to serve a queue that has `held` messages."""
     ledger = queue.ledger
-    ledger.since_ms = queue.turn.wall_ms()
+    ledger.since_ms = queue.context.wall_ms()
     ledger.at_start = held
     ledger.entered = 0
     ledger._acknowledged = 0
@@ -105,11 +105,11 @@ def open_ledger(queue: Queue, held: i64) -> None:
 
 def close_ledger(queue: Queue, vhost: str) -> None:
     """Log the messages that a queue's deletion has dropped, because its ledger goes with it."""
-    count, turn = queue.ledger.count(reasons.QUEUE_DELETED), queue.turn
+    count, context = queue.ledger.count(reasons.QUEUE_DELETED), queue.context
     is_temporary = queue.owner != 0 or queue.auto_delete
-    budget = turn.ledger.temporary_deletions if is_temporary else turn.ledger.other_deletions
-    if count > 0 and budget.try_spend(turn.now):
-        turn.log(
+    budget = context.ledger.temporary_deletions if is_temporary else context.ledger.other_deletions
+    if count > 0 and budget.try_spend(context.now):
+        context.log(
             log.INFO,
             f"{'temporary ' if is_temporary else ''}queue '{queue.name}' in vhost '{vhost}' was "
             f"deleted with {count} message{'' if count == 1 else 's'}",
@@ -126,15 +126,15 @@ def record(queue: Queue, reason: Reason, count: i64) -> None:
 
 
 def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
-    ledger, turn = queue.ledger, queue.turn
+    ledger, context = queue.ledger, queue.context
     if ledger._tally is None:
         ledger._tally = Tally()
     ledger._tally.add(reason, count)
     queue.touch()
     if not (queue.is_delay_queue and reason is reasons.MOVED):
         # Leaving an internal delay queue is not a removal from the node's point of view.
-        turn.ledger.totals.add(reason, count)
+        context.ledger.totals.add(reason, count)
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
     if is_unexpected and queue.vhost is not None:
         exchange = queue.rules.dead_letter_exchange or ""
-        turn.ledger.drops.add(turn, reason, queue.vhost.name, queue.name, exchange, count)
+        context.ledger.drops.add(context, reason, queue.vhost.name, queue.name, exchange, count)

@@ -118,10 +118,10 @@ class Cursor:
         count, self.reader.overtaken_count = self.reader.overtaken_count, 0
         queue = self.consumer.queue
         if count > 0:
-            queue.turn.ledger.overtaken.add(queue, count)
-        if count > 0 and queue.turn.now - self._warned_at >= WARNING_INTERVAL_S:
-            self._warned_at = queue.turn.now
-            queue.turn.log(
+            queue.context.ledger.overtaken.add(queue, count)
+        if count > 0 and queue.context.now - self._warned_at >= WARNING_INTERVAL_S:
+            self._warned_at = queue.context.now
+            queue.context.log(
                 log.WARNING,
                 f"stream '{queue.name}': consumer '{self.subscription.name or self.consumer.tag}' "
                 f"missed {count} messages that retention had removed, and continues with the "
@@ -196,12 +196,12 @@ class CancelledConsumer:
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer
         self._unacked: i64 = consumer.unacked
-        self._deadline = consumer.queue.turn.now + FINISH_TIMEOUT_S
+        self._deadline = consumer.queue.context.now + FINISH_TIMEOUT_S
 
     def keeps(self, bookmark: Bookmark | None) -> bool:
         """Return whether the consumer still keeps its name. Each settlement extends its time."""
         consumer = self._consumer
-        now = consumer.queue.turn.now
+        now = consumer.queue.context.now
         if consumer.unacked < self._unacked:
             self._unacked = consumer.unacked
             self._deadline = now + FINISH_TIMEOUT_S

@@ -12,7 +12,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
 from amqbroker.queue_options import POLICY_KEYS, STREAM
 from amqbroker.queues.consumers import Consumer
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.arguments import value_error
 from amqbroker.queues.rules.policies import STREAMS
@@ -37,7 +37,7 @@ FILTER_SIZE_KEY: Final = "stream-filter-size-bytes"
 class _StreamType(QueueType):
     def create_queue(
         self,
-        turn: Turn,
+        context: QueueContext,
         queue_id: int,
         name: str,
         durable: bool,
@@ -45,7 +45,7 @@ class _StreamType(QueueType):
         owner: int,
         arguments: Table,
     ) -> Queue:
-        queue = Queue(turn, queue_id, name, durable, auto_delete, owner, arguments)
+        queue = Queue(context, queue_id, name, durable, auto_delete, owner, arguments)
         queue.stream = Stream(queue)
         return queue
 

@@ -29,7 +29,7 @@ from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.segment import Segment
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
 
 
 @final
@@ -193,7 +193,7 @@ class Reader(ReadHandler):
         """Prepare the next read, or abandon the segment if the rest of it is unreadable."""
         request = self._request
         assert request is not None, segment.name
-        if retry_if_stopped(request.line.queue.turn, request, segment, piece):
+        if retry_if_stopped(request.line.queue.context, request, segment, piece):
             self._release_piece()
             self._request = request
             return
@@ -233,16 +233,16 @@ class Reader(ReadHandler):
         """Advance to `index`, and log the messages before it as unreadable."""
         queue = self._storage.line.queue
         offset = offset_in(segment, index)
-        queue.turn.log(
+        queue.context.log(
             log.ERROR,
             f"stream '{queue.name}': {segment.name}, {self._problem or 'the file is damaged'}. A "
             f"reader skips the messages at offsets {self.offset} to {offset - 1}. Check the disk",
             queue=queue.name,
         )
-        queue.turn.damage.count_segment(segment)
+        queue.context.damage.count_segment(segment)
         if not segment.is_loss_counted:
             segment.is_loss_counted = True
-            queue.turn.damage.count_loss(queue, offset - self.offset)
+            queue.context.damage.count_loss(queue, offset - self.offset)
         self._problem = ""
         self._index = index
         self.offset = offset
@@ -272,7 +272,7 @@ class Reader(ReadHandler):
         request.line.memory.stream_buffers.release(self)
         if request.attempts == 1:
             queue = request.line.queue
-            queue.turn.log(
+            queue.context.log(
                 log.WARNING,
                 f"stream '{queue.name}' cannot read {request.name} at offset {request.offset}. "
                 "The reader waits while the broker retries for a minute. Check the disk",
@@ -280,7 +280,9 @@ class Reader(ReadHandler):
             )
         return True
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         segment = self._segment
         if request is not self._request or segment is None:
             return
@@ -298,6 +300,6 @@ class Reader(ReadHandler):
                 has_other_source(request.line.queue),
             )
             self._piece_bytes = len(data)
-            turn.memory.bytes += self._piece_bytes
-            turn.memory.stream_buffers.hold(self, request.line, len(data))
+            context.memory.bytes += self._piece_bytes
+            context.memory.stream_buffers.hold(self, request.line, len(data))
         request.line.queue.wake()

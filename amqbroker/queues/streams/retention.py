@@ -37,7 +37,7 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
     """
     queue = storage.line.queue
     rules = queue.rules
-    now_ms = queue.turn.wall_ms()
+    now_ms = queue.context.wall_ms()
     lifetime_ms: i64 = NEVER // 2 if rules.max_age_ms == NO_LIMIT else rules.max_age_ms
     excess: i64 = 0
     if rules.max_length_bytes != NO_LIMIT:
@@ -60,7 +60,7 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
             message = entries[index].message
             offset, size, time_ms = offset_of(message), sizes.of_message(message), time_of(message)
             entry_count += 1
-        time_ms = queue.turn.wall_clock.history.arrival_ms(time_ms, now_ms, queue.turn.now)
+        time_ms = queue.context.wall_clock.history.arrival_ms(time_ms, now_ms, queue.context.now)
         follows_step = checkpoint.set_back_from_ms > 0 and offset >= checkpoint.set_back_offset
         if follows_step and checkpoint.set_back_from_ms <= now_ms + TOLERANCE_MS:
             # The clock is back where it was before the step, so the step was probably a mistake,

@@ -220,18 +220,18 @@ class Storage:
 
         If the message is in a segment, the result is the first offset of that segment.
         """
-        turn = self.line.queue.turn
-        history, wall_ms = turn.wall_clock.history, turn.wall_ms()
+        context = self.line.queue.context
+        history, wall_ms = context.wall_clock.history, context.wall_ms()
         entries = self.entries()
         offset: i64 = NO_OFFSET
         # Bisection would not work, because the stamps decrease where the clock was set back.
         for index in sorted(entries):
             message = entries[index].message
-            if history.arrival_ms(time_of(message), wall_ms, turn.now) >= time_ms:
+            if history.arrival_ms(time_of(message), wall_ms, context.now) >= time_ms:
                 offset = offset_of(message)
                 break
         for segment in self.segments():
-            if history.arrival_ms(segment.newest_ms, wall_ms, turn.now) >= time_ms:
+            if history.arrival_ms(segment.newest_ms, wall_ms, context.now) >= time_ms:
                 return offset if 0 <= offset < segment.first_offset else segment.first_offset
         return offset
 

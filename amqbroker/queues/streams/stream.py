@@ -50,7 +50,7 @@ from amqbroker.store.journal.journal import Journal
 from amqbroker.store.journal.queue_log import QueueLog
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 # The maximum timer delay for a stream whose messages can expire, in case the wall clock is set
@@ -63,10 +63,10 @@ NAME_LEAD_MAX: Final = 1000
 CURSORS_PER_WORK_UNIT: Final = 16
 
 
-def mark_directory(turn: Turn, journal: Journal) -> None:
+def mark_directory(context: QueueContext, journal: Journal) -> None:
     """Prevent older releases from opening the data directory, which is about to hold a stream."""
     if journal.require_feature(STREAMS):
-        turn.log(
+        context.log(
             log.INFO,
             "the data directory now has a stream, so releases before 0.4 can no longer open it",
         )
@@ -120,7 +120,7 @@ class Stream(TimerTarget):
 
     def open(self) -> None:
         """Load the checkpoint. The queue has opened its log, but not yet stored its definition."""
-        mark_directory(self._queue.turn, self.storage.journal())
+        mark_directory(self._queue.context, self.storage.journal())
         self.checkpoint.load()
         self._continue_numbering()
 
@@ -235,7 +235,7 @@ class Stream(TimerTarget):
         queue = self._queue
         line = queue.line
         index = line.next_index
-        arrival_ms = queue.turn.wall_clock.arrival_ms(queue.turn.now)
+        arrival_ms = queue.context.wall_clock.arrival_ms(queue.context.now)
         if arrival_ms >= self._newest_ms:
             self._newest_ms = arrival_ms
         elif arrival_ms + TOLERANCE_MS < self._newest_ms:
@@ -263,12 +263,12 @@ class Stream(TimerTarget):
 
     def _follow_clock_back(self, arrival_ms: i64) -> None:
         """Let the stamps decrease, because the clock is far behind the previous one."""
-        checkpoint, turn = self.checkpoint, self._queue.turn
+        checkpoint, context = self.checkpoint, self._queue.context
         if checkpoint.set_back_from_ms == 0:
             checkpoint.set_back_offset = self._next_offset
         checkpoint.set_back_from_ms = self._newest_ms
         checkpoint.save()
-        turn.wall_clock.history.arrival_ms(self._newest_ms, arrival_ms, turn.now)
+        context.wall_clock.history.arrival_ms(self._newest_ms, arrival_ms, context.now)
         self._log(
             f"has a message that is stamped {(self._newest_ms - arrival_ms) // 1000} s in the "
             f"future, so arrival times go back at offset {self._next_offset}. Check the clock"
@@ -341,7 +341,7 @@ class Stream(TimerTarget):
         if self._is_only_in_sync():
             # Later offsets are not replicated, so a failover could reuse them.
             end = min(end, self.checkpoint.committed_offset)
-        since_ms = subscription.start_time_ms(self._queue.turn.wall_ms())
+        since_ms = subscription.start_time_ms(self._queue.context.wall_ms())
         # NO_OFFSET selects the next message, as for `next` or a time in the future.
         offset: i64 = NO_OFFSET
         if since_ms > 0:
@@ -410,13 +410,13 @@ class Stream(TimerTarget):
             self._peeks.extend([peek for peek in peeks if not peek.advance(end)])
         count: i64 = 0 if queue.consumers.is_paused else self.cursors.deliver(end)
         if count > 0:
-            queue.turn.delivery_sequence += 1
-            queue.last_served_sequence = queue.turn.delivery_sequence
+            queue.context.delivery_sequence += 1
+            queue.last_served_sequence = queue.context.delivery_sequence
         recent = self.storage.recent
         if recent.messages:
             recent.drop_before(self.cursors.lowest_offset(recent.first_offset, end))
         self._share_buffers(count < MESSAGES_PER_TURN)
-        queue.turn.add_work(1 + count + self.cursors.count() // CURSORS_PER_WORK_UNIT)
+        queue.context.add_work(1 + count + self.cursors.count() // CURSORS_PER_WORK_UNIT)
         queue.is_delivering = False
         self._schedule_upkeep()
         return count >= MESSAGES_PER_TURN
@@ -534,15 +534,15 @@ class Stream(TimerTarget):
 
         Using whole seconds lets the checkpoints of all streams share one disk write.
         """
-        turn = self._queue.turn
-        deadline = float(int(turn.now + delay_s) + 1)
+        context = self._queue.context
+        deadline = float(int(context.now + delay_s) + 1)
         if self._timer is None or self._timer.deadline > deadline:
             self._cancel_timer()
-            self._timer = turn.timers.set(deadline, self, 0)
+            self._timer = context.timers.set(deadline, self, 0)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
-            self._queue.turn.timers.cancel(self._timer)
+            self._queue.context.timers.cancel(self._timer)
             self._timer = None
 
     def on_timer(self, kind: int, now: float) -> None:
@@ -580,7 +580,7 @@ class Stream(TimerTarget):
                 self.storage, self.checkpoint, self._visible_end(), sizes
             )
             if due_ms != retention.NEVER:
-                delay_s = max(due_ms - queue.turn.wall_ms(), 0) / 1000
+                delay_s = max(due_ms - queue.context.wall_ms(), 0) / 1000
                 self._schedule_upkeep(min(delay_s, SLEEP_MAX_S))
         elif self.storage.segments() and not self._has_warned_of_no_limits:
             self._has_warned_of_no_limits = True
@@ -601,4 +601,4 @@ class Stream(TimerTarget):
 
     def _log(self, text: str) -> None:
         queue = self._queue
-        queue.turn.log(log.WARNING, f"stream '{queue.name}' {text}", queue=queue.name)
+        queue.context.log(log.WARNING, f"stream '{queue.name}' {text}", queue=queue.name)

@@ -40,7 +40,7 @@ NO_INDEX: Final = 1 << 62
 
 @final
 class TraceRecorder:
-    """The traced messages of a node. `Turn.traces` is None while tracing is off."""
+    """The traced messages of a node. `QueueContext.traces` is None while tracing is off."""
 
     def __init__(self, messages_per_second_max: int) -> None:
         self.rate_limit = RateLimit(messages_per_second_max)
@@ -69,7 +69,7 @@ class TraceRecorder:
 
     def refused(self, queue: Queue, message: Message, reason: Reason) -> None:
         """Record that a queue has not accepted a message."""
-        now = queue.turn.now
+        now = queue.context.now
         if traceparent := self.admit(message, now):
             self.end(Stage(_subject(traceparent, message, queue), records.DROP, now), reason.name)
 
@@ -122,7 +122,7 @@ class TracedLine:
         stage = self._find_or_adopt(entry)
         if stage is None:
             return
-        now, limit = entry.line.queue.turn.now, self._recorder.rate_limit
+        now, limit = entry.line.queue.context.now, self._recorder.rate_limit
         if entry.deliveries >= FREE_DELIVERIES_MAX and (
             limit.is_exhausted(now) or not limit.try_spend(b"")
         ):
@@ -161,12 +161,12 @@ class TracedLine:
         self._recorder.rate_limit.remember(trace_id_of(stage.subject.traceparent))
         queue = entry.line.queue
         if queue.is_delay_queue:
-            self._finish(entry.index, records.DUE, queue.turn.now)
+            self._finish(entry.index, records.DUE, queue.context.now)
             return
         cause = discard.DROP_REASONS[reason]
         if stage.name == records.RETRY and cause is reasons.DELIVERY_LIMIT:
             # The requeue itself has exceeded the limit, so there was no retry.
-            stage = Stage(stage.subject, records.DEAD_LETTER, queue.turn.now)
+            stage = Stage(stage.subject, records.DEAD_LETTER, queue.context.now)
             self._stages[entry.index] = stage
         else:
             stage = self._advance(entry, stage, cause.name, records.DEAD_LETTER)
@@ -188,7 +188,7 @@ class TracedLine:
         if reason is reasons.EXPIRED or reason is reasons.OVERFLOW:
             self._find_or_adopt(entry)
         if entry.index in self._stages:
-            self._finish(entry.index, reason.name, entry.line.queue.turn.now)
+            self._finish(entry.index, reason.name, entry.line.queue.context.now)
 
     def dropped_ready(self, first: i64, last: i64, reason: Reason, now: float) -> None:
         """End the waits of the messages in an index range, which were dropped all at once."""
@@ -213,7 +213,7 @@ class TracedLine:
 
     def _try_follow(self, line: Line, message: Message, index: i64) -> Stage | None:
         queue = line.queue
-        now = queue.turn.now
+        now = queue.context.now
         traceparent = b"" if queue.stream is not None else self._recorder.admit(message, now)
         if not traceparent or index in self._stages:
             return None
@@ -236,7 +236,7 @@ class TracedLine:
         return stage
 
     def _advance(self, entry: QueueEntry, stage: Stage, outcome: str, name: str) -> Stage:
-        stage.ended_at = entry.line.queue.turn.now
+        stage.ended_at = entry.line.queue.context.now
         self._recorder.end(stage, outcome)
         following = Stage(stage.subject, name, stage.ended_at)
         self._stages[entry.index] = following

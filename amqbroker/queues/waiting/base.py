@@ -117,7 +117,7 @@ class Quota:
 
         A queue that is refused because of the node-wide limit is woken when capacity is freed.
         """
-        if queue_count >= queue.turn.waiting_per_queue_max:
+        if queue_count >= queue.context.waiting_per_queue_max:
             return False
         limit = self.count_max
         if queue_count >= SMALL_BACKLOG_MAX:

@@ -635,13 +635,13 @@ class MessageGroups(WaitingMessages):
 
     def _may_block(self) -> bool:
         queue = self._queue
-        if queue.turn.blocked_quota.allows(queue, self.entries.count):
+        if queue.context.blocked_quota.allows(queue, self.entries.count):
             return True
         if not self._has_warned:
             self._has_warned = True
-            is_node_limit = self.entries.count < queue.turn.waiting_per_queue_max
+            is_node_limit = self.entries.count < queue.context.waiting_per_queue_max
             remedy = ", or raise memory.high_watermark" if is_node_limit else ""
-            queue.turn.log(
+            queue.context.log(
                 WARNING,
                 f"queue '{queue.name}' has reached its limit with {self.entries.count} blocked "
                 "messages: later messages wait until these groups make progress. Process or move "
@@ -659,10 +659,10 @@ class MessageGroups(WaitingMessages):
             self._last_group_number += 1
             group.number = self._last_group_number
             self._groups_by_number[group.number] = group
-        turn = self._queue.turn
+        context = self._queue.context
         if self.entries.count == 0:
-            turn.blocked_groups[self._queue.id] = self
-        turn.blocked_quota.count += 1
+            context.blocked_groups[self._queue.id] = self
+        context.blocked_quota.count += 1
         entry.delivery_tag = group.number
         blocked.add(entry)
         self.add_entry(entry)
@@ -681,10 +681,10 @@ class MessageGroups(WaitingMessages):
         self.remove_entry(entry)
         if entry.expires_at != 0:
             self.expiring_entries.remove(entry)
-        turn = self._queue.turn
+        context = self._queue.context
         if self.entries.count == 0:
-            del turn.blocked_groups[self._queue.id]
-        turn.blocked_quota.release(1)
+            del context.blocked_groups[self._queue.id]
+        context.blocked_quota.release(1)
         return group
 
     def take(self, entry: QueueEntry) -> None:
@@ -699,23 +699,25 @@ class MessageGroups(WaitingMessages):
 
     def dispose(self) -> None:
         """Have the groups freed gradually, because the queue is about to drop this object."""
-        turn, groups = self._queue.turn, self._groups_by_key
-        turn.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP, turn.now)
+        context, groups = self._queue.context, self._groups_by_key
+        context.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP, context.now)
 
     def detach_entries(self) -> SortedEntries:
-        turn, expiring = self._queue.turn, self.expiring_entries
+        context, expiring = self._queue.context, self.expiring_entries
         lists: list[object] = []
         for group in self._groups_by_number.values():
             lists.append(group.blocked_entries)
             group.blocked_entries = None
             self._remove_if_idle(group)
-        turn.disposal.add(lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP, turn.now)
-        turn.disposal.add(expiring.chunks(), expiring.count, turn.now)
+        context.disposal.add(
+            lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP, context.now
+        )
+        context.disposal.add(expiring.chunks(), expiring.count, context.now)
         self._groups_by_number = {}
         self.is_stalled = False
         self.expiring_entries = SortedEntries(BY_EXPIRY)
-        turn.blocked_groups.pop(self._queue.id, None)
-        turn.blocked_quota.release(self.entries.count)
+        context.blocked_groups.pop(self._queue.id, None)
+        context.blocked_quota.release(self.entries.count)
         return super().detach_entries()
 
     def release_entries(self) -> None:

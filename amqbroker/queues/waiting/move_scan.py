@@ -29,7 +29,7 @@ from amqbroker.store.line_ids import rank_of
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
@@ -300,7 +300,9 @@ class QueueScan(ReadHandler):
         """Return whether the message being read is still blocked or delayed."""
         return self._reading_entry is not None and self._reading_entry.outstanding
 
-    def piece_read(self, turn: Turn, request: ReadRequest, data: bytes | None, reason: str) -> None:
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
         """Handle the completed read, so that the scan can continue."""
         if data is None:
             self._unreadable_entry = self._reading_entry

@@ -117,9 +117,9 @@ def _apply_backoff(
         delay_ms = backoff.with_jitter(delay_ms, entry.queue_id, entry.index, entry.deliveries)
         if entry.expires_at != 0:
             # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
-            delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.turn.wall_ms(), 1))
+            delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.context.wall_ms(), 1))
         if delay_ms > 0 and (groups is None or groups.retain_slot(entry)):
-            retries.add(entry, queue.turn.now + delay_ms / 1000)
+            retries.add(entry, queue.context.now + delay_ms / 1000)
             if entry.line.traced is not None:
                 entry.line.traced.backed_off(entry, delay_ms)
         else:
@@ -189,7 +189,7 @@ class Retries(WaitingMessages):
         entry.delivery_tag = tag
         self.add_entry(entry)
         self._by_due_time.add(entry)
-        self._queue.turn.delayed_quota.count += 1
+        self._queue.context.delayed_quota.count += 1
 
     def due_at(self, entry: QueueEntry) -> float:
         """Return the monotonic time at which a message's delay ends."""
@@ -207,24 +207,24 @@ class Retries(WaitingMessages):
         first = self._next_due()
         if first is None:
             queue.retries = None
-            queue.turn.retries.pop(queue.id, None)
+            queue.context.retries.pop(queue.id, None)
             if timer is not None:
-                queue.turn.timers.cancel(timer)
+                queue.context.timers.cancel(timer)
                 self._timer = None
             return
         queue.retries = self
-        queue.turn.retries[queue.id] = self
+        queue.context.retries[queue.id] = self
         deadline = max(self.due_at(first), not_before)
         if timer is None or timer.deadline > deadline:
             if timer is not None:
-                queue.turn.timers.cancel(timer)
-            self._timer = queue.turn.timers.set(deadline, RetryTimer(self), 0)
+                queue.context.timers.cancel(timer)
+            self._timer = queue.context.timers.set(deadline, RetryTimer(self), 0)
 
     def update_suspension(self) -> None:
         """Stop deliveries while the queue or the node has too many delayed messages."""
         queue = self._queue
         count = self.entries.count
-        is_full = count > 0 and not queue.turn.delayed_quota.allows(queue, count)
+        is_full = count > 0 and not queue.context.delayed_quota.allows(queue, count)
         if is_full == self.is_full:
             return
         self.is_full = is_full
@@ -238,7 +238,7 @@ class Retries(WaitingMessages):
         queue.wake()
         if is_full and not self._has_warned:
             self._has_warned = True
-            queue.turn.log(
+            queue.context.log(
                 WARNING,
                 f"queue '{queue.name}' has suspended deliveries until some of its {count} "
                 "delayed messages are due for a retry. Find out why they fail, "
@@ -254,7 +254,7 @@ class Retries(WaitingMessages):
     def requeue_due(self, now: float) -> None:
         """Make a batch of due messages ready, and discard those that have expired."""
         queue = self._queue
-        wall_ms = queue.turn.wall_ms()
+        wall_ms = queue.context.wall_ms()
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         for _ in range(REQUEUE_BATCH_SIZE):
@@ -271,12 +271,12 @@ class Retries(WaitingMessages):
     def advance_clock(self, seconds: float) -> None:
         """Shorten all delays, because the wall clock has jumped forward."""
         self._clock_offset_s += seconds
-        self.requeue_due(self._queue.turn.now)
+        self.requeue_due(self._queue.context.now)
 
     def make_all_due(self) -> None:
         """Make all messages due now. They become ready when the timer fires."""
         self._hastened = self.entries.copy()
-        self._hastened_at = self._queue.turn.now
+        self._hastened_at = self._queue.context.now
         self._by_due_time = SortedEntries(BY_TAG)
         self.update_timer()
 
@@ -311,15 +311,15 @@ class Retries(WaitingMessages):
     def _remove(self, entry: QueueEntry) -> None:
         self.remove_entry(entry)
         (self._hastened if self._is_hastened(entry) else self._by_due_time).remove(entry)
-        self._queue.turn.delayed_quota.release(1)
+        self._queue.context.delayed_quota.release(1)
 
     def _clear_indexes(self) -> None:
-        turn = self._queue.turn
+        context = self._queue.context
         chunks = self._by_due_time.chunks() + self._hastened.chunks()
-        turn.disposal.add(chunks, self.entries.count, turn.now)
+        context.disposal.add(chunks, self.entries.count, context.now)
         self._by_due_time = SortedEntries(BY_TAG)
         self._hastened = SortedEntries()
-        turn.delayed_quota.release(self.entries.count)
+        context.delayed_quota.release(self.entries.count)
 
 
 @final

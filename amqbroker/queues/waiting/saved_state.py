@@ -81,15 +81,15 @@ def encode_held(entry: QueueEntry, value: int) -> bytes:
 
 def encode_carry_over(queue: Queue) -> bytes:
     """Return a queue's record, which is empty if there is nothing to carry over."""
-    turn, retries = queue.turn, queue.retries
+    context, retries = queue.context, queue.retries
     rows: list[bytes] = []
     if retries is not None and queue.rules.backoff is not None:
         rows = [
-            encode_held(entry, round((retries.due_at(entry) - turn.now) * 1000))
+            encode_held(entry, round((retries.due_at(entry) - context.now) * 1000))
             for entry in retries.entries.first_n(DELAYS_MAX)
         ]
         if retries.entries.count > DELAYS_MAX:
-            turn.log(
+            context.log(
                 WARNING,
                 f"queue '{queue.name}' keeps only {DELAYS_MAX} of its {retries.entries.count} "
                 "retry delays across a handover or restart: the other messages are retried early",
@@ -103,7 +103,7 @@ def encode_carry_over(queue: Queue) -> bytes:
     if not rows:
         return b""
     header = _group_header(queue)
-    return START.pack(turn.wall_ms(), delay_count, len(header)) + header + b"".join(rows)
+    return START.pack(context.wall_ms(), delay_count, len(header)) + header + b"".join(rows)
 
 
 @final
@@ -121,7 +121,7 @@ class CarryOver:
     def _decode(self, record: bytes) -> None:
         queue = self._queue
         saved_at_ms, delay_count, length = START.unpack_from(record)
-        self._elapsed_ms = max(queue.turn.wall_ms() - saved_at_ms, 0)
+        self._elapsed_ms = max(queue.context.wall_ms() - saved_at_ms, 0)
         offset: int = START.size + length
         has_same_groups = record[START.size : offset] == _group_header(queue)
         for _ in range(delay_count):
@@ -158,7 +158,7 @@ class CarryOver:
             entry = held.take_from(entries)
             if entry is not None:
                 entry.redelivered = True
-                retries.add(entry, queue.turn.now + float(self._remaining_ms(held)) / 1000)
+                retries.add(entry, queue.context.now + float(self._remaining_ms(held)) / 1000)
         retries.update_timer()
 
 

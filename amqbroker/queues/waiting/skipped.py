@@ -50,7 +50,7 @@ def return_gradually(queue: Queue, waiting: WaitingMessages) -> bool:
     skipped.is_returning = True
     skipped.body_bytes = waiting.body_bytes
     skipped.entries = waiting.detach_entries()
-    queue.turn.timers.set(queue.turn.now, ReturnTimer(skipped), 0)
+    queue.context.timers.set(queue.context.now, ReturnTimer(skipped), 0)
     return True
 
 
@@ -66,7 +66,7 @@ class SkippedMessages(WaitingMessages):
         super().__init__()
         self._queue = queue
         self.is_returning = False
-        queue.skipped = queue.turn.skipped[queue.id] = self
+        queue.skipped = queue.context.skipped[queue.id] = self
 
     def restore_head(self) -> bool:
         """Move a batch of skipped messages back to the ready list if they are next in delivery
@@ -86,7 +86,7 @@ class SkippedMessages(WaitingMessages):
         if self.entries.count > 0:
             self._restore(RETURN_BATCH_SIZE)
             self._queue.wake()
-            self._queue.turn.timers.set(self._queue.turn.now + RETURN_PAUSE_S, timer, 0)
+            self._queue.context.timers.set(self._queue.context.now + RETURN_PAUSE_S, timer, 0)
 
     def restore_some(self) -> None:
         """Move the first few messages to the ready list."""
@@ -113,7 +113,7 @@ class SkippedMessages(WaitingMessages):
 
     def _close(self) -> None:
         self._queue.skipped = None
-        del self._queue.turn.skipped[self._queue.id]
+        del self._queue.context.skipped[self._queue.id]
 
 
 @final

@@ -40,7 +40,7 @@ class SetAside:
         self._runner = runner
         self._directory = directory
         self._data_dir = data_dir.absolute()
-        self._damage = runner.node.broker.turn.damage
+        self._damage = runner.node.broker.context.damage
 
     async def run(self) -> None:
         """Serve requests until cancelled."""

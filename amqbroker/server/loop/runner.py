@@ -452,7 +452,7 @@ class Runner:
             self._start_reads()
         if node.broker.authenticators.pending_checks.count > 0:
             self._start_password_checks()
-        if node.broker.turn.log_lines:
+        if node.broker.context.log_lines:
             for line in node.take_log_lines():
                 write_line(line)
                 if self.on_log_line is not None:

@@ -22,23 +22,23 @@ class DamageWatch:
     """Repairs the node id's file, and reports the journal files that were restored."""
 
     def __init__(self, runner: Runner, directory: DataDirectory) -> None:
-        self._turn = runner.node.broker.turn
+        self._context = runner.node.broker.context
         self._directory = directory
         self._id_file_error = ""
 
     async def poll(self) -> None:
         """Do the pending work. The caller must end the turn afterwards."""
-        turn = self._turn
+        context = self._context
         while self._directory.restored_names:
             name = self._directory.restored_names.pop(0)
-            if name not in turn.damage.damaged_journal_files:
-                report_damaged_file(turn, name, "offset 0: the file was deleted while in use")
-                report_repaired_file(turn, name)
-        if turn.damage.is_id_file_damaged:
+            if name not in context.damage.damaged_journal_files:
+                report_damaged_file(context, name, "offset 0: the file was deleted while in use")
+                report_repaired_file(context, name)
+        if context.damage.is_id_file_damaged:
             await self._repair_id_file()
 
     async def _repair_id_file(self) -> None:
-        damage = self._turn.damage
+        damage = self._context.damage
         try:
             await to_thread.run_sync(store_node_id, self._directory.path, damage.node_id)
         except DiskError as error:
@@ -48,4 +48,4 @@ class DamageWatch:
         else:
             self._id_file_error = ""
             damage.is_id_file_damaged = False
-            report_repaired_file(self._turn, ID_FILE_NAME)
+            report_repaired_file(self._context, ID_FILE_NAME)

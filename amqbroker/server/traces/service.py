@@ -19,7 +19,7 @@ def require_tracing_extra() -> None:
 
 def export_tasks(runner: Runner) -> list[Callable[[], Awaitable[None]]]:
     """Return the task that exports traces, if tracing is on. Raises StartConfigError."""
-    recorder = runner.node.broker.turn.traces
+    recorder = runner.node.broker.context.traces
     if recorder is None:
         return []
     require_tracing_extra()

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# The number of consumers that can be examined in one unit of `Turn.work`.
+# The number of consumers that can be examined in one unit of `QueueContext.work`.
 CONSUMERS_PER_WORK: Final = 64
 
 
@@ -359,7 +359,7 @@ def qos(channel: Channel, frame: Frame) -> None:
 
 def _pass_barrier(channel: Channel) -> None:
     """Resume delivery to the reattached consumers that are waiting for their rejoin barrier."""
-    channel.client.broker.turn.add_work(len(channel.consumers) // CONSUMERS_PER_WORK)
+    channel.client.broker.context.add_work(len(channel.consumers) // CONSUMERS_PER_WORK)
     for consumer in channel.consumers.values():
         if consumer.awaits_barrier:
             consumer.awaits_barrier = False

@@ -107,4 +107,4 @@ def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
         )
         client.mark_output()
     else:
-        record_unroutable(client.broker.turn, channel.vhost, message, reasons.UNROUTABLE)
+        record_unroutable(client.broker.context, channel.vhost, message, reasons.UNROUTABLE)

@@ -106,13 +106,13 @@ def _settle_in_batches(
 
     Raises TurnExhausted if the turn's budget runs out.
     """
-    turn = channel.client.broker.turn
-    work_max = turn.connection_work_limit()
+    context = channel.client.broker.context
+    work_max = context.connection_work_limit()
     while entries := channel.unacked.take_batch_before(delivery_tag, SETTLE_BATCH_SIZE):
         if transaction is not None:
-            turn.add_work(len(entries))
+            context.add_work(len(entries))
         _settle(channel, entries, outcome, transaction)
-        if turn.work >= work_max:
+        if context.work >= work_max:
             raise TurnExhausted
 
 
@@ -139,7 +139,7 @@ def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> 
     if outcome in (REQUEUE, FAIL):
         channel.requeue(entries, outcome == FAIL)
         return
-    channel.client.broker.turn.add_work(len(entries))
+    channel.client.broker.context.add_work(len(entries))
     if outcome == ACK and not _have_one_consumer(entries):
         _ack_by_consumer(channel, entries)
         return

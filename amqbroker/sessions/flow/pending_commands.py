@@ -95,7 +95,7 @@ class PendingCommands(Work):
             broker.deferred_publishers.append(self)
         elif client.can_resume():
             self.run()
-            broker.turn.add_work(RESUME_WORK)
+            broker.context.add_work(RESUME_WORK)
 
     def run(self) -> None:
         """Execute the pending commands until the turn's budget is used up."""

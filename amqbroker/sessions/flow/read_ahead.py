@@ -154,12 +154,12 @@ class ReadAhead(TimerTarget):
         """Execute buffered input as far as the publish limits and the turn's budget allow."""
         client = self._client
         broker = client.broker
-        work_max = broker.turn.connection_work_limit()
+        work_max = broker.context.connection_work_limit()
         while self._delays_requeue() or self._can_run_chunk():
-            if broker.turn.work >= work_max:
+            if broker.context.work >= work_max:
                 self._schedule()
                 return
-            broker.turn.add_work(1)
+            broker.context.add_work(1)
             if self._delays_requeue():
                 self._filter_next_chunk()
             else:
@@ -204,7 +204,7 @@ class ReadAhead(TimerTarget):
         attempts = 0
         while self._has_commands() and client.can_resume() and attempts < FLUSH_ATTEMPTS_MAX:
             before = (self.size, len(client.pending_commands.commands))
-            broker.turn.work = 0
+            broker.context.work = 0
             if client.pending_commands.commands:
                 client.pending_commands.run()
             else:
@@ -283,9 +283,9 @@ class ReadAhead(TimerTarget):
         self._chunks = deque()
         self._add_unfiltered(Chunk(b"", pending.commands, pending.next_command_arrived_at))
         pending.commands = []
-        turn = client.broker.turn
-        work_max = turn.work + INITIAL_PARSE_WORK
-        while self._unfiltered and turn.work < work_max:
+        context = client.broker.context
+        work_max = context.work + INITIAL_PARSE_WORK
+        while self._unfiltered and context.work < work_max:
             self._filter_next_chunk()
         drain.begin()
         self._schedule()
@@ -308,10 +308,10 @@ class ReadAhead(TimerTarget):
                 )
             return
         received = client.parse(chunk.data) if chunk.data else chunk.commands
-        turn = client.broker.turn
-        turn.add_work(PIECE_PARSE_WORK)
+        context = client.broker.context
+        context.add_work(PIECE_PARSE_WORK)
         for command in received:
-            turn.add_work(METHOD_WORK if isinstance(command, Method) else 1)
+            context.add_work(METHOD_WORK if isinstance(command, Method) else 1)
         commands = drain.filter_commands(received)
         for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
             self._append(

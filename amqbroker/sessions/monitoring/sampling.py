@@ -59,14 +59,14 @@ class SamplingPass:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        turn = broker.turn
-        turn.sample_number = max(
-            turn.sample_number + 1, broker.wall_ms() // (SAMPLE_INTERVAL_S * 1000)
+        context = broker.context
+        context.sample_number = max(
+            context.sample_number + 1, broker.wall_ms() // (SAMPLE_INTERVAL_S * 1000)
         )
-        turn.sampled_at = broker.now
-        turn.ledger.drops.review(turn)
-        self._sample_number = turn.sample_number
-        self._queues = turn.census.queues_to_sample()
+        context.sampled_at = broker.now
+        context.ledger.drops.review(context)
+        self._sample_number = context.sample_number
+        self._queues = context.census.queues_to_sample()
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
         # The remaining entries of the holder that is being scanned.
@@ -122,7 +122,7 @@ class SamplingPass:
     def _sample_queue(self, queue: Queue) -> None:
         if queue.deleted:
             return
-        census = queue.turn.census
+        census = queue.context.census
         if queue.role == REMOTE_LEADER:
             census.sampled(queue, False, False)
             return
@@ -158,7 +158,7 @@ class SamplingPass:
     def _finish(self) -> None:
         """Record the totals for each virtual host and for the node."""
         node_totals = _Totals()
-        census = self._broker.turn.census
+        census = self._broker.context.census
         census.forget_vhosts_except(list(self._broker.vhosts.values()))
         for name, totals in self._totals.items():
             vhost = self._broker.vhosts.get(name)
@@ -175,13 +175,13 @@ class SamplingPass:
             node_totals.unacked += totals.unacked
         values = node_totals.values()
         values.extend(self._broker.churn.counters())
-        values.extend(self._broker.turn.dead_letter_counts)
+        values.extend(self._broker.context.dead_letter_counts)
         self._broker.history.add(self._sample_number, values, SAMPLES_PER_HOUR)
-        turn = self._broker.turn
+        context = self._broker.context
         minute = self._sample_number // SAMPLES_PER_MINUTE
-        if minute != turn.minute:
-            turn.minute = minute
-            turn.minute_history.add(minute, values, MINUTE_SAMPLES_MAX)
+        if minute != context.minute:
+            context.minute = minute
+            context.minute_history.add(minute, values, MINUTE_SAMPLES_MAX)
 
     def _sample_exchanges(self, vhost: VirtualHost) -> i64:
         """Sample the exchanges, and return the number of messages they have routed to queues."""

@@ -46,7 +46,7 @@ class FanOut(Work):
         """Enqueue the message in the next queues."""
         broker = self._channel.client.broker
         start = self._done_count
-        self._done_count += broker.turn.fan_out_max
+        self._done_count += broker.context.fan_out_max
         position = self._enqueue(self._queues[start : self._done_count])
         if self._position != REFUSED and (position == REFUSED or position > self._position):
             self._position = position

@@ -97,7 +97,7 @@ def publish(channel: Channel, message: Message) -> None:
     message.address = route.address
     if channel.transaction is not None:
         channel.transaction.publish(message, queues)
-    elif len(queues) > channel.client.broker.turn.fan_out_max:
+    elif len(queues) > channel.client.broker.context.fan_out_max:
         job = FanOut(channel, queues, partial(_deliver_to_some, channel, message))
         job.resume()
         raise FanOutStarted(job)
@@ -128,13 +128,13 @@ def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64)
     position: i64 = 0
     refused = False
     client = channel.client
-    client.broker.turn.add_work(len(queues))
+    client.broker.context.add_work(len(queues))
     for queue in queues:
         if queue.deleted:
             continue
         cache = queue.deduplication
         if cache is not None:
-            client.broker.turn.add_work(DEDUPLICATION_WORK)
+            client.broker.context.add_work(DEDUPLICATION_WORK)
         if queue.role != SOLE_REPLICA:
             queue_position = remote_sessions.publish(channel, queue, message, flags)
         elif cache is None:
@@ -158,10 +158,10 @@ def _handle_unroutable(channel: Channel, message: Message) -> None:
         return
     if message.bits & MANDATORY == 0:
         channel.traffic.dropped += 1
-        record_unroutable(client.broker.turn, channel.vhost, message, reasons.UNROUTABLE)
+        record_unroutable(client.broker.context, channel.vhost, message, reasons.UNROUTABLE)
         return
     channel.traffic.returned += 1
-    record_unroutable(client.broker.turn, channel.vhost, message, reasons.RETURNED)
+    record_unroutable(client.broker.context, channel.vhost, message, reasons.RETURNED)
     message = message.with_header(unescape_headers(message.header))
     write_return(
         client.output, channel.number, NO_ROUTE, NO_ROUTE_TEXT, message, client.payload_size_max
@@ -178,7 +178,7 @@ def _find_route(channel: Channel, address: bytes) -> Route:
         name = decode_name(address[1 : 1 + address[0]])
         permissions.check(channel.client, permissions.WRITE, permissions.EXCHANGE, name)
     route = channel.vhost.route(address, exchange)
-    channel.client.broker.turn.add_work(channel.vhost.take_routing_work())
+    channel.client.broker.context.add_work(channel.vhost.take_routing_work())
     if not route.queues and channel.vhost.is_deleting(route.exchange):
         raise not_found(f"no {exchange_resource(route.exchange.name, channel.vhost.name)}")
     if route.exchange.internal:
@@ -295,7 +295,7 @@ def _route_by_headers(
         permissions.check_topic(channel.client, permissions.WRITE, route.exchange, key)
     header = without_bcc(message.header)
     result = channel.vhost.find_queues(route.exchange, keys, headers, header)
-    channel.client.broker.turn.add_work(channel.vhost.take_routing_work())
+    channel.client.broker.context.add_work(channel.vhost.take_routing_work())
     queues = channel.client.broker.target_queues(channel.vhost, result)
     if "BCC" in headers:
         if not queues:

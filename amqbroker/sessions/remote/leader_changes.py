@@ -97,11 +97,11 @@ def holders_of(broker: Broker, queue: Queue) -> list[Holder]:
     held = [entry for channel in channels for entry in channel.held_entries()]
     if sum([entry.line.queue is queue for entry in held]) < queue.unacked_count:
         return broker.holders()
-    turn = broker.turn
+    context = broker.context
     waiting: list[Holder | None] = [
-        turn.retries.get(queue.id),
-        turn.blocked_groups.get(queue.id),
-        turn.skipped.get(queue.id),
+        context.retries.get(queue.id),
+        context.blocked_groups.get(queue.id),
+        context.skipped.get(queue.id),
         broker.dead_letters.unroutable.by_queue.get(queue.id),
     ]
     waiting.extend(broker.cleanup.dropped)
@@ -129,7 +129,7 @@ def _channels_with_deliveries(broker: Broker) -> dict[int, Channel]:
     channels = {id(channel): channel for channel in broker.internal_channels}
     channels.update(broker.closing_channels)
     for client in broker.clients.values():
-        broker.turn.add_work(len(client.channels))
+        broker.context.add_work(len(client.channels))
         for channel in client.channels.values():
             if channel.unacked.count > 0 or channel.transaction is not None:
                 channels[id(channel)] = channel
@@ -157,7 +157,7 @@ def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry
     if queue.unacked_count == 0:
         return 0
     held = channel.held_entries()
-    queue.turn.add_work(len(held))
+    queue.context.add_work(len(held))
     deliveries = [each for each in held if each.line.queue is queue and each.file != ON_REMOTE_NODE]
     entries.extend(deliveries)
     if not _is_proxy(channel):

@@ -684,7 +684,9 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     remote_count = len(entries) - len(local_entries)
     if remote_count > 0:
         # This also bounds the leader's turns, which apply the settlements of a whole packet.
-        channel.client.broker.turn.add_work(remote_count * (1 if outcome == ACK else METHOD_WORK))
+        channel.client.broker.context.add_work(
+            remote_count * (1 if outcome == ACK else METHOD_WORK)
+        )
         for session in channel.client.remote_sessions.values():
             session.send_acks()
     if released > 0:

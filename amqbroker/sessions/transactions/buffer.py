@@ -14,7 +14,7 @@ from amqbroker.queues.paging.held_index import SLICE_SIZE, PagingIndex
 from amqbroker.queues.unacked import delivery_tag_of
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import Turn
+    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 # The possible outcomes of settling a delivery.
@@ -227,9 +227,11 @@ class Transaction:
             entries.extend(self.settlements.popleft().entries)
         return entries
 
-    def discard_publishes(self, turn: Turn) -> None:
+    def discard_publishes(self, context: QueueContext) -> None:
         """Drop the unapplied publishes. Many of them are freed over several turns."""
-        turn.disposal.add(self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH, turn.now)
+        context.disposal.add(
+            self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH, context.now
+        )
         self.publishes = []
 
 

@@ -150,11 +150,15 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
     yet reached all required nodes. Raises TurnExhausted if the turn's work budget runs out.
     """
     broker = channel.client.broker
-    turn = broker.turn
+    context = broker.context
     # An atomic commit gets a whole turn's budget, because it stalls the journal for all clients.
-    work_max = turn.work + turn.work_max if transaction.is_atomic else turn.connection_work_limit()
+    work_max = (
+        context.work + context.work_max
+        if transaction.is_atomic
+        else context.connection_work_limit()
+    )
     while transaction.publishes:
-        if turn.work >= work_max:
+        if context.work >= work_max:
             raise TurnExhausted
         _apply_publish(channel, transaction, transaction.publishes.pop())
     if transaction.has_refused_publish:
@@ -186,7 +190,7 @@ def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64
     while transaction.settlements:
         batch = transaction.take_settlement(SETTLE_BATCH_SIZE)
         apply_outcome(channel, batch.entries, batch.outcome)
-        if channel.client.broker.turn.work >= work_max and transaction.settlements:
+        if channel.client.broker.context.work >= work_max and transaction.settlements:
             return False
     return True
 
@@ -195,7 +199,7 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     queues = current_targets(channel, publish)
     if publish.is_remainder and not queues:
         return
-    count_max = int(channel.client.broker.turn.fan_out_max)
+    count_max = int(channel.client.broker.context.fan_out_max)
     if len(queues) > count_max:
         for start in reversed(range(count_max, len(queues), count_max)):
             remainder = queues[start : start + count_max]
@@ -210,7 +214,7 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
     transaction.position = max(transaction.position, position)
     if position == REFUSED:
         transaction.has_refused_publish = True
-        transaction.discard_publishes(channel.client.broker.turn)
+        transaction.discard_publishes(channel.client.broker.context)
 
 
 def rollback(channel: Channel, frame: Frame) -> None:

@@ -118,7 +118,7 @@ class QueueLink(_LinkToQueue):
             yield from self._ensure_upstream_queue()
         rewriter = QueueRewriter(
             trusts_user_id=spec.settings.trusts_user_id,
-            link_ids=self._broker.turn.link_ids,
+            link_ids=self._broker.context.link_ids,
             uri=str(source.uri),
             queue=spec.name,
         )
@@ -143,7 +143,7 @@ class HomeLink(_LinkToQueue):
         spec = self._spec
         yield from self._declare_partitions()
         yield from self._ensure_upstream_queue()
-        rewriter = HomeRewriter(spec.settings.trusts_user_id, self._broker.turn.link_ids)
+        rewriter = HomeRewriter(spec.settings.trusts_user_id, self._broker.context.link_ids)
         return Subscription(
             spec.upstream_name, rewriter, {HOME_ARGUMENT: spec.cluster}, spec.consumer_tag
         )

@@ -18,7 +18,7 @@ from msgspec import Struct
 from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX
 from amqbroker.exchanges.registry import FANOUT
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.delayed_exchange.delays import with_remaining_delay
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.transfer.relay.scripts import Script
@@ -75,7 +75,7 @@ def read_migration_settings(fields: Fields) -> MigrationSettings:
 class MigrationHooks:
     """The part of a shovel's driver that implements these settings."""
 
-    def __init__(self, settings: MigrationSettings, clock: Turn) -> None:
+    def __init__(self, settings: MigrationSettings, clock: QueueContext) -> None:
         self.is_yielding = False
         self._settings = settings
         self._clock = clock
@@ -105,7 +105,7 @@ class MigrationHooks:
 
 @final
 class _MigrationRewriter(Rewriter):
-    def __init__(self, first: Rewriter, settings: MigrationSettings, clock: Turn) -> None:
+    def __init__(self, first: Rewriter, settings: MigrationSettings, clock: QueueContext) -> None:
         super().__init__(first.is_mandatory)
         self._first = first
         self._settings = settings

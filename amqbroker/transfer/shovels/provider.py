@@ -138,7 +138,7 @@ class ShovelDriver(LinkDriver):
         self._broker = broker
         self._id = link_id
         self._settings = settings
-        self._migration = MigrationHooks(settings.migration, broker.turn)
+        self._migration = MigrationHooks(settings.migration, broker.context)
         # For a source exchange, the exclusive queue and the time at which to bind it again.
         self._bound_queue = ""
         self._bind_at = 0.0
@@ -230,8 +230,8 @@ class ShovelDriver(LinkDriver):
             routing_key,
             settings.publish_properties,
             self._history_entry(source, destination) if settings.adds_forward_headers else None,
-            self._broker.turn if settings.adds_timestamp_header else None,
-            self._broker.turn.link_ids,
+            self._broker.context if settings.adds_timestamp_header else None,
+            self._broker.context.link_ids,
             is_move=is_move or settings.migration.accepts_known_ids,
             keeps_redelivered=end.spec.keeps_address,
         )

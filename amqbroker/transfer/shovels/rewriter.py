@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.definitions.encoding import encode_short_string
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
@@ -36,7 +36,7 @@ class ShovelRewriter(Rewriter):
         routing_key: str | None,
         new_properties: FieldTable,
         history_entry: FieldTable | None,
-        clock: Turn | None,
+        clock: QueueContext | None,
         link_ids: LinkIdGenerator | None = None,
         *,
         is_move: bool = False,

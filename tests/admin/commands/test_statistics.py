@@ -46,14 +46,14 @@ class Runner:
 def test_early_timers_do_not_sample_an_interval_twice(monkeypatch):
     node, clock, moments = MemoryNode(), Clock(), []
     broker = node.broker
-    broker.turn.wall_clock.source = clock.time
+    broker.context.wall_clock.source = clock.time
     monkeypatch.setattr(statistics, "time", clock)
     monkeypatch.setattr(statistics.anyio, "sleep", clock.sleep)
     kept = statistics.SamplingPass
 
     def sampling(broker):
         found = kept(broker)
-        moments.append((int(broker.turn.sample_number), clock.now // SAMPLE_INTERVAL_S))
+        moments.append((int(broker.context.sample_number), clock.now // SAMPLE_INTERVAL_S))
         return found
 
     monkeypatch.setattr(statistics, "SamplingPass", sampling)

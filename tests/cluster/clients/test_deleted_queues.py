@@ -33,7 +33,7 @@ def publisher_on(cluster, node):
 
 
 def total(cluster, reason):
-    return sum(node.node.broker.turn.ledger.totals.count(reason) for node in cluster.up())
+    return sum(node.node.broker.context.ledger.totals.count(reason) for node in cluster.up())
 
 
 @every_queue_kind

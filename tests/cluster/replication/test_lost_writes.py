@@ -31,5 +31,5 @@ def test_a_journal_that_ends_before_its_last_synced_block_is_reported(stopped, i
         revert(cluster, "c", files)
     start_in_turn(cluster, stopped)
     assert has_logged(cluster, "c", "the disk has lost writes") == is_reverted
-    counts = [broker(cluster, node).turn.damage.found_count for node in "abc"]
+    counts = [broker(cluster, node).context.damage.found_count for node in "abc"]
     assert counts == [0, 0, int(is_reverted)]

@@ -54,7 +54,7 @@ def test_a_mirror_copies_only_the_messages_of_its_damaged_segment(cluster):
     assert queue(cluster, "a").line.log.backlog.segments == [intact]
     assert sorted(attach(queue(cluster, "a").line, None).entries) == [0, 1, 2]
     assert f"{damaged.name}.damaged" in cluster.nodes["a"]._disk.segments
-    damage = broker(cluster, "a").turn.damage
+    damage = broker(cluster, "a").context.damage
     assert (damage.found_count, damage.repair_count, damage.damaged_replicas) == (1, 1, {})
     assert has_logged(cluster, "a", "repaired 1 replica with data from other nodes")
     assert (in_sync(cluster), records(cluster, "a")) == ("abc", [])
@@ -76,7 +76,7 @@ def test_a_damaged_mirror_is_not_in_sync_until_it_is_repaired(cluster):
     cluster.late = {("b", "a")}
     find_damage(cluster, "a")
     cluster.advance(0.5)
-    assert queue(cluster, "a").id in broker(cluster, "a").turn.damage.damaged_replicas
+    assert queue(cluster, "a").id in broker(cluster, "a").context.damage.damaged_replicas
     placements = broker(cluster, "a").cluster.placements
     assert sorted(placements.latest_placement(queue(cluster, "a")).in_sync) == ["b", "c"]
 
@@ -98,7 +98,7 @@ def test_a_damaged_last_in_sync_replica_waits_to_be_repaired_from_an_eligible_re
     stop_in_turn(cluster, "cb")
     find_damage(cluster, "a")
     cluster.advance(HEAL_S)
-    assert broker(cluster, "a").turn.damage.lost_message_count == 0
+    assert broker(cluster, "a").context.damage.lost_message_count == 0
     start_in_turn(cluster, "b")
     assert (in_sync(cluster), contents(cluster, "a")) == ("ab", list(range(6)))
 
@@ -110,7 +110,7 @@ def test_forcing_a_damaged_replica_to_lead_discards_its_damaged_messages(cluster
     assert broker(cluster, "a").cluster.placements.force_lead_leaderless_queues("a") == 1
     cluster.advance(1.0)
     assert contents(cluster, "a") == [3, 4, 5]
-    assert broker(cluster, "a").turn.damage.lost_message_count == 3
+    assert broker(cluster, "a").context.damage.lost_message_count == 3
     start_in_turn(cluster, "b")
     assert len(cluster.nodes["b"].set_aside_reasons) == 1
 
@@ -156,7 +156,7 @@ def test_a_crash_during_a_declaration_is_not_reported_as_a_repair():
     channel(cluster, "a").declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     cluster.nodes["b"].stop()
     start_in_turn(cluster, "b")
-    assert (in_sync(cluster), broker(cluster, "b").turn.damage.repair_count) == ("abc", 0)
+    assert (in_sync(cluster), broker(cluster, "b").context.damage.repair_count) == ("abc", 0)
 
 
 def test_a_mirror_refuses_a_round_that_it_has_stopped_following(cluster):
@@ -170,7 +170,7 @@ def test_a_mirror_refuses_a_round_that_it_has_stopped_following(cluster):
     # The leader repeats FOLLOW meanwhile.
     cluster.advance(1.2)
     cluster.late = set()
-    damage, end = broker(cluster, "a").turn.damage, cluster.now + 3.0
+    damage, end = broker(cluster, "a").context.damage, cluster.now + 3.0
     while cluster.now < end:
         while cluster.turn():
             assert damage.damaged_replicas or mirror.line.log.stored_count() == 6

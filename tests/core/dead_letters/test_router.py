@@ -152,8 +152,8 @@ def test_dead_lettering_is_throttled_by_a_slow_disk(
     sent = node.queue("dead").ready_count()
     assert 1000 <= sent < count // 2
     assert broker.dead_letters.must_wait_for_disk()
-    assert broker.turn.discarded_count <= NODE_UNROUTED_MAX
-    assert node.queue("q").ready_count() == count - sent - broker.turn.discarded_count
+    assert broker.context.discarded_count <= NODE_UNROUTED_MAX
+    assert node.queue("q").ready_count() == count - sent - broker.context.discarded_count
     node.paused = False
     node.run()
     assert ch.get_bodies("dead") == [b"%0*d" % (size, number) for number in range(count)]
@@ -169,7 +169,7 @@ def test_deliveries_pause_while_the_dead_letter_backlog_is_full(
     ch.fill("q", *[b"%d" % number for number in range(100)], properties=PERSISTENT)
     broker = node.broker
     broker.dead_letters.unsynced_max = 0
-    broker.turn.unrouted_max = 10
+    broker.context.unrouted_max = 10
     consumer = node.channel()
     consumer.qos(1)
     consumer.consume("q")
@@ -204,7 +204,7 @@ def test_overflow_drops_immediately_and_then_throttles_the_publisher(
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments={**to("dead"), "x-max-length": 1})
     count = NODE_UNROUTED_MAX + DEAD_LETTERS_PER_TURN + 1
-    node.broker.turn.work_max = 100 * count
+    node.broker.context.work_max = 100 * count
     node.paused = True
     for number in range(count):
         ch.publish(b"%d" % number, key="q")
@@ -501,7 +501,7 @@ def test_published_history_ignored_resets_the_death_count(node: MemoryNode, ch: 
 
 
 def declare_targets(node, ch, exchange, first_arguments=None):
-    node.broker.turn.fan_out_max = 1
+    node.broker.context.fan_out_max = 1
     for name in TARGETS:
         ch.declare_queue(name, durable=True, arguments=first_arguments if name == "a" else None)
         ch.bind(name, exchange, "")

@@ -106,7 +106,7 @@ def test_a_new_virtual_host_gets_the_configured_queue_type() -> None:
 
 def test_a_well_known_default_password_causes_a_warning() -> None:
     broker = DataDirectory().start(Config(first_start=FirstStart("ann")))
-    assert [line.text for line in broker.turn.log_lines] == [
+    assert [line.text for line in broker.context.log_lines] == [
         "user 'ann' has the password 'guest', a well-known default: change it (amqbroker ctl "
         "change_password ann)"
     ]
@@ -191,9 +191,10 @@ def test_a_configured_user_replaces_a_stored_user_of_the_same_name() -> None:
     assert verify(get_user(broker, "guest").password_hash, b"another")
     assert not get_user(broker, "guest").may_access_vhost("/")
     assert any(
-        "replaces the user 'guest' in the data directory" in x.text for x in broker.turn.log_lines
+        "replaces the user 'guest' in the data directory" in x.text
+        for x in broker.context.log_lines
     )
-    assert not any("replaced" in line.text for line in directory.start(named).turn.log_lines)
+    assert not any("replaced" in line.text for line in directory.start(named).context.log_lines)
     assert directory.start(Config()).users.users == {}
 
 
@@ -222,7 +223,7 @@ def test_a_start_without_any_user_logs_a_warning() -> None:
     broker = directory.start(Config())
     broker.journal.undefine(encoding.user_key("guest"))
     directory.write(broker.journal)
-    assert [line.text for line in directory.start(Config()).turn.log_lines] == [
+    assert [line.text for line in directory.start(Config()).context.log_lines] == [
         "no users exist: add one to allow logins (amqbroker ctl add_user)"
     ]
 

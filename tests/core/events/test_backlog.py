@@ -28,7 +28,7 @@ def add_listeners(node, source, key):
 
 
 def pause_with_small_budget(node):
-    node.broker.turn.work_max = WORK_MAX
+    node.broker.context.work_max = WORK_MAX
     node.paused = True
 
 
@@ -65,7 +65,7 @@ def event_names(ch, listener):
 
 @pytest.mark.parametrize("fan_out_max", [3, LISTENERS])
 def test_events_of_one_command_are_spread_over_turns_in_order(node, ch, fan_out_max):
-    node.broker.turn.fan_out_max = fan_out_max
+    node.broker.context.fan_out_max = fan_out_max
     declare_partitions(node, ch)
     counts = copies_in_each_turn(node)
     assert sum(counts) == COUNT * LISTENERS
@@ -106,8 +106,8 @@ def test_waiting_events_are_routed_by_the_bindings_at_their_creation(node, ch, s
     for name in ("early", "late"):
         ch.declare_queue(name)
     ch.bind("early", source, key)
-    vhost, turn = node.vhost(), node.broker.turn
-    turn.add_work(OVERRUN_FACTOR * turn.work_max)
+    vhost, context = node.vhost(), node.broker.context
+    context.add_work(OVERRUN_FACTOR * context.work_max)
     for name in "abc":
         node.broker.events.emit(key, {"name": name})
     vhost.bind(vhost.exchange(source), Binding(Destination(QUEUE, "late"), key, {}))
@@ -121,8 +121,8 @@ def test_waiting_events_are_routed_by_the_bindings_at_their_creation(node, ch, s
 
 def test_waiting_events_share_their_route(node):
     add_listeners(node, EVENT_EXCHANGE, "test")
-    turn = node.broker.turn
-    turn.add_work(OVERRUN_FACTOR * turn.work_max)
+    context = node.broker.context
+    context.add_work(OVERRUN_FACTOR * context.work_max)
     for _ in range(COUNT):
         node.broker.events.emit("test", {})
     assert len({id(each._queues) for each in node.broker.notifications._backlog}) == 2
@@ -136,8 +136,8 @@ def test_traces_of_delivered_events_do_not_reorder_the_events(node, ch):
     ch.bind("traces", TRACE_EXCHANGE, "deliver.l0")
     node.channel().consume("l0", no_ack=True)
     node.vhost().trace(True)
-    turn = node.broker.turn
-    turn.add_work(OVERRUN_FACTOR * turn.work_max)
+    context = node.broker.context
+    context.add_work(OVERRUN_FACTOR * context.work_max)
     for name in "abc":
         node.broker.events.emit("test", {"name": name})
     node.run()
@@ -145,7 +145,7 @@ def test_traces_of_delivered_events_do_not_reorder_the_events(node, ch):
 
 
 def test_listener_that_is_deleted_during_a_fan_out_is_skipped(node):
-    node.broker.turn.fan_out_max = 1
+    node.broker.context.fan_out_max = 1
     add_listeners(node, EVENT_EXCHANGE, "queue.created")
     node.broker.create_queue(node.vhost(), "new", False, False, 0, {})
     assert copy_count(node) == 1
@@ -177,8 +177,8 @@ def test_backlog_waits_for_a_slow_disk_and_survives_a_clean_shutdown(node, is_st
 
 def test_backlog_above_its_size_limit_is_enqueued_at_once(node):
     add_listeners(node, EVENT_EXCHANGE, "large")
-    turn = node.broker.turn
-    turn.add_work(OVERRUN_FACTOR * turn.work_max)
+    context = node.broker.context
+    context.add_work(OVERRUN_FACTOR * context.work_max)
     waiting = []
     for number in range(1, 6):
         node.broker.events.emit("large", {"text": "x" * (BACKLOG_BYTES_MAX * 2 // 7)})
@@ -192,7 +192,7 @@ def test_backlog_reaches_a_replicated_listener_on_another_node_in_order():
     listener.declare_queue("l", durable=True, arguments={"x-queue-type": "quorum"})
     listener.bind("l", EVENT_EXCHANGE, "test")
     source = broker(cluster, "c")
-    source.turn.add_work(OVERRUN_FACTOR * source.turn.work_max)
+    source.context.add_work(OVERRUN_FACTOR * source.context.work_max)
     names = [str(number) for number in range(COUNT)]
     for name in names:
         source.events.emit("test", {"name": name})

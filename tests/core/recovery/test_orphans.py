@@ -46,7 +46,7 @@ def lose_definitions(cluster, name):
     for snapshot in SNAPSHOT_NAMES:
         node.disk.remove(snapshot)
     node.start()
-    assert broker(cluster, name).turn.damage.orphans
+    assert broker(cluster, name).context.damage.orphans
 
 
 def assert_repaired(cluster, name):
@@ -72,7 +72,7 @@ def test_a_node_reports_lost_records_once_the_controllers_snapshot_restores_its_
     cluster = make_cluster()
     declare(cluster, "b").fill("q", b"1", properties=PERSISTENT)
     lose_definitions(cluster, "b")
-    damage = broker(cluster, "b").turn.damage
+    damage = broker(cluster, "b").context.damage
     assert not damage.has_lost_records
     cluster.advance(6.0)
     assert damage.has_lost_records

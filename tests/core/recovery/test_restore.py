@@ -81,7 +81,7 @@ def test_a_shared_message_acked_in_one_queue_is_recovered_in_the_other(
 
 
 def test_a_missing_vhost_definition_is_recreated_from_its_queues() -> None:
-    queue = Queue(make_broker().turn, 7, "q", True, False, 0, {"x-max-length": 5})
+    queue = Queue(make_broker().context, 7, "q", True, False, 0, {"x-max-length": 5})
     recovered = Recovered()
     recovered.definitions[encoding.queue_key("old", "q")] = encoding.queue_value(queue)
     broker = make_broker(Journal(recovered))
@@ -138,7 +138,7 @@ def test_messages_whose_queue_definition_is_damaged_go_to_lost_and_found() -> No
     queue = broker.vhosts["lost+found"].queues["queue-9"]
     assert (queue.id, queue.durable, queue.line.ready.count) == (9, True, 1)
     assert encoding.queue_key("lost+found", "queue-9") in broker.journal.definitions
-    assert [line.text for line in broker.turn.log_lines] == [
+    assert [line.text for line in broker.context.log_lines] == [
         "the definition of a queue is lost, probably in a damaged file. Its messages are now in "
         "queue 'queue-9' in vhost 'lost+found'. Give a user permissions there (amqbroker ctl "
         "set_permissions)"
@@ -150,14 +150,14 @@ def test_messages_of_deleted_queues_do_not_go_to_lost_and_found() -> None:
     # Queue 9 predates the snapshot, which lacks it. Ids 10 and 11 belong to a deleted priority
     # queue.
     recovered.snapshot_queue_id = 10
-    gone = Queue(make_broker().turn, 10, "q", True, False, 0, {"x-max-priority": 1})
+    gone = Queue(make_broker().context, 10, "q", True, False, 0, {"x-max-priority": 1})
     recovered.superseded_definitions.append(
         (encoding.queue_key("/", "q"), encoding.queue_value(gone))
     )
     broker = make_broker(Journal(recovered, 2))
     restore(broker, recovered)
     assert list(broker.vhosts["lost+found"].queues) == ["queue-12"]
-    assert broker.turn.log_lines[-1].text.startswith("3 messages of deleted queues")
+    assert broker.context.log_lines[-1].text.startswith("3 messages of deleted queues")
 
 
 @pytest.mark.parametrize("block", [0, 1, 2])

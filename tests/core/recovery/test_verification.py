@@ -30,7 +30,7 @@ def test_files_written_before_a_restart_are_verified():
     node = VerifiedNode()
     node.restart(clean=False)
     node.advance(FOUND_S)
-    damage = node.broker.turn.damage
+    damage = node.broker.context.damage
     assert damage.found_count == 0
     node.spoil(node.file_name("snapshot"), "truncation")
     node.advance(FOUND_S)

@@ -79,7 +79,7 @@ def test_dead_lettering_is_reported_for_an_hour(node, ch):
     sample(node)
     queues, _ = findings(node)
     assert queues["dying", "q"]["count"] == 2
-    assert node.broker.turn.dead_letter_counts == [0, 0, 2, 0]
+    assert node.broker.context.dead_letter_counts == [0, 0, 2, 0]
     node.advance(3600.0)
     sample(node)
     assert findings(node) == ({}, {})
@@ -160,7 +160,7 @@ def test_a_rate_limit_is_named_as_the_cause_of_a_backlog(node, ch, option, scope
 
 
 def test_a_throttled_group_that_stalls_all_others_is_blocked(node, ch):
-    node.broker.turn.waiting_per_queue_max = 1
+    node.broker.context.waiting_per_queue_max = 1
     groups.declare(ch, group_delivery_rate="1/h")
     groups.publish(ch, b"a1", b"a2", b"a3", b"b1")
     ch.consume("q", no_ack=True)

@@ -152,7 +152,7 @@ def test_dead_letters_in_a_corrupt_block_are_skipped_and_counted_as_lost(
     found = numbers(ch)
     assert 0 < COUNT - len(found) < 50
     assert 100 not in found
-    assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
+    assert node.broker.context.damage.lost_message_count == COUNT - len(found)
 
 
 def test_dead_letters_missing_from_a_truncated_segment_are_counted_as_lost(
@@ -167,7 +167,7 @@ def test_dead_letters_missing_from_a_truncated_segment_are_counted_as_lost(
     found = numbers(ch)
     assert found == list(range(len(found)))
     assert 350 < len(found) <= 400
-    assert node.broker.turn.damage.lost_message_count == COUNT - len(found)
+    assert node.broker.context.damage.lost_message_count == COUNT - len(found)
 
 
 def test_an_unreadable_dead_letter_is_lost_and_the_rest_are_routed(
@@ -187,7 +187,7 @@ def test_an_unreadable_dead_letter_is_lost_and_the_rest_are_routed(
     node.disk_is_slow = False
     node.advance(0.1)
     assert numbers(ch) == list(range(1, COUNT + 1))
-    assert node.broker.turn.damage.lost_message_count == 1
+    assert node.broker.context.damage.lost_message_count == 1
 
 
 def test_a_message_whose_page_out_failed_is_dead_lettered_from_memory(

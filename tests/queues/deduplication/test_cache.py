@@ -390,7 +390,7 @@ class DeduplicationModel:
         """Publish several messages in one turn, and check that duplicates are dropped."""
         queue, known = self.node.queue(name), self.known[name]
         dropped, index = self.seen(name).dropped_count, int(queue.line.next_index)
-        wall_ms = queue.turn.wall_ms()
+        wall_ms = queue.context.wall_ms()
         self.node.paused = True
         for _ in range(self.chance.randint(1, 5)):
             value, mode = self.chance.randrange(12), self.chance.choice((1, 2, 2))
@@ -416,7 +416,7 @@ class DeduplicationModel:
 
     def follow(self, name: str, leader: str) -> None:
         """Sync the ids from another queue. The sync may be aborted."""
-        wall_ms = self.node.queue(name).turn.wall_ms()
+        wall_ms = self.node.queue(name).context.wall_ms()
         told = {value: each for value, each in self.known[leader].items() if each[0] > wall_ms}
         if any(wall_ms - 2000 < each[0] <= wall_ms for each in self.known[leader].values()):
             # The leader may still send ids that have only just expired.
@@ -530,7 +530,7 @@ def test_a_dead_letter_may_return_through_a_delayed_exchange(ch: Channel, node: 
 
 def cache_ids(node: MemoryNode, count: int) -> None:
     """Cache `count` ids for an hour, without enqueuing messages."""
-    deadline = node.queue("q").turn.wall_ms() + 3_600_000
+    deadline = node.queue("q").context.wall_ms() + 3_600_000
     records = [struct.pack(">qqB", deadline, n, 0) + digest_of(b"%d" % n) for n in range(count)]
     ids_of(node).add_records(b"".join(records))
     node.run()

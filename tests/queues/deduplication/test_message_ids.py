@@ -82,7 +82,7 @@ def test_float_and_double_ids_match_only_if_exactly_equal(ch, node):
 @pytest.mark.parametrize("value", [b"s\0\7", b"S\0\0\0\1a", array(b"s\0\7")])
 def test_ids_that_release_0_3_has_stored_still_match(ch, node, value):
     declare(ch)
-    deadline = node.queue("q").turn.wall_ms() + 5000
+    deadline = node.queue("q").context.wall_ms() + 5000
     record = struct.pack(">qqB", deadline, 0, 0) + blake2b(value, digest_size=15).digest()
     ids_of(node).add_records(record)
     assert accepted(node, value) == 0

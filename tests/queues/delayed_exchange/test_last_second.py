@@ -34,7 +34,7 @@ def test_a_delay_of_a_few_seconds_takes_one_queue_and_ends_on_time(node, ch):
     message = ch.must_get("q")
     assert (message.headers, message.method.redelivered) == ({"x-delay": -3456}, False)
     assert [queue.ledger.entered for queue in delay_queues(node)] == [1]
-    assert (waiting(node), node.broker.turn.delayed_quota.count) == (0, 0)
+    assert (waiting(node), node.broker.context.delayed_quota.count) == (0, 0)
 
 
 @pytest.mark.parametrize("step_s", [0.001, 0.037, 0.7])
@@ -98,7 +98,7 @@ def test_messages_move_to_shorter_queues_if_too_many_would_wait(node, ch, limit)
     if limit == "memory":
         node.broker.memory.bytes_max = 100
     else:
-        node.broker.turn.delayed_quota.count_max = 1
+        node.broker.context.delayed_quota.count_max = 1
     delayed(ch, b"1", 3456)
     node.advance(3.45)
     assert (waiting(node), ch.get("q")) == (0, None)
@@ -127,7 +127,7 @@ def test_a_waiting_message_is_counted_and_is_deleted_with_its_exchange(node, ch)
     ch.call(Exchange.Delete(exchange="later"), Exchange.DeleteOk)
     node.advance(2)
     assert ch.get("q") is None
-    assert (node.broker.memory.bytes, node.broker.turn.delayed_quota.count) == (0, 0)
+    assert (node.broker.memory.bytes, node.broker.context.delayed_quota.count) == (0, 0)
 
 
 def test_a_crash_at_any_disk_call_loses_no_message():

@@ -193,7 +193,7 @@ def test_a_group_with_free_slots_needs_no_ack_for_its_next_delivery(node, ch):
 
 
 def test_a_group_that_cannot_be_blocked_resumes_with_its_next_token(node, ch):
-    node.broker.turn.waiting_per_queue_max = 0
+    node.broker.context.waiting_per_queue_max = 0
     declare(ch, group_delivery_rate="1/s")
     publish(ch, b"a1", b"a2", b"b1")
     ch.consume("q", no_ack=True)
@@ -396,7 +396,7 @@ def test_a_filtered_move_ends_while_a_consumer_waits_for_a_token(
     node, is_paged, blocked_max, options
 ):
     node = PagingNode() if is_paged else node
-    node.broker.turn.waiting_per_queue_max = blocked_max
+    node.broker.context.waiting_per_queue_max = blocked_max
     ch, worker = node.channel(), node.channel()
     declare(ch, **dict.fromkeys(options, "1/h"))
     ch.declare_queue("target", durable=True)

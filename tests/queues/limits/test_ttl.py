@@ -91,7 +91,7 @@ def test_a_get_waits_until_all_expired_messages_are_dropped(node, ch, passes, ar
 
 def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Channel) -> None:
     """Meanwhile, a queue without expired messages is not throttled."""
-    turn = node.broker.turn
+    context = node.broker.context
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     for queue in ("q", "alive"):
         ch.declare_queue(queue, arguments=dead)
@@ -105,14 +105,14 @@ def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Ch
     most = 0
     while node.queue("q").ready_count() > 0:
         node.node.end_turn(node.now)
-        most = max(most, turn.discarded_count)
+        most = max(most, context.discarded_count)
         turns += 1
-        if turn.discarded_count >= NODE_UNROUTED_MAX - DEAD_LETTERS_PER_TURN:
+        if context.discarded_count >= NODE_UNROUTED_MAX - DEAD_LETTERS_PER_TURN:
             assert node.queue("alive").catch_up()
     assert most <= NODE_UNROUTED_MAX
     assert turns >= count // DROPS_PER_TURN
     node.run()
-    assert turn.discarded_count == 0
+    assert context.discarded_count == 0
     assert ready(ch, "dead") == count
 
 

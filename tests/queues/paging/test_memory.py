@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, MESSAGE_OVERHEAD_BYTES
-from amqbroker.queues.context import Turn
+from amqbroker.queues.context import QueueContext
 from amqbroker.queues.line import HEAD_MESSAGES_KEPT
 from amqbroker.queues.paging.memory import (
     EAGER_SPILL_BYTES,
@@ -28,8 +28,8 @@ def make_memory(bytes_max: int = 1 << 30) -> Memory:
     return Memory(SegmentOutbox(bytes(8)), bytes_max)
 
 
-def filled(turn: Turn, queue_id: int, count: int, body_bytes: int = 100) -> Queue:
-    queue = make_queue(queue_id=queue_id, turn=turn)
+def filled(context: QueueContext, queue_id: int, count: int, body_bytes: int = 100) -> Queue:
+    queue = make_queue(queue_id=queue_id, context=context)
     for _ in range(count):
         queue.enqueue(make_message(bytes(body_bytes)))
     return queue
@@ -65,16 +65,16 @@ def test_a_shared_message_is_counted_once_plus_an_overhead_per_entry() -> None:
 
 
 def test_a_short_tail_is_not_paged_out() -> None:
-    turn = Turn(make_memory())
-    queue = filled(turn, 1, 1000)
-    turn.memory.check_tail(queue.line)
-    assert turn.memory.spilling_lines == []
+    context = QueueContext(make_memory())
+    queue = filled(context, 1, 1000)
+    context.memory.check_tail(queue.line)
+    assert context.memory.spilling_lines == []
 
 
 def test_half_of_an_overlong_tail_is_paged_out() -> None:
-    turn = Turn(make_memory())
-    memory = turn.memory
-    queue = filled(turn, 1, 0)
+    context = QueueContext(make_memory())
+    memory = context.memory
+    queue = filled(context, 1, 0)
     message = make_message(b"")
     message.cost = 0
     for _ in range(SEGMENT_MESSAGES_MAX + 1):
@@ -89,18 +89,18 @@ def test_half_of_an_overlong_tail_is_paged_out() -> None:
 
 
 def test_a_tail_of_large_bodies_is_paged_out_early_and_entirely() -> None:
-    turn = Turn(make_memory())
-    queue = filled(turn, 1, LARGE_TAIL_BYTES_MAX // 100_000 + 1, 100_000)
-    turn.memory.check_tail(queue.line)
-    write_all(turn.memory)
+    context = QueueContext(make_memory())
+    queue = filled(context, 1, LARGE_TAIL_BYTES_MAX // 100_000 + 1, 100_000)
+    context.memory.check_tail(queue.line)
+    write_all(context.memory)
     assert queue.line.ready.tail_count() == 0
-    assert turn.memory.bytes == 0
+    assert context.memory.bytes == 0
 
 
 def test_memory_pressure_pages_out_the_longest_tails_first() -> None:
-    turn = Turn(make_memory(500_000))
-    memory = turn.memory
-    queues = [filled(turn, number, count) for number, count in enumerate([100, 900, 300, 10])]
+    context = QueueContext(make_memory(500_000))
+    memory = context.memory
+    queues = [filled(context, number, count) for number, count in enumerate([100, 900, 300, 10])]
     assert memory.needs_paging()
     memory.spill_longest_tails([queue.line for queue in queues])
     assert memory.spilling_lines == [queues[1].line]
@@ -122,23 +122,25 @@ def test_paging_backs_off_when_nothing_can_be_evicted() -> None:
 
 
 def test_the_bytes_paged_out_in_one_batch_are_bounded() -> None:
-    turn = Turn(make_memory())
-    queue = filled(turn, 1, 60, 400_000)
-    turn.memory.spill(queue.line, 0)
-    turn.memory.write_spills()
-    assert 4_000_000 < sum(len(c) for w in turn.memory.outbox.writes for c in w.chunks) < 5_000_000
-    assert turn.memory.spilling_lines == [queue.line]
+    context = QueueContext(make_memory())
+    queue = filled(context, 1, 60, 400_000)
+    context.memory.spill(queue.line, 0)
+    context.memory.write_spills()
+    assert (
+        4_000_000 < sum(len(c) for w in context.memory.outbox.writes for c in w.chunks) < 5_000_000
+    )
+    assert context.memory.spilling_lines == [queue.line]
 
 
 def test_a_deleted_queue_is_not_paged_out() -> None:
-    turn = Turn(make_memory())
-    queue = filled(turn, 1, 10)
-    turn.memory.spill(queue.line, 0)
+    context = QueueContext(make_memory())
+    queue = filled(context, 1, 10)
+    context.memory.spill(queue.line, 0)
     queue.delete()
-    turn.memory.write_spills()
-    assert turn.memory.spilling_lines == []
-    assert not turn.memory.outbox.has_work()
-    assert turn.memory.bytes == 0
+    context.memory.write_spills()
+    assert context.memory.spilling_lines == []
+    assert not context.memory.outbox.has_work()
+    assert context.memory.bytes == 0
 
 
 def test_the_head_of_a_queue_with_consumers_stays_in_memory(node: MemoryNode, ch: Channel) -> None:
@@ -192,9 +194,9 @@ def test_a_growing_backlog_is_written_to_segments_without_journaling(
 
 def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
     """If the tail were written in pieces, new publishes would keep it growing meanwhile."""
-    turn = Turn(make_memory())
-    memory = turn.memory
-    queue = filled(turn, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)
+    context = QueueContext(make_memory())
+    memory = context.memory
+    queue = filled(context, 1, SEGMENT_SIZE_MAX // 40_000 + 1, 40_000)
     memory.check_tail(queue.line)
     memory.write_spills()
     assert queue.line.ready.tail_cost() > SPILL_BYTES
@@ -204,9 +206,9 @@ def test_a_backlogged_tail_is_paged_out_in_one_step() -> None:
 
 
 def test_a_backlogged_tail_is_not_paged_out_at_once_when_disk_space_is_low() -> None:
-    turn = Turn(make_memory())
-    memory = turn.memory
-    queue = filled(turn, 1, 60, 100_000)
+    context = QueueContext(make_memory())
+    memory = context.memory
+    queue = filled(context, 1, 60, 100_000)
     memory.spill(queue.line, 5_000_000)
     memory.write_spills()
     memory.set_free_space(8_000_000)
@@ -220,9 +222,9 @@ def test_a_backlogged_tail_is_not_paged_out_at_once_when_disk_space_is_low() -> 
 
 
 def test_a_tail_that_skips_the_eager_page_out_is_paged_out_incrementally() -> None:
-    turn = Turn(make_memory())
-    memory = turn.memory
-    queue = filled(turn, 1, 60, 100_000)
+    context = QueueContext(make_memory())
+    memory = context.memory
+    queue = filled(context, 1, 60, 100_000)
     memory.spill(queue.line, 0)
     write_all(memory)
     backlog = queue.line.backlog
@@ -356,9 +358,9 @@ def test_a_failed_page_out_does_not_restore_purged_messages(node: MemoryNode, ch
 
 def test_page_outs_are_small_when_disk_space_is_low() -> None:
     """Each small page-out frees journal files, which makes room for the next one."""
-    turn = Turn(make_memory())
-    memory = turn.memory
-    queue = filled(turn, 1, 60, 100_000)
+    context = QueueContext(make_memory())
+    memory = context.memory
+    queue = filled(context, 1, 60, 100_000)
     memory.set_free_space(2_000_000)
     memory.spill(queue.line, 0)
     for _ in range(3):

@@ -158,7 +158,7 @@ def test_a_damaged_block_is_reported_counted_and_never_served() -> None:
     damage(node, FILE_HEADER_BYTES + 50)
     assert ch.get_bodies("q") == [b"second"]
     assert ch.declare_queue("q", passive=True).message_count == 0
-    assert node.broker.turn.damage.lost_message_count == 3
+    assert node.broker.context.damage.lost_message_count == 3
     assert f"queue 'q': {name}, offset 32: a block of 3 messages is damaged" in node.log_lines
     assert any("queue 'q' has lost 3 messages" in line for line in node.log_lines)
 
@@ -187,7 +187,7 @@ def test_a_failing_read_is_retried_and_then_skipped() -> None:
     (message,) = items(ch)
     assert isinstance(message, Message)
     assert message.body == b"2"
-    assert node.broker.turn.damage.lost_message_count == 1
+    assert node.broker.context.damage.lost_message_count == 1
     assert node.queue("q").line.ready.count == 0
 
 
@@ -205,7 +205,7 @@ def test_segment_reads_are_retried_fewer_times_once_a_message_was_skipped_as_unr
         node.advance(READ_RETRY_DELAY_S)
     assert attempts[:READ_ATTEMPTS_MAX] == list(range(1, READ_ATTEMPTS_MAX + 1))
     assert set(attempts[READ_ATTEMPTS_MAX:]) == set(range(1, DAMAGED_ATTEMPTS_MAX + 1))
-    assert node.broker.turn.damage.lost_message_count == 3
+    assert node.broker.context.damage.lost_message_count == 3
 
 
 def test_a_read_that_fails_once_loses_no_message() -> None:
@@ -221,7 +221,7 @@ def test_a_read_that_fails_once_loses_no_message() -> None:
     (message,) = items(ch)
     assert isinstance(message, Message)
     assert message.body == b"1"
-    assert node.broker.turn.damage.lost_message_count == 0
+    assert node.broker.context.damage.lost_message_count == 0
 
 
 def test_paged_out_messages_keep_their_priority_order_after_a_restart() -> None:

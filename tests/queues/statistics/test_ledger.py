@@ -138,7 +138,7 @@ def test_the_node_counts_the_messages_of_a_deleted_queue(node, ch, queue_type):
     ch.declare_queue("q", durable=True, arguments={"x-queue-type": queue_type})
     publish(ch, 3)
     ch.call(Queue.Delete(queue="q"), Queue.DeleteOk)
-    assert node.broker.turn.ledger.totals.count(reasons.QUEUE_DELETED) == 3
+    assert node.broker.context.ledger.totals.count(reasons.QUEUE_DELETED) == 3
 
 
 def test_a_queue_that_expires_with_messages_is_logged(node, ch):

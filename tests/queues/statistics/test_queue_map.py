@@ -7,7 +7,7 @@ from amqbroker.queues.statistics.queue_map import IDS_PER_SHARD, QueueMap
 
 
 def queues_with_ids(node, ids):
-    return [Queue(node.broker.turn, each, f"q{each}", False, False, 0, {}) for each in ids]
+    return [Queue(node.broker.context, each, f"q{each}", False, False, 0, {}) for each in ids]
 
 
 def test_random_operations_have_the_same_results_as_on_a_dict(node):

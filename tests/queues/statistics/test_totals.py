@@ -68,7 +68,7 @@ def test_idle_queues_are_neither_sampled_nor_recounted(node, ch):
     ch.fill("full", b"1")
     consumer = node.channel()
     consumer.consume("consumed", "c", no_ack=True)
-    census = node.broker.turn.census
+    census = node.broker.context.census
     settle(node)
     assert census.queues_to_sample() == census.changed_queues() == []
     ch.fill("busy", b"1")
@@ -82,7 +82,7 @@ def test_idle_queues_are_neither_sampled_nor_recounted(node, ch):
 
 def test_a_queue_is_active_for_one_sample_after_it_changed(node, ch):
     ch.declare_queue("q")
-    census = node.broker.turn.census
+    census = node.broker.context.census
     sample(node)
     assert names(census.active) == []
     ch.fill("q", b"1")
@@ -97,7 +97,7 @@ def test_the_oldest_message_ages_while_its_queue_is_not_visited(node, ch):
     ch.fill("q", b"1")
     for _ in range(5):
         sample(node)
-    census = node.broker.turn.census
+    census = node.broker.context.census
     assert census.queues_to_sample() == []
     assert census.oldest_age_s("ready", node.now) == 4 * SAMPLE_INTERVAL_S
 
@@ -112,7 +112,7 @@ def test_a_postponed_checkpoint_is_recorded_although_the_queue_is_idle(node, ch)
         sample(node)
     for _ in range(20):
         sample(node)
-    assert node.broker.turn.census.queues_to_sample() == []
+    assert node.broker.context.census.queues_to_sample() == []
     for _ in range(2):
         ch.must_get("q", no_ack=True)
     ((age,),) = QUEUES.rows(node.broker, ["oldest_message_s"])
@@ -132,5 +132,5 @@ def test_the_census_keeps_no_deleted_queue(node, ch):
     sample(node)
     ch.delete_queue("gone")
     check_census(node.broker)
-    census = node.broker.turn.census
+    census = node.broker.context.census
     assert [*census.active, *census.non_empty, *census.queues_to_sample()] == []

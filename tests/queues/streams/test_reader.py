@@ -141,7 +141,7 @@ def test_a_damaged_block_is_logged_and_skipped(node, stream):
     assert len(errors(node)) == 2
     assert name in errors(node)[0]
     assert "is damaged. A reader skips the messages at offsets 4 to 7." in errors(node)[0]
-    assert node.broker.turn.damage.lost_message_count == 4
+    assert node.broker.context.damage.lost_message_count == 4
     assert Reader(node.channel(), 8).drain() == list(range(8, COUNT))
     assert len(errors(node)) == 2
 

@@ -24,7 +24,7 @@ def publish(ch, number=1, key="q", **options):
 
 
 def followed(node):
-    return len(node.broker.turn.traces._followed)
+    return len(node.broker.context.traces._followed)
 
 
 def test_a_message_waits_and_is_delivered_with_an_unchanged_header(node, ch):
@@ -188,7 +188,7 @@ def test_a_requeue_loop_does_not_evade_the_rate_limit(node, ch):
 
 
 def test_a_full_buffer_stops_tracing_until_it_is_emptied(node, ch):
-    traces = node.broker.turn.traces
+    traces = node.broker.context.traces
     traces.buffered_max = 4
     ch.declare_queue("q")
     ch.consume("q", no_ack=True)
@@ -199,7 +199,7 @@ def test_a_full_buffer_stops_tracing_until_it_is_emptied(node, ch):
 
 
 def test_a_displaced_message_is_traced_with_an_estimated_wait(node, ch):
-    node.broker.turn.traces.followed_max = 2
+    node.broker.context.traces.followed_max = 2
     ch.declare_queue("q")
     for number in (1, 2, 3):
         publish(ch, number)
@@ -225,7 +225,7 @@ def test_waiting_times_are_still_sampled_once_a_second(node, ch):
     for _ in range(3):
         publish(ch)
     ch.get_bodies("q")
-    assert sum(node.broker.turn.queueing_latency.counts) == 1
+    assert sum(node.broker.context.queueing_latency.counts) == 1
 
 
 def test_the_leader_traces_for_the_clients_of_other_nodes_and_its_successor_continues():

@@ -42,7 +42,7 @@ def test_the_blocked_message_quota_is_shared_by_all_queues(node, ch):
     ch.purge("first")
     assert list(bodies(second)) == [b"b0"]
     ch.delete_queue("second")
-    assert node.broker.turn.blocked_quota.count == 0
+    assert node.broker.context.blocked_quota.count == 0
 
 
 def test_a_queue_with_no_blocked_message_quota_delivers_in_queue_order(node):
@@ -74,7 +74,7 @@ def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(nod
     assert ch.must_get("second").body == b"m"
     assert count_in(node.queue("second"), DELAYED) == 1
     node.advance(1.1)
-    assert node.broker.turn.delayed_quota.count == 0
+    assert node.broker.context.delayed_quota.count == 0
 
 
 def test_a_higher_memory_watermark_resumes_a_stopped_queue(node):
@@ -91,7 +91,7 @@ def test_a_queue_stopped_by_the_quota_is_woken_only_once():
     quota.limit_to(0)
     assert not quota.allows(queue, 0)
     quota.limit_to(1 << 20)
-    assert queue.turn.scheduled_queues == [queue]
-    queue.turn.scheduled_queues.pop().deliver()
+    assert queue.context.scheduled_queues == [queue]
+    queue.context.scheduled_queues.pop().deliver()
     quota.limit_to(1 << 21)
-    assert queue.turn.scheduled_queues == []
+    assert queue.context.scheduled_queues == []

@@ -150,7 +150,7 @@ def test_blocked_messages_count_towards_the_length_limit_and_are_purged(node, ch
     publish(ch, b"a4")
     ch.expect(Basic.Nack)
     assert ch.purge("q") == 3
-    assert (queue.ready_count(), queue.ready_bytes(), queue.turn.blocked_groups) == (0, 0, {})
+    assert (queue.ready_count(), queue.ready_bytes(), queue.context.blocked_groups) == (0, 0, {})
     publish(ch, b"a5")
     ch.expect(Basic.Ack)
     ch.expect_nothing()
@@ -226,7 +226,7 @@ def test_a_long_group_backlog_does_not_starve_other_groups(node, ch):
 
 
 def test_a_queue_stops_scanning_at_its_limit_of_blocked_messages(node, ch):
-    node.broker.turn.waiting_per_queue_max = 3
+    node.broker.context.waiting_per_queue_max = 3
     declare(ch)
     publish(ch, *[b"a%d" % number for number in range(5)], b"b1")
     ch.consume("q")
@@ -265,7 +265,7 @@ def test_deleting_a_queue_frees_its_blocked_messages(node, ch):
     ch.delete_queue("q")
     ch.ack(1)
     node.run()
-    assert (node.broker.memory_bytes, node.broker.turn.blocked_groups) == (before, {})
+    assert (node.broker.memory_bytes, node.broker.context.blocked_groups) == (before, {})
 
 
 def test_group_keys_are_compared_by_type_and_value():
@@ -431,7 +431,7 @@ def test_groups_can_be_turned_on_and_off_while_a_queue_is_in_use(node, ch):
     queue.set_rules(Rules({}))
     node.run()
     assert list(bodies(ch)) == [b"a2", b"a3"]
-    assert (queue.groups, queue.turn.blocked_groups) == (None, {})
+    assert (queue.groups, queue.context.blocked_groups) == (None, {})
     ch.ack(0, multiple=True)
     ch.expect_nothing()
 
@@ -715,7 +715,7 @@ def test_new_groups_do_not_prolong_a_round(node, ch):
 
 @pytest.mark.parametrize("blocked_max", [0, 2, 100])
 def test_rounds_leave_no_token_unused(node, ch, blocked_max):
-    node.broker.turn.waiting_per_queue_max = blocked_max
+    node.broker.context.waiting_per_queue_max = blocked_max
     bursts = {"delivery_burst": 9, "group_delivery_burst": 9}
     declare(ch, delivery_rate="1/h", group_delivery_rate="1/h", **bursts)
     backlog(ch, b"ab", 5)

@@ -103,11 +103,11 @@ def test_a_move_of_a_few_blocked_messages_does_bounded_work(node, ch):
     ch.declare_queue("other")
     publish(ch, b"a0", b"b0", *[b"a1"] * 20, b"b1", *[b"a2"] * 500)
     ch.consume("q")
-    turn = node.broker.turn
+    context = node.broker.context
     move = begin(node, "q", "other", headers={"customer": "b"})
-    before = turn.work
+    before = context.work
     assert move.send_batch(1, 1000) == 21
-    assert turn.work - before < 30
+    assert context.work - before < 30
     assert counts(node) == [0, 520, 0]
     node.run()
     move.end()
@@ -183,7 +183,7 @@ class RandomWorkload:
         small = {"x-max-length": 3, "x-overflow": "reject-publish"}
         self.ch.declare_queue("other", durable=True, arguments={**small, **dead})
         if seed % 2:
-            node.broker.turn.blocked_quota.count_max = 4
+            node.broker.context.blocked_quota.count_max = 4
         self.worker.consume("q")
         self.sent, self.done, self.moved, self.out = [], [], [], {}
         self.move = None
@@ -253,7 +253,7 @@ def test_random_operations_keep_every_message_once_and_each_group_in_order(seed)
     node.advance(1.0)
     check_accounts(node.broker)
     assert [bytes_in(queue, state) for state in STATES] == [0] * len(STATES)
-    assert (queue.groups._groups_by_key, queue.turn.blocked_quota.count) == ({}, 0)
+    assert (queue.groups._groups_by_key, queue.context.blocked_quota.count) == ({}, 0)
 
 
 def test_a_finished_move_clears_its_list_of_skipped_messages():

@@ -35,10 +35,10 @@ def fail(node, ch, count, arguments=WAITING):
 def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     fail(node, ch, 3)
     queue = node.queue("q")
-    assert list(queue.turn.retries) == [queue.id]
+    assert list(queue.context.retries) == [queue.id]
     node.advance(1.1)
     assert (queue.ready_count(), queue.retrying_count()) == (3, 0)
-    assert (queue.retries, queue.turn.retries) == (None, {})
+    assert (queue.retries, queue.context.retries) == (None, {})
     assert node.broker.timers.next_deadline() is None
 
 
@@ -61,7 +61,7 @@ def test_list_queues_counts_delayed_messages(node, ch):
 
 
 def test_deliveries_are_suspended_at_the_limit_of_delayed_messages(node, ch):
-    node.broker.turn.waiting_per_queue_max = 2
+    node.broker.context.waiting_per_queue_max = 2
     fail(node, ch, 2)
     assert "has suspended deliveries" in node.log_lines[-1]
     ch.publish(b"3", key="q")
@@ -72,7 +72,7 @@ def test_deliveries_are_suspended_at_the_limit_of_delayed_messages(node, ch):
 
 
 def test_a_suspension_of_deliveries_is_logged_once(node, ch):
-    node.broker.turn.waiting_per_queue_max = 2
+    node.broker.context.waiting_per_queue_max = 2
     fail(node, ch, 2)
     ch.purge("q")
     for _ in range(4):
@@ -108,7 +108,7 @@ def test_a_delayed_message_taken_by_index_is_not_requeued_when_due(node, ch):
 
 
 def test_a_purge_resumes_suspended_deliveries(node, ch):
-    node.broker.turn.waiting_per_queue_max = 2
+    node.broker.context.waiting_per_queue_max = 2
     fail(node, ch, 2)
     assert ch.purge("q") == 2
     ch.publish(b"3", key="q")
@@ -133,7 +133,7 @@ def test_deleting_a_queue_frees_its_delayed_messages(node, ch):
     ch.delete_queue("q")
     node.advance(0.1)
     broker = node.broker
-    assert (broker.memory_bytes, broker.turn.retries) == (before, {})
+    assert (broker.memory_bytes, broker.context.retries) == (before, {})
     assert broker.timers.next_deadline() is None
 
 
@@ -217,7 +217,7 @@ def test_a_message_that_expired_while_unacked_is_dropped_without_overflow(node, 
 
 
 def test_ready_messages_expire_while_deliveries_are_suspended(node, ch):
-    node.broker.turn.waiting_per_queue_max = 2
+    node.broker.context.waiting_per_queue_max = 2
     fail(node, ch, 2)
     ch.publish(b"3", key="q", properties=Basic.Properties(expiration="100"))
     node.advance(0.2)

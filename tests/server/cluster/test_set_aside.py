@@ -46,7 +46,7 @@ def set_data_aside(processes, name):
 
     class Requesting(Environment):
         def on_start(self, runner, commands):
-            damages.append(runner.node.broker.turn.damage)
+            damages.append(runner.node.broker.context.damage)
             damages[0].set_aside_reason = REASON
 
     async def run():

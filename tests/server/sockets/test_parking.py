@@ -303,7 +303,7 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_ma
     channels[0].fill("q", b"m")
     for ch in channels:
         ch.send(Basic.Consume(queue="q", no_ack=ch is not channels[0], nowait=True))
-    node.broker.turn.work_max = work_max
+    node.broker.context.work_max = work_max
 
     async def test():
         async with parked(node, channels) as sockets:

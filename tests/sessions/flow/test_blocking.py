@@ -153,7 +153,7 @@ def test_many_clients_are_unblocked_in_several_turns(node: MemoryNode) -> None:
 
 
 def test_many_blocked_publishers_resume_in_several_turns(node: MemoryNode) -> None:
-    per_turn = node.broker.turn.work_max // RESUME_WORK
+    per_turn = node.broker.context.work_max // RESUME_WORK
     channels = [node.channel() for _ in range(per_turn + 5)]
     channels[0].declare_queue("q")
     node.measured(memory_is_low=True)

@@ -22,7 +22,7 @@ def _fanout(node: MemoryNode, ch: Channel) -> None:
     for number in range(QUEUES):
         ch.declare_queue(f"q{number}")
         ch.bind(f"q{number}", "x")
-    node.broker.turn.work_max = 8 * QUEUES
+    node.broker.context.work_max = 8 * QUEUES
 
 
 def test_a_large_read_is_executed_over_several_turns(node: MemoryNode, ch: Channel) -> None:
@@ -87,17 +87,17 @@ def test_queues_beyond_a_turns_work_budget_are_served_in_later_turns(
     node: MemoryNode, ch: Channel
 ) -> None:
     _fanout(node, ch)
-    turn = node.broker.turn
-    turn.work_max = QUEUES // 2
+    context = node.broker.context
+    context.work_max = QUEUES // 2
     node.paused = True
     ch.publish(exchange="x")
     node.hand_over()
-    assert len(turn.scheduled_queues) == QUEUES
+    assert len(context.scheduled_queues) == QUEUES
     node.node.end_turn(node.now)
-    assert 0 < len(turn.scheduled_queues) < QUEUES
+    assert 0 < len(context.scheduled_queues) < QUEUES
     node.paused = False
     node.run()
-    assert not turn.scheduled_queues
+    assert not context.scheduled_queues
 
 
 def test_a_connection_with_pending_commands_does_not_time_out(
@@ -163,7 +163,7 @@ def test_a_connection_whose_close_is_pending_gets_no_requeued_messages(node, ch)
     workers = [node.channel() for _ in range(10)]
     for worker in workers:
         worker.consume("q")
-    node.broker.turn.work_max = 2 * METHOD_WORK
+    node.broker.context.work_max = 2 * METHOD_WORK
     node.paused = True
     for worker in workers:
         worker.peer.send(0, Connection.Close(200, "", 0, 0))
@@ -182,9 +182,9 @@ def test_hashing_new_keys_over_many_queues_counts_as_work(node, ch, header):
         node.paused = True
         for number in range(10):
             ch.publish(b"m", exchange="x", key=str(number), headers={"key": str(number)})
-        before = node.broker.turn.work
+        before = node.broker.context.work
         node.hand_over()
-        work = node.broker.turn.work - before
+        work = node.broker.context.work - before
         node.paused = False
         node.run()
         return work
@@ -201,7 +201,7 @@ def test_copies_of_traces_and_events_count_as_work(node, ch, source):
     node.paused = True
     ch.publish(b"m", key="nowhere")
     ch.send(Queue.Declare(queue="new"))
-    before, copies = node.broker.turn.work, node.queue("q0").ready_count()
+    before, copies = node.broker.context.work, node.queue("q0").ready_count()
     node.hand_over()
     assert node.queue("q0").ready_count() == copies + 1
-    assert node.broker.turn.work - before > QUEUES + QUEUE_CREATION_COST
+    assert node.broker.context.work - before > QUEUES + QUEUE_CREATION_COST

@@ -90,7 +90,7 @@ def test_rates_are_computed_between_consecutive_samples(node, ch):
     broker = node.broker
     places = (TRAFFIC_COUNTERS.index("publish"),)
     for history in (node.vhost().traffic.history, broker.history):
-        assert rate(history, int(broker.turn.sample_number), places) == 10 / SAMPLE_INTERVAL_S
+        assert rate(history, int(broker.context.sample_number), places) == 10 / SAMPLE_INTERVAL_S
     sample(node)
     assert column(node, QUEUES, "message_stats")["publish_details"] == {"rate": 0.0}
     assert column(node, QUEUES, "message_stats")["publish"] == 10
@@ -103,7 +103,7 @@ def test_sampling_reports_message_age_and_queueing_latency(node, ch):
         sample(node)
     assert column(node, QUEUES, "oldest_message_s") == 2 * SAMPLE_INTERVAL_S
     ch.must_get("q", no_ack=True)
-    waits = node.broker.turn.queueing_latency
+    waits = node.broker.context.queueing_latency
     assert waits.seconds == 3 * SAMPLE_INTERVAL_S
     ch.fill("q", b"2")
     node.advance(4.0)
@@ -130,17 +130,19 @@ def test_sampling_tracks_the_age_of_the_oldest_unacked_delivery(node, ch):
 
 def test_the_first_sample_of_each_minute_is_kept_in_the_minute_history(node, ch):
     ch.declare_queue("q")
-    turn = node.broker.turn
+    context = node.broker.context
     known = []
     for _ in range(2 * SAMPLES_PER_MINUTE + 1):
         ch.publish(key="q")
         sample(node)
-        if not known or known[-1][0] != turn.sample_number // SAMPLES_PER_MINUTE:
-            known.append((turn.sample_number // SAMPLES_PER_MINUTE, node.queue("q").ready_count()))
+        if not known or known[-1][0] != context.sample_number // SAMPLES_PER_MINUTE:
+            known.append(
+                (context.sample_number // SAMPLES_PER_MINUTE, node.queue("q").ready_count())
+            )
     assert [
-        (minute, turn.minute_history.value_at(minute, READY_COUNT_INDEX)) for minute, _ in known
+        (minute, context.minute_history.value_at(minute, READY_COUNT_INDEX)) for minute, _ in known
     ] == known
-    assert turn.minute == known[-1][0]
+    assert context.minute == known[-1][0]
 
 
 def test_consumer_capacity_is_the_fraction_of_time_consumers_had_credit(node, ch):
@@ -198,7 +200,7 @@ def test_vhost_and_node_histories_sum_their_queues_and_channels(node, ch):
         ch.must_get(name)
     ch.publish(exchange="later", headers={"x-delay": 60_000})
     sample(node)
-    moment = int(node.broker.turn.sample_number)
+    moment = int(node.broker.context.sample_number)
     places = [
         TRAFFIC_COUNTERS.index("publish"),
         TRAFFIC_COUNTERS.index("publish_out"),

@@ -195,7 +195,7 @@ def test_a_consume_delayed_across_a_handover_delivers_once() -> None:
     ch.fill("other", *[b"m"] * 50)
     ch.consume("other", "other")
     tags = [ch.expect_delivery().tag for _ in range(50)]
-    broker(cluster, "b").turn.work_max = 8
+    broker(cluster, "b").context.work_max = 8
     cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for tag in tags:
         ch.ack(tag)
@@ -233,7 +233,7 @@ def test_forwarded_commands_are_queued_on_a_busy_leader() -> None:
     first = channel(cluster, "c")
     first.fill("q", *[b"m"] * 100)
     channels = [first.peer.open_channel() for _ in range(100)]
-    broker(cluster, "b").turn.work_max = 8
+    broker(cluster, "b").context.work_max = 8
     cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for ch in channels:
         ch.send(Basic.Get(queue="q", no_ack=True))

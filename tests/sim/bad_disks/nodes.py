@@ -221,7 +221,7 @@ class DiskNode(ClusterNode):
         """Record any damage, and repair the node id file as server/resources/damage_watch.py
         does.
         """
-        damage = self.node.broker.turn.damage
+        damage = self.node.broker.context.damage
         self.has_found_damage = self.has_found_damage or damage.found_count > 0
         if damage.is_id_file_damaged:
             self.disk.put(ID_FILE_NAME, f"{damage.node_id}\n".encode())

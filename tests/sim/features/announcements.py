@@ -31,7 +31,7 @@ class Announcements:
 
     def _announce(self, node):
         broker = node.node.broker
-        broker.turn.add_work(OVERRUN_FACTOR * broker.turn.work_max)
+        broker.context.add_work(OVERRUN_FACTOR * broker.context.work_max)
         numbers = range(self._count, self._count + BURST_SIZE)
         self._count += BURST_SIZE
         for number in numbers:

@@ -15,13 +15,13 @@ def check_waits(cluster, ledger):
     """Check the due time of every message that waits on a running node."""
     for node in cluster.up():
         broker = node.node.broker
-        for queue in broker.vhosts["/"].queues.values() if broker.turn.retries else ():
+        for queue in broker.vhosts["/"].queues.values() if broker.context.retries else ():
             if queue.retries is not None and queue.rules.backoff is not None:
-                _check_retries(queue, broker.turn.now)
+                _check_retries(queue, broker.context.now)
         for queue in broker.vhosts["/"].delay_queues.values():
             if queue.role != REMOTE_LEADER and node.name in cluster.register.members:
                 for entry in queue.line.ready.entries():
-                    _check_delay(entry, ledger.records[entry.message.body], broker.turn)
+                    _check_delay(entry, ledger.records[entry.message.body], broker.context)
 
 
 def _check_retries(queue, now):
@@ -37,11 +37,11 @@ def _check_retries(queue, now):
         assert delay_ms >= backoff.min_ms, f"a retry has a delay of only {delay_ms} ms"
 
 
-def _check_delay(entry, record, turn):
+def _check_delay(entry, record, context):
     """Check that a delay began no later than the message's confirm, and cannot begin again."""
     until_ms = deadline_ms(entry.message.header)
     # An operator who ends the delay sets the deadline to 0, and the earliest expiry time is 1.
     assert 0 < entry.expires_at <= max(until_ms, 1), f"{record} does not keep its deadline"
     if record.is_confirmed and record.publishes == 1:
-        wait_s = turn.now + (until_ms - turn.wall_ms()) / 1000 - record.confirmed_at
+        wait_s = context.now + (until_ms - context.wall_ms()) / 1000 - record.confirmed_at
         assert wait_s <= record.delay_ms / 1000 + ROUNDING_S, f"{record} waits {wait_s:.3f} s"

@@ -150,7 +150,7 @@ def check_nothing_is_under_way(cluster):
             "queues that lack messages on a mirror": others.queue_leaders.lagging_queues,
             "queues that have more to settle": others.queue_leaders.queues_with_settlements,
             "leaders that are to come": others.mirrored_queues._pending_terms,
-            "damaged replicas": others._broker.turn.damage.damaged_replicas,
+            "damaged replicas": others._broker.context.damage.damaged_replicas,
             "copies that are read": others.mirrored_queues._readers,
             "proxies of lost connections": others.sessions.lost_proxies,
             "handshakes with early claims": others.failover._early_claims,

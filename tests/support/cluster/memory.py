@@ -102,7 +102,7 @@ class ClusterNode(NodeBroker):
             f"livelock: no end after {TURNS_MAX} turns, at simulated time {self.cluster.now:.3f}"
         )
         self.node.cluster.nodes.pace.steps_per_turn = self.cluster.steps_per_turn(self)
-        damage = self.node.broker.turn.damage
+        damage = self.node.broker.context.damage
         if damage.set_aside_reason and self.can_set_aside:
             self.set_aside_reasons.append(damage.set_aside_reason)
             damage.set_aside_reason = ""

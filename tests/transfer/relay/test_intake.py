@@ -138,7 +138,7 @@ def test_a_shovel_that_never_reconnects_still_retries_rejected_messages(sites):
 
 @pytest.mark.parametrize("has_full_queue", [False, True])
 def test_a_fan_out_over_several_turns_keeps_the_order_in_every_queue(sites, has_full_queue):
-    sites.sites["here"].node.broker.turn.fan_out_max = 1
+    sites.sites["here"].node.broker.context.fan_out_max = 1
     source = fill_source(sites, 6)
     for name in ("first", "out", "last"):
         sites.here.declare_queue(name, arguments=FULL if has_full_queue and name == "out" else None)
