@@ -60,10 +60,6 @@ from amqbroker.wire.outbox import Piece
 # How long publishers pause after outpacing the consumers, so that the consumers' acks can arrive.
 PUBLISHER_YIELD_S: Final = 0.001
 
-# A larger jump of the wall clock relative to the monotonic clock means that the wall clock was set
-# or the machine was suspended.
-CLOCK_STEP_S: Final = 0.1
-
 
 @final
 class PeerInfo:
@@ -114,8 +110,7 @@ class Node:
         users = UserStore([], config.loopback_users)
         self._broker = Broker(config, make_offer(config), users, journal, random)
         self._broker.now = now
-        self._broker.context.wall_clock.source = clock
-        self._clock_offset = 0.0 if clock is None else clock() - now
+        self._broker.context.wall_clock.start(clock, now)
         self._journal = journal
         journal.settle_delay_s = config.store.settle_delay_ms / 1000
         self._baseline_memory_bytes = 0
@@ -371,18 +366,8 @@ class Node:
         """
         self._broker.now = now
         context = self._broker.context
-        step = (
-            0.0
-            if context.wall_clock.source is None
-            else context.wall_clock.source() - now - self._clock_offset
-        )
-        if abs(step) < CLOCK_STEP_S:
-            step = 0.0
-        self._clock_offset += step
-        if self._broker.cluster is not None:
-            # Cluster time must not follow a step of a single node's clock.
-            context.wall_clock.offset -= step
-            step = 0.0
+        is_clustered = self._broker.cluster is not None
+        step = context.wall_clock.detect_step(now, is_clustered=is_clustered)
         if step * 1000 > TOLERANCE_MS:
             context.log(
                 log.WARNING,
@@ -390,7 +375,7 @@ class Node:
                 "TTLs, delays and the age limits of streams follow it",
             )
         history, wall_ms = context.wall_clock.history, context.wall_ms()
-        if self._broker.cluster is not None:
+        if is_clustered:
             # Count the current time as stamped, because a mirror stores the stamps of other nodes.
             wall_ms = context.wall_clock.stamp_ms(now)
         if history.observe(wall_ms, now) or step != 0:

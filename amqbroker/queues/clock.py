@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from amqbroker.store.journal.journal import Journal
 
 
+# A larger jump of the wall clock relative to the monotonic clock means that the wall clock was set
+# or the machine was suspended.
+CLOCK_STEP_S: Final = 0.1
 # A stamp is in the future if it is further ahead than this. Smaller steps are waited out.
 TOLERANCE_MS: Final = 60_000
 SAVE_INTERVAL_S: Final = 60.0
@@ -176,6 +179,29 @@ class WallClock:
         self.history = ClockHistory()
         self._arrival_ms: i64 = 0
         self._arrival_read_at = -1.0
+        # The number of seconds by which `source` was ahead of the monotonic clock at the last step.
+        self._source_lead = 0.0
+
+    def start(self, source: Callable[[], float] | None, now: float) -> None:
+        """Take the time from `source`, whose later steps `detect_step` reports."""
+        self.source = source
+        self._source_lead = 0.0 if source is None else source() - now
+
+    def detect_step(self, now: float, *, is_clustered: bool) -> float:
+        """Return the number of seconds by which this clock has newly jumped forward or back.
+
+        Cluster time must not follow a single node's clock, so in a cluster `offset` cancels a step
+        of the source, and the result is 0.
+        """
+        source = self.source
+        step = 0.0 if source is None else source() - now - self._source_lead
+        if abs(step) < CLOCK_STEP_S:
+            return 0.0
+        self._source_lead += step
+        if is_clustered:
+            self.offset -= step
+            return 0.0
+        return step
 
     def read_ms(self, now: float) -> i64:
         """Return the time in Unix milliseconds.

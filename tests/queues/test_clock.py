@@ -24,6 +24,20 @@ def test_messages_received_in_one_read_share_an_arrival_time():
     assert [clock.arrival_ms(7.0), clock.arrival_ms(8.0)] == [102_000, 103_000]
 
 
+def test_a_step_is_reported_once_and_small_drifts_add_up_to_one():
+    clock = WallClock()
+    clock.start(iter([100.0, 131.0, 132.0, 132.9375, 133.875]).__next__, 0.0)
+    steps = [clock.detect_step(now, is_clustered=False) for now in (1.0, 2.0, 3.0, 4.0)]
+    assert steps == [30.0, 0.0, 0.0, -0.125]
+
+
+def test_cluster_time_does_not_follow_a_step_of_the_source():
+    clock = WallClock()
+    clock.start(iter([100.0, 131.0, 132.0]).__next__, 0.0)
+    assert clock.detect_step(1.0, is_clustered=True) == 0.0
+    assert clock.read_ms(2.0) == 102_000
+
+
 def test_a_wall_clock_without_a_source_uses_monotonic_time():
     assert WallClock().arrival_ms(7.0) == 7_000
 
