@@ -20,8 +20,8 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.states import oldest_index
-from amqbroker.store.journal.local_records import local_key, write_local_record
 from amqbroker.store.ranges import Ranges
 
 if TYPE_CHECKING:
@@ -117,17 +117,14 @@ class DeadLetterCheckpoint:
 
 def stored_record(queue: Queue) -> bytes:
     """Return this node's record for a queue, which is empty if there is none."""
-    log = queue.line.log
-    return b"" if log is None else log.journal.definitions.get(local_key(_name(queue)), b"")
+    return _record(queue).load()
 
 
 def store_record(queue: Queue, record: bytes) -> None:
     """Store a record if it has changed, and send it to any mirrors. An empty one is deleted."""
     log = queue.line.log
-    if log is not None and not log.journal.broken and record != stored_record(queue):
-        write_local_record(log.journal, _name(queue), record or None)
-        if queue.replicator is not None:
-            queue.replicator.checkpoint_saved(record)
+    if log is not None and not log.journal.broken:
+        _record(queue).save(record)
 
 
 def restore_checkpoint(queue: Queue) -> None:
@@ -140,5 +137,5 @@ def restore_checkpoint(queue: Queue) -> None:
         queue.ensure_dead_letters().restore(checkpoint)
 
 
-def _name(queue: Queue) -> str:
-    return f"dead-letters.{queue.id}"
+def _record(queue: Queue) -> QueueRecord:
+    return QueueRecord(queue, "dead-letters", is_replicated=True)

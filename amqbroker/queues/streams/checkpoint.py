@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.storage import Storage
-from amqbroker.store.journal.local_records import local_key, write_local_record
 from amqbroker.store.journal.replacing import DependentDefinition
 from amqbroker.wire.tables import decode_table, encode_table
 
@@ -61,7 +61,7 @@ class Checkpoint:
     def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._queue = storage.line.queue
-        self._record_name = f"stream.{self._queue.id}"
+        self._record = QueueRecord(self._queue, "stream", is_replicated=True)
         self.bookmarks: dict[str, Bookmark] = {}
         # All offsets below this one are final: they will never be given to another message. This
         # value lets the numbering continue after retention has removed every message.
@@ -87,8 +87,8 @@ class Checkpoint:
 
     def load(self) -> None:
         """Adopt the stored record, if there is one."""
-        record = self._stored_record()
-        if record is not None:
+        record = self._record.load()
+        if record:
             self._decode(record)
 
     def assume_delivered(self, end: i64) -> None:
@@ -100,16 +100,14 @@ class Checkpoint:
         """Store and replicate the state if it has changed, or if `is_forced`."""
         self.apply_transactional_acks()
         record = self.encode()
-        stored = self._stored_record()
+        stored = self._record.load()
         is_empty = not self.bookmarks and self.committed_offset == 0 and self.unreadable_until == 0
         is_empty = is_empty and self.full_size_from == BODIES_ONLY
-        if (record != stored or is_forced) and (stored is not None or not is_empty):
+        if (record != stored or is_forced) and (stored or not is_empty):
             if self._queue.replicator is not None:
                 self.serial += 1
                 record = self.encode()
-            write_local_record(self._storage.journal(), self._record_name, record)
-            if self._queue.replicator is not None:
-                self._queue.replicator.checkpoint_saved(record)
+            self._record.save(record, is_forced=True)
 
     def commit(self) -> i64:
         """Save the state, and return the position at which all in-sync replicas have it."""
@@ -126,13 +124,12 @@ class Checkpoint:
         to disk before the mirror reports them as stored.
         """
         self._decode(record)
-        write_local_record(self._storage.journal(), self._record_name, self.encode())
+        self._record.save(self.encode(), is_forced=True)
 
     def delete(self) -> None:
         """Delete the record, because the stream is deleted."""
         self._definition = None
-        if self._stored_record() is not None:
-            write_local_record(self._storage.journal(), self._record_name, None)
+        self._record.take()
 
     def settle(self, progress: Progress, offset: i64) -> None:
         """Record a named consumer's acknowledgement.
@@ -143,7 +140,7 @@ class Checkpoint:
         journal = self._storage.journal()
         if journal.replacing_depth > 0:
             self._definition = self._definition or DependentDefinition(
-                local_key(self._record_name), self.encode, self._on_transaction_durable
+                self._record.key, self.encode, self._on_transaction_durable
             )
             position = journal.update_with_entries(self._definition)
             self._transactional_acks.append((int(position), progress, int(offset)))
@@ -237,6 +234,3 @@ class Checkpoint:
         for bookmark, mark in zip(self.bookmarks.values(), marks, strict=bool(marks)):
             assert isinstance(mark, int), marks
             bookmark.repeats_until = mark
-
-    def _stored_record(self) -> bytes | None:
-        return self._storage.journal().definitions.get(local_key(self._record_name))

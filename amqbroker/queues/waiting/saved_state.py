@@ -15,11 +15,11 @@ from mypy_extensions import i64
 
 from amqbroker.message import evicted_message
 from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
+from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.queues.waiting.retries import Retries
 from amqbroker.runtime.log import WARNING
-from amqbroker.store.journal.local_records import local_key, write_local_record
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -164,25 +164,20 @@ class CarryOver:
 
 def store_carry_over(queue: Queue) -> None:
     """Store the record of a queue that this node serves, because the node is stopping."""
-    log = queue.line.log
-    if log is not None and queue.role != REMOTE_LEADER:
+    if queue.line.log is not None and queue.role != REMOTE_LEADER:
         record = encode_carry_over(queue)
         if record:
-            write_local_record(log.journal, _name(queue), record)
+            _record(queue).save(record)
 
 
 def take_stored_record(queue: Queue) -> bytes:
     """Load and delete the stored record, which would be out of date after a later crash."""
-    log = queue.line.log
-    record = b"" if log is None else log.journal.definitions.get(local_key(_name(queue)), b"")
-    if log is not None and record:
-        write_local_record(log.journal, _name(queue), None)
-    return record
+    return _record(queue).take()
 
 
 def _group_header(queue: Queue) -> bytes:
     return queue.rules.group_header.encode("utf-8", "surrogateescape")
 
 
-def _name(queue: Queue) -> str:
-    return f"carry-over.{queue.id}"
+def _record(queue: Queue) -> QueueRecord:
+    return QueueRecord(queue, "carry-over", is_replicated=False)
