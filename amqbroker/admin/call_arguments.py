@@ -15,10 +15,8 @@ from __future__ import annotations
 from typing import Final
 
 from amqbroker.admin.registry import Arguments, ArgumentSpec, Command
+from amqbroker.releases import ALL_ARGUMENTS_RELEASE, ARGUMENT_RELEASES
 
-# The minor releases (3 means 0.3) that each append their own JSON object to a forwarded command.
-RELEASES: Final = (3, 4, 5)
-FIRST_RELEASE_READING_ALL: Final = 4
 COLUMNS: Final = "columns"
 
 
@@ -41,9 +39,10 @@ def split_by_release(command: Command, arguments: Arguments, receiver: int) -> l
     """
     oldest = dict(arguments)
     additions = {
-        release: _pop_added_in_release(command, oldest, release) for release in RELEASES[::-1]
+        release: _pop_added_in_release(command, oldest, release)
+        for release in ARGUMENT_RELEASES[::-1]
     }
-    first = RELEASES[0]
+    first = ARGUMENT_RELEASES[0]
     essential = [spec.since.release for spec in essential_parameters_in_use(command, arguments)]
     if first in essential:
         # A 0.2 node would silently ignore the essential arguments. Hide a required argument from
@@ -51,8 +50,8 @@ def split_by_release(command: Command, arguments: Arguments, receiver: int) -> l
         *_, required = (name for name, spec in command.parameters.items() if spec.is_required)
         additions[first][required] = oldest.pop(required)
     # An essential argument is always sent: a node that does not know it must reject the command.
-    last = max(FIRST_RELEASE_READING_ALL, receiver, *essential)
-    return [oldest, *(additions[release] for release in RELEASES if release <= last)]
+    last = max(ALL_ARGUMENTS_RELEASE, receiver, *essential)
+    return [oldest, *(additions[release] for release in ARGUMENT_RELEASES if release <= last)]
 
 
 def _pop_added_in_release(command: Command, arguments: Arguments, release: int) -> Arguments:

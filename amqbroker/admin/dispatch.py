@@ -44,12 +44,9 @@ from amqbroker.management.errors import (
     retryable_refusal,
 )
 from amqbroker.management.listings.listing import QUEUES
-from amqbroker.releases import release_of
+from amqbroker.releases import FIRST_VERSION_CHECKED_RELEASE, release_of
 from amqbroker.server.loop.runner import Runner
 
-# A command or argument added in this minor release or later is forwarded to a queue's leader only
-# after checking that the leader's version supports it.
-FIRST_VERSION_CHECKED_RELEASE: Final = 4
 # The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
 # call fails immediately.
 CALL_TIMEOUT_S: Final = 600.0
@@ -103,7 +100,7 @@ class CommandDispatcher:
             if spec.is_node_name:
                 arguments[name] = self._resolve_node(arguments[name])
         if command.since and command.on is not On.LEADER:
-            refusal = gateway.why_unsupported(command.since)
+            refusal = gateway.why_too_old(command.since)
             if refusal:
                 raise ManagementError(REFUSED, f"{command.name}: {refusal}")
         if command.listing is QUEUES:

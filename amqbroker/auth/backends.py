@@ -37,9 +37,8 @@ from amqbroker.auth.users import (
     external_user,
     parse_qualified_name,
 )
+from amqbroker.releases import EXTERNAL_USERS_RELEASE
 
-# The first release that can act for an external user of another node.
-EXTERNAL_USERS_RELEASE: Final = 4
 INTERNAL_USERS_OFF: Final = "internal users cannot log in, because auth.internal_users is false"
 
 

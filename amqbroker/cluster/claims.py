@@ -14,7 +14,7 @@ In that case they are also sent for unreplicated queues with message groups, who
 from __future__ import annotations
 
 from collections import deque
-from typing import Final, final
+from typing import final
 
 from mypy_extensions import i64
 
@@ -29,13 +29,10 @@ from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.releases import RESERVATIONS_RELEASE
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
-
-# The first release that accepts claims (reports of a client's unsettled messages) for unreplicated
-# queues.
-RESERVATIONS_MIN_RELEASE: Final = 4
 
 
 @final
@@ -64,9 +61,7 @@ class Claims:
         """
         if queue.placement is not None:
             return True
-        return supports_claims(queue) and not self._nodes.unsupported_reason(
-            RESERVATIONS_MIN_RELEASE
-        )
+        return supports_claims(queue) and not self._nodes.why_too_old(RESERVATIONS_RELEASE)
 
     def send_claims(self, claims: list[Claim], handshaking: PeerLink | None = None) -> None:
         """Send claims to the current leaders of their queues. `handshaking` is the connection to

@@ -31,7 +31,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.releases import release_of
+from amqbroker.releases import APPEND_RUNS_RELEASE, TIME_REQUESTS_RELEASE, release_of
 from amqbroker.store.journal.journal import Journal
 
 # The inter-node protocol version. Nodes with a different version are refused.
@@ -48,10 +48,6 @@ REMOVED_MESSAGE: Final = (
 )
 # A clock offset larger than this is logged as a warning.
 CLOCK_WARNING_S: Final = 5.0
-# The first release that answers TIME_REQUEST.
-TIME_REQUESTS_MIN_RELEASE: Final = 4
-# The first release that knows APPEND_RUN.
-RUNS_MIN_RELEASE: Final = 4
 # Queue changes are not held back once a connection has buffered this many bytes of messages.
 HELD_BYTES_MAX: Final = 1024 * 1024
 # Assembling a larger packet, such as a snapshot of the definitions, takes a turn of its own.
@@ -483,7 +479,7 @@ class Cluster:
         while unpacker.has_more():
             neighbour.former_ids.append(unpacker.text())
         connection.handshake_done = True
-        connection.accepts_runs = release_of(version) >= RUNS_MIN_RELEASE
+        connection.accepts_runs = release_of(version) >= APPEND_RUNS_RELEASE
         if connection.id == self.nodes.followed_controller:
             self._adopt_time(name, version, wall_s)
             # The peer may have become the controller since our last HELLO. If it was the controller
@@ -549,7 +545,7 @@ class Cluster:
         clock is then left unchanged until a TIME_REQUEST measures the offset.
         """
         offset_s = wall_s - self._host.wall_time()
-        supports_time_requests = release_of(version) >= TIME_REQUESTS_MIN_RELEASE
+        supports_time_requests = release_of(version) >= TIME_REQUESTS_RELEASE
         if supports_time_requests:
             self._clock_comparison.restart()
         if not supports_time_requests or not -FAILURE_TIMEOUT_S <= offset_s <= 0:

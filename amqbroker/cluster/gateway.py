@@ -42,8 +42,8 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
+from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.remote import remote_sessions
-from amqbroker.sessions.transactions.commit_checks import COMMIT_CHECKS_RELEASE
 from amqbroker.store.recovery.replay import Recovered
 
 
@@ -221,11 +221,8 @@ class ClusterGateway(ClusterApi):
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)
 
-    def why_unsupported(self, release: int) -> str:
-        return self.nodes.unsupported_reason(release)
-
-    def why_unavailable(self, release: int) -> str:
-        return self.why_unsupported(release) or self.nodes.find_stopped_older_node(release)
+    def why_too_old(self, release: int, *, include_stopped: bool = False) -> str:
+        return self.nodes.why_too_old(release, include_stopped=include_stopped)
 
     def is_member(self, node: str) -> bool:
         return self.nodes.is_member(node)
@@ -415,7 +412,7 @@ class ClusterGateway(ClusterApi):
 
         `delay_ms` is 0 if no command is waiting.
         """
-        if not self.nodes.unsupported_reason(COMMIT_CHECKS_RELEASE):
+        if not self.nodes.why_too_old(COMMIT_CHECKS_RELEASE):
             packer = Packer()
             packer.number(client_id)
             packer.number(delay_ms)

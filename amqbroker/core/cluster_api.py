@@ -125,14 +125,11 @@ class ClusterApi(Forwarder):
         """Return whether the given node is connected."""
         raise NotImplementedError
 
-    def why_unsupported(self, release: int) -> str:
-        """Return why the cluster cannot use the features of `release` yet, or "" if it can."""
-        raise NotImplementedError
+    def why_too_old(self, release: int, *, include_stopped: bool = False) -> str:
+        """Return why the cluster cannot use the features of `release` yet, or "" if it can.
 
-    def why_unavailable(self, release: int) -> str:
-        """Return why definitions may not use the features of `release` yet, or "" if they may.
-
-        Unlike `why_unsupported`, this includes stopped nodes, which would be unable to rejoin.
+        Pass `include_stopped` for a feature that is stored in a definition, because an older node
+        that is stopped would be unable to rejoin.
         """
         raise NotImplementedError
 

@@ -61,7 +61,9 @@ def check_exchange_type(cluster: ClusterApi | None, exchange: Exchange) -> None:
 
 
 def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
-    return cluster.why_unavailable(release) if cluster is not None and release > 0 else ""
+    if cluster is None or release == 0:
+        return ""
+    return cluster.why_too_old(release, include_stopped=True)
 
 
 def first_unsupported_definition(stored: Iterable[tuple[bytes, bytes]], release: int) -> str:

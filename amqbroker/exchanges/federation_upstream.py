@@ -14,6 +14,7 @@ from typing import Final, final
 
 from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import Binding, Bucket, Destination, Exchange, Table
+from amqbroker.releases import LINKS_RELEASE
 
 RECEIVED_FROM: Final = "x-received-from"
 MAX_HOPS: Final = "x-max-hops"
@@ -39,7 +40,7 @@ class FederationUpstreamExchange(Exchange):
         if not isinstance(max_hops, int) or isinstance(max_hops, bool):
             raise precondition_failed(f"Argument {MAX_HOPS} must be an integer")
         self.needs_headers = True
-        self.first_release = 4
+        self.first_release = LINKS_RELEASE
         self._max_hops = max_hops
         self._downstream_cluster = arguments.get(DOWNSTREAM_NAME)
         self._downstream_vhost = arguments.get(DOWNSTREAM_VHOST)

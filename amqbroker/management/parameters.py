@@ -22,12 +22,13 @@ from amqbroker.core.definitions.cluster_name import (
     DEFAULT_CLUSTER_NAME,
     cluster_name,
 )
-from amqbroker.core.definitions.parameters import LINKS_RELEASE, Parameter, remove_parameter
+from amqbroker.core.definitions.parameters import Parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
+from amqbroker.releases import LINKS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
@@ -155,7 +156,11 @@ def why_link_cannot_run(
 
 def why_links_are_unsupported(broker: Broker) -> str:
     """Return why the cluster cannot run links yet, or "" if it can."""
-    return "" if broker.cluster is None else broker.cluster.why_unavailable(LINKS_RELEASE)
+    return (
+        ""
+        if broker.cluster is None
+        else broker.cluster.why_too_old(LINKS_RELEASE, include_stopped=True)
+    )
 
 
 def _checked_uris(

@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from amqbroker.admin.call_arguments import RELEASES, split_by_release
+from amqbroker.admin.call_arguments import split_by_release
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import Commands
+from amqbroker.releases import ARGUMENT_RELEASES
 
 COMMANDS = Commands()
 QueueCommands(SimpleNamespace(), COMMANDS)
@@ -44,4 +45,4 @@ def test_every_since_annotation_names_a_known_release():
     for command in (COMMANDS[name] for name in COMMANDS.names()):
         columns = command.listing.columns.values() if command.listing else ()
         named = {spec.since.release for spec in command.parameters.values()}
-        assert named | {column.since for column in columns} <= {0, *RELEASES}
+        assert named | {column.since for column in columns} <= {0, *ARGUMENT_RELEASES}

@@ -19,6 +19,7 @@ from amqbroker.management.search.results import holder_of
 from amqbroker.management.search.walk import Search
 from amqbroker.queues import states
 from amqbroker.queues.state_names import UNACKNOWLEDGED
+from amqbroker.releases import UNKNOWN_KINDS_RELEASE, UNREPLICATED_FINDING_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import split_address
@@ -30,7 +31,6 @@ UNACKNOWLEDGED_COLUMNS: Final = (
     "payload_bytes",
 )
 BLOCKED_GROUP_COLUMNS: Final = ("group", "messages_blocked")
-UNREPLICATED_FINDING_RELEASE: Final = 4
 
 
 @final
@@ -52,7 +52,7 @@ class DiagnosticCommands:
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         wanted = list(report.QUEUE_KINDS)
-        if broker.cluster and broker.cluster.why_unsupported(kinds.UNKNOWN_KINDS_RELEASE):
+        if broker.cluster and broker.cluster.why_too_old(UNKNOWN_KINDS_RELEASE):
             wanted = list(kinds.OLDEST_KINDS)
         elif not await self._should_report_unreplicated():
             wanted.remove(kinds.UNREPLICATED)
@@ -71,7 +71,7 @@ class DiagnosticCommands:
         the web UI of an older node cannot display this kind of finding.
         """
         gateway = self._runner.node.broker.cluster
-        if gateway is None or gateway.why_unsupported(UNREPLICATED_FINDING_RELEASE):
+        if gateway is None or gateway.why_too_old(UNREPLICATED_FINDING_RELEASE):
             return False
         status = await self._commands.run_locally("cluster_status", {})
         assert isinstance(status, dict), status

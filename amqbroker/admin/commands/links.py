@@ -8,12 +8,12 @@ from typing import final
 import anyio.lowlevel
 
 from amqbroker.admin.registry import Commands, On, Result, Rows, next_rows
-from amqbroker.core.definitions.parameters import LINKS_RELEASE
 from amqbroker.management import links, parameters
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import count_in
+from amqbroker.releases import LINKS_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.relay.spec import LinkSpec
 

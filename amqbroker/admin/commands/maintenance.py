@@ -19,6 +19,7 @@ from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
 from amqbroker.management.errors import ManagementError
+from amqbroker.releases import ONLY_DRAINING_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import Listeners, StartError
 from amqbroker.sessions.flow.read_ahead import flush_all
@@ -36,8 +37,6 @@ SUCCESSOR_CHECK_S: Final = 1.0
 # The time allowed for replicas on other nodes to catch up before leadership is handed over.
 CATCH_UP_TIMEOUT_S: Final = 240.0
 CATCH_UP_POLL_S: Final = 0.25
-# A controller older than this minor release can only rebalance the leaders of all nodes.
-ONLY_DRAINING_RELEASE: Final = 5
 
 logger = logging.getLogger("amqbroker")
 
@@ -163,7 +162,7 @@ async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
         return
     is_impaired = node.broker.journal.broken or gateway.is_cut_off()
     # An older controller would move the leaders of all nodes.
-    if not (is_impaired or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
+    if not (is_impaired or gateway.why_too_old(ONLY_DRAINING_RELEASE)):
         gateway.is_draining = True
         with anyio.move_on_after(STOP_HANDOVERS_S_MAX):
             while gateway.is_draining and _may_find_successor(gateway):
@@ -191,7 +190,7 @@ async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: 
     leaders = gateway.queue_leaders
     fewest, has_progressed = len(leaders.queues), False
     with anyio.move_on_after(timeout_s) as scope:
-        if not (leaders.has_in_sync_mirrors() or gateway.why_unsupported(ONLY_DRAINING_RELEASE)):
+        if not (leaders.has_in_sync_mirrors() or gateway.why_too_old(ONLY_DRAINING_RELEASE)):
             # The controller may just have appointed this node. It must also know of this drain
             # before the next one. A node that has nothing to hand over needs no controller.
             with suppress(ManagementError):

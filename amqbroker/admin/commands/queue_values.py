@@ -20,9 +20,9 @@ from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.management.lookup import find_vhost
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics.totals import Census
+from amqbroker.releases import QUEUE_VALUES_RELEASE
 from amqbroker.server.loop.runner import Runner
 
-SINCE: Final = 5
 COLUMNS: Final = ("vhost", "name", "value")
 # For each supported column, the set of the census outside which the column's value is 0, or for
 # `memory` that of one empty line.
@@ -62,7 +62,7 @@ def add_queue_values_command(commands: Commands, runner: Runner) -> None:
             await anyio.lowlevel.checkpoint()
         return Rows(list(COLUMNS), iter(ranking.rows()))
 
-    commands.add(On.ALL_NODES, list_queue_values, since=SINCE)
+    commands.add(On.ALL_NODES, list_queue_values, since=QUEUE_VALUES_RELEASE)
 
 
 def _rows(

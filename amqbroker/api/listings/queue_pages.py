@@ -16,7 +16,7 @@ from heapq import merge
 from itertools import chain, repeat
 from typing import Any, Final
 
-from amqbroker.admin.commands.queue_values import CANDIDATES_BY_COLUMN, SINCE
+from amqbroker.admin.commands.queue_values import CANDIDATES_BY_COLUMN
 from amqbroker.admin.recount import current_census
 from amqbroker.api.api import Api
 from amqbroker.api.http import Item, Request
@@ -34,6 +34,7 @@ from amqbroker.api.listings.lists import (
 from amqbroker.core.broker import Broker
 from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.queues.statistics.name_index import THIS_NODE, Category
+from amqbroker.releases import QUEUE_VALUES_RELEASE
 
 # A queue's virtual host and name.
 Key = tuple[str, str]
@@ -124,7 +125,7 @@ async def _needs_rows(api: Api, request: Request, sort_column: str) -> bool:
         return True
     if broker.cluster is None:
         return False
-    if sort_column in CANDIDATES_BY_COLUMN and broker.cluster.why_unsupported(SINCE):
+    if sort_column in CANDIDATES_BY_COLUMN and broker.cluster.why_too_old(QUEUE_VALUES_RELEASE):
         return True
     if "state" not in (sort_column, *query_filters(request)):
         return False

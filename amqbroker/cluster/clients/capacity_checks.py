@@ -23,9 +23,8 @@ from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import NO_LIMIT, REJECT_PUBLISH
-from amqbroker.releases import release_of
+from amqbroker.releases import COMMIT_CHECKS_RELEASE, release_of
 from amqbroker.sessions.transactions.buffer import ACCEPTED, QUEUE_FULL
-from amqbroker.sessions.transactions.commit_checks import COMMIT_CHECKS_RELEASE
 
 # A leader's reply to a capacity check is discarded after this many seconds.
 REPLY_LIFETIME_S: Final = 2.0

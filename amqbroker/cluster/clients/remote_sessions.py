@@ -17,7 +17,6 @@ from typing import final
 from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
-from amqbroker.auth.backends import EXTERNAL_USERS_RELEASE
 from amqbroker.auth.users import INTERNAL, parse_qualified_name
 from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.membership.nodes import Nodes
@@ -29,6 +28,7 @@ from amqbroker.errors import not_allowed
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.releases import EXTERNAL_USERS_RELEASE
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.reply_to import deliver_reply
 from amqbroker.sessions.remote import proxies, remote_sessions, revoked

@@ -71,14 +71,15 @@ class Nodes:
             return ""
         return register.controller
 
-    def unsupported_reason(self, release: int) -> str:
+    def why_too_old(self, release: int, *, include_stopped: bool = False) -> str:
         """Return why features of `release` cannot be used yet, or an empty string if all nodes
-        support them.
+        support them. `include_stopped` also considers the former members that may rejoin.
         """
         for found in self._present_neighbours():
             if found.version == "":
                 return f"node '{found.member.name}' has not reported its version yet"
-        return self.find_older_node(release)
+        reason = self.find_older_node(release)
+        return reason or (self._find_stopped_older_node(release) if include_stopped else "")
 
     def find_older_node(self, release: int) -> str:
         """Describe a node that is known to run a release before `release`, or return "".
@@ -90,7 +91,7 @@ class Nodes:
                 return f"node '{found.member.name}' runs the older version {found.version}"
         return ""
 
-    def find_stopped_older_node(self, release: int) -> str:
+    def _find_stopped_older_node(self, release: int) -> str:
         """Describe a former member that may rejoin and last ran a release before `release`, or
         return "".
         """

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, final
 
 from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, encode, parameter_key
 from amqbroker.exchanges.base import Table
+from amqbroker.releases import LINKS_RELEASE
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.core.vhost import VirtualHost
-
-# The first release that runs the links that parameters describe.
-LINKS_RELEASE: Final = 4
 
 
 @final

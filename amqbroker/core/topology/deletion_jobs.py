@@ -35,7 +35,9 @@ def may_delete(broker: Broker) -> bool:
 
 
 def may_record_intent(broker: Broker) -> bool:
-    return broker.cluster is None or not broker.cluster.why_unavailable(DELETION_INTENTS_RELEASE)
+    return broker.cluster is None or not broker.cluster.why_too_old(
+        DELETION_INTENTS_RELEASE, include_stopped=True
+    )
 
 
 class Deletion(Work):

@@ -34,7 +34,6 @@ CRITICAL_KINDS: Final = (LINK_FAILED, DAMAGED_QUEUE, MESSAGES_LOST, RECORDS_LOST
 INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
 # The kinds that the web UI of release 0.3 knows. It fails on others, which later ones ignore.
 OLDEST_KINDS: Final = (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS)
-UNKNOWN_KINDS_RELEASE: Final = 4
 
 # The `reason` of an UNCONSUMED finding if having no consumers is normal (queue_purposes.py).
 HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"

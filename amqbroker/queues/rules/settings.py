@@ -11,10 +11,8 @@ from typing import Final, final
 
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.rules.arguments import STRICT_PRIORITIES, same_value
-from amqbroker.releases import release_for_argument
+from amqbroker.releases import QUEUE_SETTINGS_RELEASE, release_for_argument
 
-# The first release that supports changing a queue's settings.
-FIRST_RELEASE: Final = 3
 # The maximum number of previous argument tables kept for a queue.
 HISTORY_MAX: Final = 1000
 
@@ -96,7 +94,7 @@ class Settings:
             and _arguments_supported_by(0, self.declared_arguments) != self.arguments
         )
         if self.is_paused or is_changed:
-            needs = max(needs, FIRST_RELEASE)
+            needs = max(needs, QUEUE_SETTINGS_RELEASE)
         if self.had_priorities:
             needs = max(needs, release_for_argument(STRICT_PRIORITIES, True))
         # The history does not affect the required release. An older node that ignores the history

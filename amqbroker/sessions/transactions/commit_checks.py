@@ -24,6 +24,7 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
+from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.consume.ack_timeouts import timeout_ms
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.publish.republished_jobs import successor_flag
@@ -44,8 +45,6 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.transactions.buffer import BufferedPublish, Transaction
 
-# The number of the first release whose nodes can respond to commit checks.
-COMMIT_CHECKS_RELEASE: Final = 4
 REVOKED_TEXT: Final = (
     "transaction not committed: a delivery that it settles was returned to its queue, after a "
     "consumer timeout or a failure in the cluster"
@@ -192,7 +191,7 @@ def _remote_checks(
         if part.queue.role == REMOTE_LEADER
         and (part.queue.rules.may_refuse() or not cluster.is_up(part.queue.leader))
     }
-    supports_checks = not cluster.why_unsupported(COMMIT_CHECKS_RELEASE)
+    supports_checks = not cluster.why_too_old(COMMIT_CHECKS_RELEASE)
     checks = uncertain if supports_checks and not is_single else {}
     transaction.capacity_checked = len(checks) == len(uncertain)
     for settlement in transaction.settlements:

@@ -134,7 +134,7 @@ class Relay:
         )
         # Older nodes expect a link from a stream to run on the leader, and all must agree.
         saves_progress = spec.is_temporary or (
-            spec.progress_key and not cluster.why_unsupported(LINK_PROGRESS_RELEASE)
+            spec.progress_key and not cluster.why_too_old(LINK_PROGRESS_RELEASE)
         )
         return cluster.controller() if queue is None or saves_progress else queue.leader
 
