@@ -20,6 +20,7 @@ from amqbroker.core.events.audit import DELETE_QUEUE, LEADER_CHANGED, PURGE_QUEU
 from amqbroker.history.blocks import Block, BlockInfo
 from amqbroker.history.store import EVENTS, ROUTINE
 from amqbroker.runtime.log import LogLine
+from amqbroker.runtime.throttles import LogThrottle, TokenBucket
 from amqbroker.text.redaction import text_without_secrets
 
 # Each user may repeat an action this often at once, and then once a minute. Further repetitions
@@ -41,27 +42,6 @@ EVENT_FIELD: Final = "event"
 _to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 logger = logging.getLogger("amqbroker")
-
-
-@final
-class Allowance:
-    """A token bucket, which starts full."""
-
-    def __init__(self, burst: float, now: float) -> None:
-        self.tokens = burst
-        self._refilled_at = now
-
-    def refill(self, burst: float, per_s: float, now: float) -> None:
-        self.tokens = min(burst, self.tokens + per_s * max(0.0, now - self._refilled_at))
-        self._refilled_at = now
-
-    def take(self, burst: float, per_s: float, now: float) -> bool:
-        """Use one token, and return False if there is none."""
-        self.refill(burst, per_s, now)
-        if self.tokens < 1:
-            return False
-        self.tokens -= 1
-        return True
 
 
 class Line(NamedTuple):
@@ -88,10 +68,10 @@ class EventLog:
         self.has_news = anyio.Event()
         self._run_id = os.urandom(4).hex()
         self._numbers = count()
-        self._allowances: dict[tuple[str, str], Allowance] = {}
-        self._routine_allowance = Allowance(ROUTINE_BURST, broker.now)
+        self._allowances: dict[tuple[str, str], TokenBucket] = {}
+        self._routine_allowance = TokenBucket(ROUTINE_BURST, ROUTINE_PER_S)
         self._dropped: Counter[str] = Counter()
-        self._next_drop_report_at = 0.0
+        self._drop_reports = LogThrottle(DROP_REPORT_S)
         # The number of queues that this node has taken over, by their previous leader.
         self._takeovers: Counter[str] = Counter()
 
@@ -122,10 +102,9 @@ class EventLog:
         takeovers, self._takeovers = self._takeovers, Counter()
         for node, queues in takeovers.items():
             self.add(node_event("failover", {"from": node, "queues": queues}))
-        is_due = is_final or self._broker.now >= self._next_drop_report_at
-        if self._dropped and is_due and len(self.pending[EVENTS]) < PENDING_MAX:
+        can_report = bool(self._dropped) and len(self.pending[EVENTS]) < PENDING_MAX
+        if can_report and self._drop_reports.admit(self._broker.now, is_forced=is_final):
             dropped, self._dropped = self._dropped, Counter()
-            self._next_drop_report_at = self._broker.now + DROP_REPORT_S
             self.add(node_event("events_dropped", dict(dropped)))
 
     def _log_for(self, event: Event) -> str | None:
@@ -135,10 +114,12 @@ class EventLog:
             key = (event.action, event.actor.user)
             if key not in self._allowances and len(self._allowances) >= ALLOWANCES_MAX:
                 key = (event.action, "")
-            allowance = self._allowances.setdefault(key, Allowance(IMPORTANT_BURST, now))
-            if allowance.take(IMPORTANT_BURST, IMPORTANT_PER_S, now):
+            allowance = self._allowances.setdefault(
+                key, TokenBucket(IMPORTANT_BURST, IMPORTANT_PER_S)
+            )
+            if allowance.take(now):
                 return EVENTS
-        return ROUTINE if self._routine_allowance.take(ROUTINE_BURST, ROUTINE_PER_S, now) else None
+        return ROUTINE if self._routine_allowance.take(now) else None
 
     def _encode(self, event: Event, log: str) -> Line:
         at_ms = int(self._broker.wall_ms())

@@ -13,10 +13,11 @@ from amqbroker.admin.registry import Commands
 from amqbroker.core.events.audit import Event, node_event
 from amqbroker.history.blocks import Block, source_of
 from amqbroker.history.copies import Copies
-from amqbroker.history.event_log import Allowance, EventLog, blocks_of
+from amqbroker.history.event_log import EventLog, blocks_of
 from amqbroker.history.recorder import ChartRecorder
 from amqbroker.history.rows import RowBuffer
 from amqbroker.history.store import QUEUES, TOTALS, HistoryStore, in_slices
+from amqbroker.runtime.throttles import TokenBucket
 from amqbroker.server.loop.runner import Runner
 from amqbroker.store.io.files import DataDirectory
 
@@ -52,7 +53,7 @@ class HistoryService:
         self._copies = Copies(broker, commands, node_id)
         self._copy_targets: list[str] = []
         self._read_at_s = 0
-        self._row_allowance = Allowance(float("inf"), 0.0)
+        self._row_allowance = TokenBucket(float("inf"), 0.0)
         self._chart_lock = anyio.Lock()
         self._event_lock = anyio.Lock()
         broker.events.recorder = self.events.add
@@ -163,8 +164,9 @@ class HistoryService:
         limits = self.store.limits(QUEUES)
         # This node also stores as many copies as it sends.
         share = limits.bytes_max / (1 + len(self._copy_targets))
-        per_s = share * SUSTAINED_SHARE / limits.age_s_max
-        self._row_allowance.refill(share * BURST_SHARE, per_s, now_s)
+        self._row_allowance.burst = share * BURST_SHARE
+        self._row_allowance.per_s = share * SUSTAINED_SHARE / limits.age_s_max
+        self._row_allowance.refill(now_s)
         return self._row_allowance.tokens >= 0
 
     async def _write_rows(self, log: str, buffer: RowBuffer, end_s: int) -> int:

@@ -58,6 +58,7 @@ from amqbroker.queues.deduplication.until_finished import UnfinishedIds, reserve
 from amqbroker.queues.limits.admission import SUCCESSOR
 from amqbroker.queues.statistics import ledger, reasons
 from amqbroker.runtime import log
+from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.store.ranges import Ranges, difference, ranges_of
 
@@ -110,6 +111,7 @@ class DeduplicationCache(TimerTarget):
 
     __slots__ = (
         "_deadlines",
+        "_duplicate_log_throttle",
         "_entries",
         "_has_warned_full",
         "_header",
@@ -120,7 +122,6 @@ class DeduplicationCache(TimerTarget):
         "_is_write_scheduled",
         "_leader_entries",
         "_log",
-        "_next_duplicate_log_at",
         "_next_index",
         "_number_types",
         "_old_deadlines",
@@ -179,8 +180,7 @@ class DeduplicationCache(TimerTarget):
         self._record_count: i64 = 0
         self._timer: Timer | None = None
         self._has_warned_full = False
-        # The earliest time at which another dropped duplicate is logged.
-        self._next_duplicate_log_at = 0.0
+        self._duplicate_log_throttle = LogThrottle(LOG_INTERVAL_S)
         self.dropped_count = 0
         # The memory used by the log entries, which is accounted as message memory
         # (queues/paging/memory.py).
@@ -285,13 +285,12 @@ class DeduplicationCache(TimerTarget):
         traces = self._queue.context.traces
         if traces is not None:
             traces.refused(self._queue, message, reasons.DUPLICATE)
-        if self._queue.context.now >= self._next_duplicate_log_at:
+        if self._duplicate_log_throttle.admit(self._queue.context.now):
             self._log_dropped(is_unfinished=original is not None)
         return True
 
     def _log_dropped(self, *, is_unfinished: bool) -> None:
         queue = self._queue
-        self._next_duplicate_log_at = queue.context.now + LOG_INTERVAL_S
         vhost = "" if queue.vhost is None else queue.vhost.name
         names = [f"'{name}'" for name in self._header_names]
         headers = "link id" if self._is_link_id and not is_unfinished else " and ".join(names)

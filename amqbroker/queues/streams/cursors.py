@@ -27,6 +27,7 @@ from amqbroker.queues.streams.stamps import time_of
 from amqbroker.queues.streams.storage import NO_OFFSET, Storage
 from amqbroker.queues.streams.subscription import Subscription
 from amqbroker.runtime import log
+from amqbroker.runtime.throttles import LogThrottle
 
 # The maximum number of messages that a stream's cursors examine in one turn, including the messages
 # that filters skip.
@@ -57,7 +58,7 @@ class Cursor:
         self._requeued_reader = Reader(storage, 0)
         # The requeued offset for which that reader is waiting for the disk.
         self._awaited_offset: i64 = NO_OFFSET
-        self._warned_at = -WARNING_INTERVAL_S
+        self._log_throttle = LogThrottle(WARNING_INTERVAL_S)
 
     def activate(self, bookmark: Bookmark) -> None:
         """Become the active consumer of a name, and continue at the name's offset.
@@ -119,8 +120,7 @@ class Cursor:
         queue = self.consumer.queue
         if count > 0:
             queue.context.ledger.overtaken.add(queue, count)
-        if count > 0 and queue.context.now - self._warned_at >= WARNING_INTERVAL_S:
-            self._warned_at = queue.context.now
+        if count > 0 and self._log_throttle.admit(queue.context.now):
             queue.context.log(
                 log.WARNING,
                 f"stream '{queue.name}': consumer '{self.subscription.name or self.consumer.tag}' "

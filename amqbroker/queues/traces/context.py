@@ -11,6 +11,7 @@ from typing import Final, final
 from librt.strings import read_i32_be
 from mypy_extensions import i64
 
+from amqbroker.runtime.throttles import TokenBucket
 from amqbroker.wire.properties import find_header, may_contain_field
 
 TRACEPARENT_FIELD: Final = b"\x0btraceparent"
@@ -65,25 +66,21 @@ class RateLimit:
     """
 
     def __init__(self, per_second: int) -> None:
-        self._per_second = float(per_second)
-        self._tokens = float(per_second)
-        self._refilled_at = 0.0
+        self._bucket = TokenBucket(float(per_second), float(per_second))
         self._recent: dict[bytes, bool] = {}
         self._older: dict[bytes, bool] = {}
 
     def is_exhausted(self, now: float) -> bool:
         """Refill the bucket, and return whether even a message of a known trace is refused."""
-        if now > self._refilled_at:
-            earned = (now - self._refilled_at) * self._per_second
-            self._tokens = min(self._per_second, self._tokens + earned)
-            self._refilled_at = now
-        return self._tokens < 1.0 - self._per_second
+        self._bucket.refill(now)
+        return self._bucket.tokens < 1.0 - self._bucket.burst
 
     def try_spend(self, trace_id: bytes) -> bool:
         """Return whether a message may be traced. Call this only if `is_exhausted` was false."""
-        if self._tokens < 1.0 and trace_id not in self._recent and trace_id not in self._older:
+        bucket = self._bucket
+        if bucket.tokens < 1.0 and trace_id not in self._recent and trace_id not in self._older:
             return False
-        self._tokens -= 1.0
+        bucket.tokens -= 1.0
         self.remember(trace_id)
         return True
 

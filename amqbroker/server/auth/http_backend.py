@@ -16,7 +16,6 @@ import os
 import socket
 import ssl
 from functools import partial
-from math import inf
 from typing import Final, final
 from urllib.parse import urlencode
 
@@ -31,6 +30,7 @@ from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User, external_user
 from amqbroker.config.model import HttpAuth
+from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.auth.checks import wait_for_decision
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import StartConfigError, socket_error_reason
@@ -120,7 +120,7 @@ class ServiceClient:
         # Logins have their own pool, so that a flood of them does not delay connected clients.
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._logged_at = -inf
+        self._log_throttle = LogThrottle(LOG_INTERVAL_S)
         broker = runner.node.broker
         self._cache = DecisionCache(
             float(settings.cache_s), os.urandom(KEY_BYTES), lambda: runner.now, self._send
@@ -212,8 +212,7 @@ class ServiceClient:
         return created
 
     def _log_failure(self, query: Query, error: Exception) -> None:
-        if self._runner.now - self._logged_at >= LOG_INTERVAL_S:
-            self._logged_at = self._runner.now
+        if self._log_throttle.admit(self._runner.now):
             logger.error(
                 "a request to auth.http.%s_path failed, so access is refused: %s",
                 query.kind,

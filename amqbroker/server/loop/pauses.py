@@ -15,6 +15,8 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.runtime.throttles import LogThrottle
+
 # The activities to which the time of a pause is attributed.
 OTHER: Final = 0
 CLIENT_INPUT: Final = 1
@@ -72,7 +74,7 @@ class Pauses:
         self._tick_due_at = self._turn_ended_at + TICK_S
         self._cpu_s = cpu_clock()
         self._slow_until = 0.0
-        self._next_log_at = 0.0
+        self._log_throttle = LogThrottle(LOG_INTERVAL_S)
         self._unlogged_count = 0
         # Called after each turn that takes longer than SHORT_PAUSE_S.
         self.on_busy_turn: Callable[[], None] | None = None
@@ -177,13 +179,12 @@ class Pauses:
         self._slowest_input_s = 0.0
 
     def _log(self, seconds: float, now: float) -> None:
-        if now < self._next_log_at:
+        if not self._log_throttle.admit(now):
             self._unlogged_count += 1
             return
         text = f"the broker did not respond for {seconds:.1f} s: {self._cause(seconds)}"
         if self._unlogged_count:
             text += f" (long pauses not logged since the last such line: {self._unlogged_count})"
-        self._next_log_at = now + LOG_INTERVAL_S
         self._unlogged_count = 0
         logger.warning("%s", text)
 

@@ -20,6 +20,7 @@ import anyio.to_thread
 from amqbroker.auth.tokens import ProviderEndpoints
 from amqbroker.config.auth import is_secure_url
 from amqbroker.config.model import OAuth
+from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.oauth.documents import DocumentClient, ProviderError
 from amqbroker.server.oauth.key_files import KeyFileError, read_key_files
 from amqbroker.server.oauth.keys import SigningKeys
@@ -50,7 +51,7 @@ class Provider:
         self._lock = anyio.Lock()
         self._refresh_requested = anyio.Event()
         self._demanded_at = -math.inf
-        self._logged_at = -math.inf
+        self._log_throttle = LogThrottle(RETRY_INTERVAL_S)
         self._has_failed = False
         # The JSON Web Keys from the files, and from the latest download.
         self._file_keys = read_key_files(settings)
@@ -103,8 +104,7 @@ class Provider:
         self._has_failed = False
 
     def _log_failure(self, reason: str) -> None:
-        if self._clock() >= self._logged_at + RETRY_INTERVAL_S:
-            self._logged_at = self._clock()
+        if self._log_throttle.admit(self._clock()):
             logger.warning(
                 "auth.oauth: cannot read from the identity provider: %s (%d keys stay in use)",
                 *(reason, len(self.keys)),

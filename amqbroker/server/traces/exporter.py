@@ -20,6 +20,7 @@ from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
 
 from amqbroker.config.tracing import traces_url
 from amqbroker.queues.traces.recorder import TraceRecorder
+from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.traces.spans import SpanFactory
 
@@ -61,7 +62,7 @@ class TraceExporter:
         self._limiter = anyio.CapacityLimiter(1)
         self._sdk_log = _LatestMessage()
         self._is_failing = False
-        self._next_warning_at = 0.0
+        self._log_throttle = LogThrottle(WARNING_INTERVAL_S)
 
     async def run(self) -> None:
         """Export spans until cancelled, and then briefly try to export the remaining ones."""
@@ -117,8 +118,7 @@ class TraceExporter:
         """Log a failure or a loss of spans, at most once per WARNING_INTERVAL_S."""
         self._is_failing = bool(failure)
         discarded = self._recorder.discarded_count
-        if (failure or discarded) and self._runner.now >= self._next_warning_at:
-            self._next_warning_at = self._runner.now + WARNING_INTERVAL_S
+        if (failure or discarded) and self._log_throttle.admit(self._runner.now):
             self._recorder.discarded_count = 0
             problem = failure or f"{discarded} spans did not fit into the buffer"
             logger.warning("traces for %s are being dropped: %s", self._url, problem)

@@ -21,6 +21,7 @@ from typing import Final, final
 
 from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
 from amqbroker.runtime import log
+from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
 from amqbroker.transfer.relay.ends import End, Transports
 from amqbroker.transfer.relay.intake import Intake
@@ -132,7 +133,8 @@ class Link:
         self._was_pending = False
         self._state, self._reason = STARTING, ""
         self._since_ms = broker.wall_ms()
-        self._logged_state, self._logged_at = STARTING, 0.0
+        self._logged_state = STARTING
+        self._log_throttle = LogThrottle(LOG_INTERVAL_S)
 
     # Methods called by the engine.
 
@@ -464,9 +466,9 @@ class Link:
         now, link = self._broker.now, self.spec.id
         # A slow consumer behind a full queue blocks and unblocks the link many times a second.
         is_brief_change = self._state != TERMINATED and self._logged_state in (RUNNING, BLOCKED)
-        if is_brief_change and now < self._logged_at + LOG_INTERVAL_S:
+        if not self._log_throttle.admit(now, is_forced=not is_brief_change):
             return
-        self._logged_state, self._logged_at = self._state, now
+        self._logged_state = self._state
         if self._state == RUNNING:
             level, text = log.INFO, f"is running: {self._source.uri} -> {self._destination.uri}"
         else:
