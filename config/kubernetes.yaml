@@ -56,7 +56,7 @@ spec:
                 matchLabels: {app: amqbroker}
       containers:
         - name: amqbroker
-          image: amqbroker:0.5.0
+          image: amqbroker:0.6.0
           args: ["--bind", "0.0.0.0:5672"]
           env:
             - {name: AMQBROKER_CLUSTER_NAME, value: amqbroker}

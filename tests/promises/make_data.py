@@ -27,6 +27,8 @@ from unittest.mock import patch
 import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
+from amqbroker import __version__
+from amqbroker.releases import release_of
 from amqbroker.testing import Broker, broker
 
 from .data import (
@@ -52,8 +54,11 @@ WRITTEN_AT = datetime(2100, 1, 1, tzinfo=UTC).timestamp()
 LONG_MS = 4_000_000_000
 
 
-def make(folder: Path, settings: dict[str, object]) -> None:
-    """Create in `folder` the data directory that a killed broker would leave."""
+def make(folder: Path, settings: dict[str, object], version: str = __version__) -> None:
+    """Create in `folder` the data directory that a killed broker would leave.
+
+    The directory uses the features of `version`, which must be 0.4.0 or later.
+    """
     data = folder.with_name("running")
     with broker(data_dir=str(data), **settings) as running:
         make_rules(running)
@@ -65,6 +70,8 @@ def make(folder: Path, settings: dict[str, object]) -> None:
             fill(channel)
             fill_streams_and_links(running, channel)
             fill_features(running, channel)
+            if release_of(version) >= release_of("0.5.0"):
+                fill_job_queues(channel)
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -321,6 +328,39 @@ def fill_features(running: Broker, channel: BlockingChannel) -> None:
     channel.basic_reject(channel.basic_get("retrying")[0].delivery_tag)
     ask(running, "change_queue", vhost="/", name="changed", arguments={"x-max-length": 9})
     ask(running, "pause_queue", vhost="/", name="paused")
+
+
+JOB_QUEUES: dict[str, dict[str, object]] = {
+    "strict": {"x-queue-type": "quorum", "x-strict-priorities": True},
+    "unique": {"x-message-deduplication": True, "x-deduplication-mode": "until-finished"},
+    "limited": {"x-delivery-rate": "30/m", "x-delivery-burst": 2},
+    "routeless": {
+        "x-queue-type": "quorum",
+        "x-dead-letter-exchange": "missing",
+        "x-dead-letter-strategy": "at-least-once",
+        "x-overflow": "reject-publish",
+    },
+}
+
+
+def publish_job(channel: BlockingChannel, queue: str, number: int) -> None:
+    """Publish a message whose body, deduplication id and priority derive from its number."""
+    job = f"job {number}"
+    headers = {"x-deduplication-header": job}
+    publish(channel, queue, job.encode(), priority=number * 10, headers=headers)
+
+
+def fill_job_queues(channel: BlockingChannel) -> None:
+    """Add strict priorities, unique jobs, a rate limit and a dead letter that waits for a route.
+
+    Each queue gets four jobs. Job 0 is finished in `unique`, and rejected in `routeless`.
+    """
+    for name, arguments in JOB_QUEUES.items():
+        channel.queue_declare(name, durable=True, arguments=arguments)
+        for number in range(4):
+            publish_job(channel, name, number)
+    channel.basic_ack(channel.basic_get("unique")[0].delivery_tag)
+    channel.basic_reject(channel.basic_get("routeless")[0].delivery_tag, requeue=False)
 
 
 PROPERTIES: dict[str, object] = {

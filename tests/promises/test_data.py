@@ -21,10 +21,11 @@ from .data import (
     settings_for,
     unpack,
 )
-from .make_data import STREAM_LENGTH, connected, publish
+from .make_data import STREAM_LENGTH, connected, publish, publish_job
 
 RELEASES = sorted(file.stem.removeprefix("data-") for file in HERE.glob("data-*.json"))
 SINCE_0_4 = RELEASES[RELEASES.index("0.4.0") :]
+SINCE_0_5 = RELEASES[RELEASES.index("0.5.0") :]
 
 
 def recorded(release: str) -> dict[str, object]:
@@ -86,6 +87,26 @@ def test_link_ids_from_an_earlier_release_are_unchanged_and_still_remembered(
     with opened(release, tmp_path) as running, connected(running) as channel:
         publish(channel, "linked", b"duplicate", headers={"x-link-id": REMEMBERED_LINK_ID})
         assert link_ids(channel, "linked") == recorded(release)["link_ids"]
+
+
+@pytest.mark.parametrize("release", SINCE_0_5)
+def test_priorities_unique_jobs_and_waiting_dead_letters_from_an_earlier_release_still_work(
+    release: str, tmp_path: Path
+) -> None:
+    with opened(release, tmp_path) as running, connected(running) as channel:
+
+        def take_jobs(queue: str) -> list[int]:
+            bodies = iter(lambda: channel.basic_get(queue, auto_ack=True)[2], None)
+            return [int(body.removeprefix(b"job ")) for body in bodies]
+
+        assert take_jobs("strict") == [3, 2, 1, 0]
+        for number in range(4):
+            publish_job(channel, "unique", number)
+        assert take_jobs("unique") == [1, 2, 3, 0]
+        assert take_jobs("routeless") == [1, 2, 3]
+        channel.exchange_declare("missing", "fanout")
+        channel.queue_bind("purged", "missing")
+        assert next(channel.consume("purged"))[2] == b"job 0"
 
 
 @pytest.mark.parametrize("release", SINCE_0_4)

@@ -20,7 +20,8 @@ from .data import ENCRYPTED, contents, settings_for
 from .make_data import SETTINGS, connected, make
 
 ROOT = Path(__file__).parents[2]
-RELEASE_COMMITS = {"0.3.0": "be1eaf17", "0.4.0": "9f6ef2d0"}
+RELEASE_COMMITS = {"0.3.0": "be1eaf17", "0.4.0": "9f6ef2d0", "0.5.0": "494ea008"}
+SINCE_0_4 = list(RELEASE_COMMITS)[1:]
 PRINT_CONTENTS = """
 import json, sys
 import amqbroker.testing
@@ -80,9 +81,12 @@ def test_release_0_3_refuses_a_directory_with_a_stream(tmp_path: Path, crashes: 
 
 
 @pytest.mark.parametrize("kind", ["plain", ENCRYPTED])
-def test_release_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> None:
-    release = extract("0.4.0", tmp_path)
-    make(release / "data", SETTINGS | settings_for(kind))
+@pytest.mark.parametrize("version", SINCE_0_4)
+def test_an_earlier_release_reads_a_current_directory(
+    tmp_path: Path, version: str, kind: str
+) -> None:
+    release = extract(version, tmp_path)
+    make(release / "data", SETTINGS | settings_for(kind), version)
     copy = shutil.copytree(release / "data", tmp_path / "copy")
     with broker(data_dir=copy, **settings_for(kind)) as running:
         current = contents(running)
@@ -93,16 +97,19 @@ def test_release_0_4_reads_a_current_directory(tmp_path: Path, kind: str) -> Non
         env=os.environ | {"PYTHONPATH": str(ROOT)},
         timeout=60,
     )
-    version, found = json.loads(output)
-    assert version == "0.4.0"
+    found_version, found = json.loads(output)
+    assert found_version == version
     assert not list(lost(found, current))
     assert found["messages"].keys() == current["messages"].keys()
     for section, entries in current["definitions"].items():
         assert found["definitions"][section].keys() == entries.keys()
 
 
-def test_release_0_4_reads_a_stream_that_was_written_directly(tmp_path: Path) -> None:
-    release = extract("0.4.0", tmp_path)
+@pytest.mark.parametrize("version", SINCE_0_4)
+def test_an_earlier_release_reads_a_stream_that_was_written_directly(
+    tmp_path: Path, version: str
+) -> None:
+    release = extract(version, tmp_path)
     # Each message is a large batch of its own.
     bodies = [bytes([number]) * 300_000 for number in range(60)]
     with broker(data_dir=release / "data") as running:
@@ -113,4 +120,4 @@ def test_release_0_4_reads_a_stream_that_was_written_directly(tmp_path: Path) ->
         assert running.queues() == {"log": len(bodies)}
         running.kill()
     output = subprocess.check_output([sys.executable, "-c", PRINT_STREAM], cwd=release, timeout=60)
-    assert json.loads(output) == ["0.4.0", [zlib.crc32(body) for body in bodies]]
+    assert json.loads(output) == [version, [zlib.crc32(body) for body in bodies]]
