@@ -1,11 +1,13 @@
 """Build the package, compiling the core to C with mypyc.
 
 Both builds come from the same source and behave identically; the compiled one is 30 times faster.
-If there is no C compiler, or compilation fails, the package is installed interpreted. pip hides the
-warning, so the reason is stored in the package (REASON_FILE) and the broker reports it.
+If there is no C compiler or too little memory, or compilation fails, the package is installed
+interpreted. pip hides the warning, so the reason is stored in the package (REASON_FILE) and the
+broker reports it.
 
     AMQBROKER_PURE=1              do not compile ("first": `make run` will compile later)
-    AMQBROKER_REQUIRE_COMPILED=1  fail instead of falling back to the interpreted build
+    AMQBROKER_REQUIRE_COMPILED=1  compile however little memory is available, and fail instead of
+                                  falling back to the interpreted build
     AMQBROKER_OPT_LEVEL=0..3      C optimization level for modules outside HOT (default: 1);
                                   0 also applies to HOT, for the quickest build
 
@@ -14,11 +16,16 @@ Editable installs are interpreted; `make compile` compiles in place.
 
 from __future__ import annotations
 
+import math
 import os
+import pickle
 import re
+import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 from setuptools import Extension, setup
@@ -161,6 +168,22 @@ DEPRECATED_THROW = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NUL
 THROW = "PyObject_CallOneArg(_m, value)"
 
 BUILDING = {"bdist_wheel", "build", "build_ext", "install"}
+# `setup.py --generate-c FILE` runs mypyc, and pickles the extensions to FILE.
+GENERATE_C = "--generate-c"
+
+PROC = Path("/proc")
+CGROUPS = Path("/sys/fs/cgroup")
+MIB = 1024 * 1024
+# mypyc peaks at about 710 MiB, and after it so does GCC 12 with HOT_PIECE. Another piece takes
+# about 140 MiB.
+FIRST_JOB_MIB = 800
+EXTRA_JOB_MIB = 200
+MEMORY_REMEDY = f"compiling needs {FIRST_JOB_MIB} MiB; provide more memory, then install again"
+# How Python, GCC, Clang and the linker report a failed allocation, or a SIGKILL from the kernel.
+OUT_OF_MEMORY = re.compile(
+    r"MemoryError|out of memory|memory exhausted|Cannot allocate memory"
+    r"|Killed signal|: Killed|\[Killed\]|SIGKILL|exit code -9\b"
+)
 
 
 def modules() -> list[str]:
@@ -185,8 +208,99 @@ def fall_back(reason: str) -> None:
     sys.stderr.write(f"amqbroker: WARNING: not compiled, which is 30 times slower: {reason}\n")
 
 
+def read_text(file: Path) -> str:
+    """Return the contents of a kernel file, or "" if this system does not provide it."""
+    try:
+        return file.read_text()
+    except OSError:
+        return ""
+
+
+def cgroups(controller: str) -> Iterator[Path]:
+    """Yield the directories of this process's cgroups (v1 and v2), and of their ancestors.
+
+    Some may not exist, because a container may mount its own cgroup at the root.
+    """
+    for line in read_text(PROC / "self/cgroup").splitlines():
+        _, controllers, name = line.split(":", 2)
+        if not controllers or controller in controllers.split(","):
+            root = CGROUPS / controller if controllers else CGROUPS
+            path = Path(name.lstrip("/"))
+            yield from (root / each for each in (path, *path.parents))
+
+
+def available_cpus() -> int:
+    """Return the number of CPUs that this process's affinity and quotas allow."""
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
+    counts = [count or 1]
+    for group in cgroups("cpu"):
+        # Version 2 has the quota and the period in one file, and version 1 in two.
+        names = ("cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+        if found := re.match(r"(\d+)\s(\d+)", "".join(read_text(group / name) for name in names)):
+            counts.append(math.ceil(int(found[1]) / int(found[2])))
+    return min(counts)
+
+
+def available_mib() -> float:
+    """Return the memory that is left on the machine and in the cgroups; infinity if unknown."""
+    amounts = [math.inf]
+    if found := re.search(r"MemAvailable:\s*(\d+) kB", read_text(PROC / "meminfo")):
+        amounts.append(int(found[1]) // 1024)
+    for group in cgroups("memory"):
+        limit = read_text(group / "memory.max") or read_text(group / "memory.limit_in_bytes")
+        if limit.strip().isdecimal():
+            # A cgroup's total usage would include the page cache, which the kernel can reclaim.
+            usage = dict(line.split() for line in read_text(group / "memory.stat").splitlines())
+            names = ("anon", "shmem") if "anon" in usage else ("total_rss", "total_shmem")
+            amounts.append((int(limit) - sum(int(usage.get(name, 0)) for name in names)) // MIB)
+    return max(0, min(amounts))
+
+
+def job_count() -> int:
+    """Return the number of C compilers that can run at once."""
+    by_memory = 1 + (available_mib() - FIRST_JOB_MIB) / EXTRA_JOB_MIB
+    return max(1, int(min(available_cpus(), by_memory)))
+
+
+class StepError(Exception):
+    """A step of the compilation failed. The message explains the failure to users."""
+
+
+@contextmanager
+def build_step(tool: str) -> Iterator[None]:
+    """Turn a failure of the tool's processes into a StepError.
+
+    Only a compiler's output shows that it ran out of memory. setuptools does not return that
+    output, so it passes through a file.
+    """
+    failure = None
+    with tempfile.TemporaryFile("w+", errors="replace") as log:
+        stderr = os.dup(2)
+        os.dup2(log.fileno(), 2)
+        try:
+            yield
+        except (CompileError, LinkError, OSError, subprocess.CalledProcessError) as error:
+            failure = error
+        finally:
+            os.dup2(stderr, 2)
+            os.close(stderr)
+            log.seek(0)
+            output = log.read()
+            sys.stderr.write(output)
+    if failure is None:
+        return
+    if OUT_OF_MEMORY.search(f"{output}\n{failure}"):
+        raise StepError(f"{tool} ran out of memory, and {MEMORY_REMEDY}")
+    lines = output.strip().splitlines() or str(failure).splitlines()
+    cause = next((line for line in lines if "error:" in line), lines[-1])
+    raise StepError(f"{tool} failed: {cause}")
+
+
 def missing_prerequisite() -> str:
     """Return a message naming the missing build prerequisite, or "" if there is none."""
+    # Check beforehand, because some containers kill all their processes when memory runs out.
+    if not REQUIRED and (available := available_mib()) < FIRST_JOB_MIB:
+        return f"only {available} MiB of memory was available, and {MEMORY_REMEDY}"
     # This is setuptools' copy of distutils; Python 3.12 removed its own.
     from distutils.ccompiler import new_compiler
     from distutils.sysconfig import customize_compiler, get_python_inc
@@ -220,23 +334,29 @@ def extensions() -> list[Extension]:
     if missing:
         fall_back(missing)
         return []
+    # In a process of its own, mypyc can be killed without failing the installation, and its memory
+    # is free again before the C compiler starts.
     try:
-        from mypyc.build import mypycify
-
-        # The empty --config-file stops our strict mypy settings from failing a user's build.
-        arguments = ["--config-file=", "--ignore-missing-imports", *modules()]
-        generated = mypycify(
-            arguments,
-            opt_level=OPT_LEVEL,
-            debug_level="0",
-            multi_file=True,
-            group_name=PACKAGE,
-        )
-        # The first extension is the shared library; the others are import shims.
-        generated[0].sources = merge_sources(generated[0].sources)
-    except (ImportError, SystemExit) as error:
-        fall_back(f"mypyc: {error}")
+        with build_step("mypyc"), tempfile.TemporaryDirectory() as directory:
+            result = Path(directory, "extensions")
+            subprocess.run([sys.executable, __file__, GENERATE_C, result], stdout=2, check=True)
+            return pickle.loads(result.read_bytes())
+    except StepError as error:
+        fall_back(str(error))
         return []
+
+
+def generate_c() -> list[Extension]:
+    """Write the C code, and return the extensions that compile it."""
+    from mypyc.build import mypycify
+
+    # The empty --config-file stops our strict mypy settings from failing a user's build.
+    arguments = ["--config-file=", "--ignore-missing-imports", *modules()]
+    generated = mypycify(
+        arguments, opt_level=OPT_LEVEL, debug_level="0", multi_file=True, group_name=PACKAGE
+    )
+    # The first extension is the shared library; the others are import shims.
+    generated[0].sources = merge_sources(generated[0].sources)
     for extension in generated:
         extension.extra_compile_args = [*extension.extra_compile_args, *COMPILER_OPTIONS]
     for extension in generated[1:]:
@@ -325,12 +445,13 @@ class BuildExtensions(build_ext):
 
     def run(self) -> None:
         try:
-            super().run()
-        except (CompileError, LinkError, OSError) as error:
+            with build_step("the C compiler"):
+                super().run()
+        except StepError as error:
             for module in self.output_paths():
                 module.unlink(missing_ok=True)
             self.extensions.clear()
-            fall_back(f"the C compiler failed: {str(error).splitlines()[0]}")
+            fall_back(str(error))
             if not self.inplace:
                 record_reason(Path(self.build_lib))
         # Touch the modules even if nothing was rebuilt: the tests reject modules that are older
@@ -339,7 +460,7 @@ class BuildExtensions(build_ext):
             os.utime(module)
 
     def build_extensions(self) -> None:
-        """Compile on all cores. setuptools would compile the files of an extension sequentially."""
+        """Compile in parallel. setuptools would compile the files of an extension sequentially."""
         compile_sequentially = self.compiler.compile
 
         def compile_one(source: str, extra_postargs: list[str], **options: object) -> str:
@@ -348,16 +469,24 @@ class BuildExtensions(build_ext):
             return compile_sequentially([source], extra_postargs=extra_postargs, **options)[0]
 
         def compile_in_parallel(sources: list[str], **options: object) -> list[str]:
-            with ThreadPoolExecutor(os.cpu_count()) as pool:
-                return list(pool.map(lambda source: compile_one(source, **options), sources))
+            return list(pool.map(lambda source: compile_one(source, **options), sources))
 
         self.compiler.compile = compile_in_parallel
-        self.parallel = True
-        super().build_extensions()
+        self.parallel = job_count()
+        # All extensions share the pool, so that it limits the total number of compilers.
+        with ThreadPoolExecutor(self.parallel) as pool:
+            super().build_extensions()
 
     def output_paths(self) -> list[Path]:
         """Return the output paths of the compiled modules."""
         return [Path(self.get_ext_fullpath(extension.name)) for extension in self.extensions]
 
 
-setup(ext_modules=extensions(), cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython})
+if __name__ == "__main__":
+    if sys.argv[1:2] == [GENERATE_C]:
+        Path(sys.argv[2]).write_bytes(pickle.dumps(generate_c()))
+    else:
+        setup(
+            ext_modules=extensions(),
+            cmdclass={"build_ext": BuildExtensions, "build_py": BuildPython},
+        )

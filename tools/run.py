@@ -30,6 +30,8 @@ WHEELS = VENV / "wheels"
 # Records the installed build: the digest of its sources, and whether it is compiled.
 INSTALLED = VENV / "installed"
 COMPILE_ONLY = "--compile-only"
+# Says why a build is not compiled. setup.py writes it, and the broker reports it.
+REASON_FILE = "amqbroker/interpreted.txt"
 
 
 def report(message: str) -> None:
@@ -73,14 +75,19 @@ def install(digest: str, wheel: Path | None) -> None:
 
 
 def build_wheel(digest: str) -> None:
-    """Build the compiled wheel. Without a C compiler, report why, and keep nothing."""
+    """Build the compiled wheel. If it cannot be compiled, report why, and keep nothing."""
     report("Compiling the broker for the next start, which takes a few minutes")
     shutil.rmtree(WHEELS, ignore_errors=True)
     unchecked = WHEELS / "unchecked"
     pip("wheel", "--no-deps", "--wheel-dir", unchecked, ".")
     (wheel,) = unchecked.iterdir()
-    if wheel.name.endswith("-none-any.whl"):
-        reason = zipfile.Path(wheel, "amqbroker/interpreted.txt").read_text("utf-8")
+    # If the C compiler failed, the wheel has a platform tag, and the package is in a subdirectory.
+    with zipfile.ZipFile(wheel) as archive:
+        names = [name for name in archive.namelist() if name.endswith(REASON_FILE)]
+        reason = archive.read(names[0]).decode() if names else ""
+    if reason:
+        for installed in VENV.glob(f"lib/*/site-packages/{REASON_FILE}"):
+            installed.write_text(reason, "utf-8")
         report(f"Not compiled: {reason.strip()}")
     elif source_digest() != digest:
         report("Not compiled: the sources changed meanwhile. The next `make run` tries again.")
@@ -113,6 +120,9 @@ def stop_build(builder: subprocess.Popen[bytes]) -> None:
 def main(arguments: list[str]) -> int:
     digest = source_digest()
     if arguments == [COMPILE_ONLY]:
+        # If memory runs out, Linux should kill the compiler rather than the broker.
+        with suppress(OSError):
+            Path("/proc/self/oom_score_adj").write_text("1000")
         build_wheel(digest)
         return 0
     wheel = next(WHEELS.glob(f"{digest}/*.whl"), None)
