@@ -1,4 +1,4 @@
-"""Draws the CPU times that comparison.py has measured. Requires matplotlib."""
+"""Draws the CPU times that standard_workloads.py has measured. Requires matplotlib."""
 
 from __future__ import annotations
 

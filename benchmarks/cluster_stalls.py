@@ -31,8 +31,8 @@ from typing import Any
 
 from _broker import Installed, machine_line, parser_of, table
 from cluster import cluster
+from cluster_declarations import import_queues
 from connections import raise_file_limit
-from declarations import import_queues
 from pamqp import commands
 from pamqp.common import FieldTable
 

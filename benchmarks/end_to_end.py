@@ -3,6 +3,7 @@
     python benchmarks/end_to_end.py                                     all workloads
     python benchmarks/end_to_end.py --workloads W1,W7 --runs 5
     python benchmarks/end_to_end.py --beside rabbitmq=127.0.0.1:5673    compare with another broker
+    python benchmarks/end_to_end.py --against ../before                 compare with another build
     python benchmarks/end_to_end.py --workloads W3,W7 --encrypted       the cost of encryption
 
 Each workload starts the installed broker on a free port and drives it with amqload, which is built
@@ -60,6 +61,7 @@ def parse_options(arguments: list[str]) -> argparse.Namespace:
         metavar="NAME=HOST:PORT",
         help="a running broker to compare with, in alternating runs (repeatable)",
     )
+    parser.add_argument("--against", type=Path, help="another checkout or virtual environment")
     parser.add_argument(
         "--encrypted",
         action="store_true",
@@ -91,6 +93,10 @@ def measure(
     with ExitStack() as stack:
         broker = stack.enter_context(installed.broker(home))
         options.endpoints = [Endpoint(f"amqbroker={broker.address}"), *options.beside]
+        if options.against:
+            other = Installed.at(options.against, options.python)
+            broker = stack.enter_context(other.broker(home / "against"))
+            options.endpoints.append(Endpoint(f"against={broker.address}"))
         if options.encrypted:
             broker = stack.enter_context(encrypted_broker(installed, home / "encrypted"))
             options.endpoints.append(Endpoint(f"encrypted={broker.address}"))

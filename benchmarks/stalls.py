@@ -31,8 +31,8 @@ from typing import TypeVar
 
 from _broker import Installed, machine_line, parser_of, table
 from _testbed import builds
-from management import LOGIN, Ports
-from many import cpu_seconds
+from http_api import LOGIN, Ports
+from many_queues import cpu_seconds
 from pamqp import base
 from pamqp.commands import Basic, Channel, Exchange, Queue, Tx
 

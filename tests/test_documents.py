@@ -13,7 +13,8 @@ from amqbroker.cli import main
 from amqbroker.config import Config
 from tests.support.documents import ROOT, blocks, commands
 
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), ROOT / "interop" / "README.md"])
+INDEXES = [ROOT / "interop" / "README.md", ROOT / "benchmarks" / "README.md"]
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *INDEXES])
 SECTIONS = {
     section.name: {field.name for field in msgspec.structs.fields(section.type)}
     for section in msgspec.structs.fields(Config)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 from tests.support.cluster.zookeeper import is_installed
 
 BENCHMARKS = Path(__file__).parents[2] / "benchmarks"
+INDEX = BENCHMARKS / "README.md"
 
 needs_compiler = pytest.mark.skipif(
     not (shutil.which("gcc") or shutil.which("cc")), reason="the load generator is written in C"
@@ -38,12 +40,32 @@ def run(name: str, *arguments: str) -> Any:
     return json.loads(done.stdout)
 
 
+def test_the_index_lists_every_program_once() -> None:
+    listed = re.findall(r"^\| \[.*?\]\((.*?)\)", INDEX.read_text(), re.MULTILINE)
+    programs = [*BENCHMARKS.rglob("[a-z]*.py"), *BENCHMARKS.rglob("*.c")]
+    assert sorted(BENCHMARKS / name for name in listed) == sorted(programs)
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="make is not there")
+def test_make_bench_accepts_the_aliases_in_the_index(tmp_path: Path) -> None:
+    python = tmp_path / "bin/python"
+    python.parent.mkdir()
+    python.write_text('#!/bin/sh\necho "$@"\n')
+    python.chmod(0o755)
+    aliases = re.findall(r"^\| \[(\w+)\].* \| `(\w+)` \|$", INDEX.read_text(), re.MULTILINE)
+    assert aliases
+    make = ["make", "-s", "--no-print-directory", "-o", "compiled", f"DEV={tmp_path}", "bench"]
+    for name, alias in aliases:
+        output = subprocess.check_output([*make, f"ARGS={alias} --json"], cwd=BENCHMARKS.parent)
+        assert output.decode() == f"benchmarks/{name}.py --json\n"
+
+
 def test_the_search_benchmark_finds_its_message() -> None:
     assert run("search.py", "--messages", "1500")["messages"] == 1500
 
 
-def test_the_empty_server_benchmark_reports_a_pause() -> None:
-    assert list(run("empty_server.py", "--connections", "5")) == ["pause_ms"]
+def test_the_disconnect_baseline_benchmark_reports_a_pause() -> None:
+    assert list(run("disconnect_baseline.py", "--connections", "5")) == ["pause_ms"]
 
 
 def test_the_pipeline_benchmark_times_every_step() -> None:
@@ -65,27 +87,29 @@ def test_the_end_to_end_benchmark_runs_a_workload_without_loss() -> None:
 
 
 @needs_compiler
-def test_the_realistic_benchmark_reports_cpu_time_per_workload() -> None:
+def test_the_headers_topics_tls_benchmark_reports_cpu_time_per_workload() -> None:
     workloads = ["R1", "R4", "R6", "R10", "fill", "connect"]
     sizes = ("--distinct", "1", "--messages", "100", "--connections", "5", "--seconds", "0.01")
-    found = run("realistic.py", "--workloads", ",".join(workloads), "--rounds", "1", *sizes)
+    found = run(
+        "headers_topics_tls.py", "--workloads", ",".join(workloads), "--rounds", "1", *sizes
+    )
     assert list(found["cpu_us"]) == workloads
     assert all(each["amqbroker"] >= 0 for each in found["cpu_us"].values())
 
 
 @needs_compiler
-def test_the_comparison_benchmark_measures_backlogs_and_connections() -> None:
+def test_the_standard_workloads_benchmark_measures_backlogs_and_connections() -> None:
     sizes = ("--rounds", "1", "--messages", "100", "--connections", "5")
-    found = run("comparison.py", "--parts", "backlog,connections", *sizes)
+    found = run("standard_workloads.py", "--parts", "backlog,connections", *sizes)
     assert found["backlog"]["W11: restart after kill -9"]["amqbroker"]["first_message_s"] > 0
     assert len(found["connections"]) == 1
 
 
-def test_the_many_benchmark_reports_a_figure_per_workload() -> None:
+def test_the_many_queues_benchmark_reports_a_figure_per_workload() -> None:
     """M9 is omitted, because its messages are delayed by seconds."""
     workloads = [f"M{number}" for number in range(1, 9)]
     sizes = ("--queues", "5", "--stream-messages", "10", "--idle", "0.01", "--settle", "0")
-    found = run("many.py", "--workloads", ",".join(workloads), *sizes)["amqbroker"]
+    found = run("many_queues.py", "--workloads", ",".join(workloads), *sizes)["amqbroker"]
     assert list(found) == workloads
     assert min(found["M4"], found["M7"], found["M8"]) > 0
 
@@ -95,16 +119,18 @@ def test_the_shovel_benchmark_reports_throughput() -> None:
     assert [result["per_second"] > 0 for result in results] == [True] * 3
 
 
-def test_the_management_benchmark_reports_response_sizes_and_times() -> None:
-    found = run("management.py", "--queues", "20", "--runs", "1")
+def test_the_http_api_benchmark_reports_response_sizes_and_times() -> None:
+    found = run("http_api.py", "--queues", "20", "--runs", "1")
     assert found["paths"]["/api/queues"]["mib"] > 0
     assert found["paths"]["/metrics"]["took_ms"] > 0
 
 
 @needs_compiler
-def test_the_watched_benchmark_compares_cpu_time_with_and_without_polling() -> None:
+def test_the_monitoring_overhead_benchmark_compares_cpu_time_with_and_without_polling() -> None:
     quick = ("--runs", "1", "--seconds", "0.2", "--warmup", "0.1", "--patience", "0")
-    found = run("watched.py", "--workloads", "W1", "--retries", "0", "--idle", "0.1", *quick)
+    found = run(
+        "monitoring_overhead.py", "--workloads", "W1", "--retries", "0", "--idle", "0.1", *quick
+    )
     ((alone, watched),) = found["cpu_us"]["W1"]
     assert min(alone, watched) > 0
 
@@ -127,8 +153,8 @@ def test_the_startup_benchmark_times_each_kind_of_start() -> None:
 
 
 @needs_zookeeper
-def test_the_declarations_benchmark_times_each_queue_count() -> None:
-    found = run("declarations.py", "--queues", "5,10", "--declarations", "20")
+def test_the_cluster_declarations_benchmark_times_each_queue_count() -> None:
+    found = run("cluster_declarations.py", "--queues", "5,10", "--declarations", "20")
     assert [each["queues"] for each in found["sizes"]] == [5, 10]
     assert all(each["import_s"] > 0 for each in found["sizes"])
 
@@ -149,23 +175,23 @@ def test_the_cluster_benchmark_runs_every_part() -> None:
 
 @needs_compiler
 @needs_zookeeper
-def test_the_mirrors_benchmark_compares_two_builds() -> None:
+def test_the_replication_benchmark_compares_two_builds() -> None:
     """The current build is compared with itself."""
     quick = ("--workloads", "W3", "--pairs", "1", "--seconds", "0.1")
-    found = run("mirrors.py", "--against", str(BENCHMARKS.parent), *quick)
+    found = run("replication.py", "--against", str(BENCHMARKS.parent), *quick)
     assert list(found["pairs"]) == ["W3, one node", "W3, two mirrors", "W3, quorum queue"]
     assert all(min(pair) > 0 for pairs in found["pairs"].values() for pair in pairs)
 
 
-def test_the_backlog_benchmark_times_each_message_size() -> None:
-    found = run("backlog.py", "--messages", "2000")
+def test_the_queue_growth_benchmark_times_each_message_size() -> None:
+    found = run("queue_growth.py", "--messages", "2000")
     assert {case["size"] for case in found["cases"]} == {100, 1024}
     assert all(case["us"] > 0 for case in found["cases"])
 
 
 @pytest.mark.parametrize("what", ["messages of 4 KiB", "channels", "durable queues", "bindings"])
-def test_the_memory_benchmark_reports_accounted_and_resident_memory(what: str) -> None:
-    found = run("memory.py", "--scale", "0", "--settle", "0", "--only", what)
+def test_the_memory_accounting_benchmark_reports_accounted_and_resident_memory(what: str) -> None:
+    found = run("memory_accounting.py", "--scale", "0", "--settle", "0", "--only", what)
     *stages, gone = found["situations"]
     assert all(what in stage["what"] for stage in stages)
     assert gone["what"].endswith(", all gone")

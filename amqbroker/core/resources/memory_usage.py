@@ -2,8 +2,8 @@
 
 Messages are tracked exactly as they are added and removed (queues/paging/memory.py). Everything
 else is estimated on demand, as the number of objects times the size of one. The sizes were measured
-with benchmarks/memory.py on CPython 3.11 with compiled modules, and include the overhead of asyncio
-and uvloop.
+with benchmarks/memory_accounting.py on CPython 3.11 with compiled modules, and include the overhead
+of asyncio and uvloop.
 """
 
 from __future__ import annotations

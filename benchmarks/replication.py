@@ -1,9 +1,9 @@
 """Measure the cost of replication against RabbitMQ, or compare two builds of amqbroker.
 
-  make bench ARGS="mirrors"                             all measurements
-  make bench ARGS="mirrors --messages --rounds 1"       a single measurement
-  make bench ARGS="mirrors --backlog 1000000"
-  make bench ARGS="mirrors --against ../before --seconds 2"
+  make bench ARGS="replication"                             all measurements
+  make bench ARGS="replication --messages --rounds 1"       a single measurement
+  make bench ARGS="replication --backlog 1000000"
+  make bench ARGS="replication --against ../before --seconds 2"
 
 --messages   Total CPU time per message, throughput and latency of three nodes on loopback, with
              zero, one and two mirrors. Clients connect to the leader. Runs alternate with three

@@ -1,8 +1,8 @@
 """Compare the broker's own memory accounting with the resident memory of its process.
 
-    python benchmarks/memory.py
-    python benchmarks/memory.py --scale 0.1 --json
-    python benchmarks/memory.py --only messages
+    python benchmarks/memory_accounting.py
+    python benchmarks/memory_accounting.py --scale 0.1 --json
+    python benchmarks/memory_accounting.py --only messages
 
 For each scenario this starts the installed broker, populates it, and reports accounted memory,
 resident memory and their difference. It then removes everything, waits for the broker to release

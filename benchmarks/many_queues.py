@@ -1,7 +1,7 @@
 """Measure the broker's CPU time with many queues, with a stream and with delayed messages.
 
-    make bench ARGS="many"
-    make bench ARGS="many --against ../before --workloads M6,M7 --queues 1000"
+    make bench ARGS="many_queues"
+    make bench ARGS="many_queues --against ../before --workloads M6,M7 --queues 1000"
 
 M1 to M7 use the same durable queues, which are empty until M6 fills them. Messages are persistent,
 have 1 KiB, and are published with confirms. The builds take turns, each on a new data directory,
@@ -21,7 +21,7 @@ from pathlib import Path
 
 from _broker import Installed, machine_line, parser_of, rss_kib, table
 from _testbed import OTHER, THIS, Figures, builds, in_turns
-from management import Ports, get
+from http_api import Ports, get
 from pamqp import base, commands
 
 from tests.support.client import CHANNEL, Client, method, publish

@@ -1,7 +1,7 @@
 """Measure the chart recorder with many queues: its CPU time, its longest step and its disk use.
 
-    python benchmarks/charts.py
-    python benchmarks/charts.py --queues 10000 --minutes 5
+    python benchmarks/chart_recorder.py
+    python benchmarks/chart_recorder.py --queues 10000 --minutes 5
 
 The broker runs in this process, on a clock that skips the minutes. The queues have random names,
 which compress badly. They are busy in the first minutes, when each gets a few messages a minute,

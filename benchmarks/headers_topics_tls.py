@@ -1,8 +1,8 @@
 """Measure the CPU time of realistic traffic: headers, varying keys, expiration and TLS.
 
-    make bench ARGS="realistic"
-    make bench ARGS="realistic --against ../before --workloads R1,R4"
-    make bench ARGS="realistic --rabbitmq PREFIX"       a conda prefix that contains RabbitMQ
+    make bench ARGS="headers_topics_tls"
+    make bench ARGS="headers_topics_tls --against ../before --workloads R1,R4"
+    make bench ARGS="headers_topics_tls --rabbitmq PREFIX"    a conda prefix that contains RabbitMQ
 
 In R1 to R10, one connection publishes pre-encoded frames, and another consumes with auto-ack and
 only counts. `fill` publishes persistent messages to a queue without consumers. `connect` opens

@@ -1,6 +1,6 @@
 """Measure a million entries of per-queue state: memory, CPU time and restart time.
 
-    python benchmarks/remembered.py
+    python benchmarks/feature_memory.py
 
     none       acknowledged messages, as a baseline
     retries    messages waiting for a retry
@@ -25,7 +25,7 @@ from _broker import Installed, machine_line, parser_of, rss_kib, table
 from load.run_workloads import cpu_seconds
 from pamqp import commands
 from pamqp.common import FieldTable
-from workers import BODY, PUBLISH_AT_ONCE, REJECT, Worker, accept, answer
+from retries_and_groups import BODY, PUBLISH_AT_ONCE, REJECT, Worker, accept, answer
 
 from tests.support.client import Client, publish
 

@@ -1,7 +1,7 @@
 """Measure the overhead per message of monitoring the broker.
 
-    python benchmarks/watched.py
-    python benchmarks/watched.py --workloads W1,W3 --runs 5
+    python benchmarks/monitoring_overhead.py
+    python benchmarks/monitoring_overhead.py --workloads W1,W3 --runs 5
 
 Runs alternate between two brokers. One has the HTTP API and metrics disabled. The other receives
 the requests of an open web UI every 5 seconds, and a Prometheus scrape every 15. The result is CPU
@@ -25,9 +25,9 @@ from pathlib import Path
 from typing import Any
 
 from _broker import Installed, build_amqload, machine_line, median, parser_of, table
+from http_api import Ports, get
 from load import run_workloads
 from load.run_workloads import WORKLOADS, Endpoint
-from management import Ports, get
 
 from tests.support.process import BrokerProcess
 

@@ -1,13 +1,13 @@
 """Measure all standard workloads in one run, beside RabbitMQ or another build.
 
-    make bench ARGS="comparison --rabbitmq PREFIX --chart docs/internals/performance.svg"
-    make bench ARGS="comparison --against ../before --parts messages,clusters"
+    make bench ARGS="standard_workloads --rabbitmq PREFIX --chart docs/internals/performance.svg"
+    make bench ARGS="standard_workloads --against ../before --parts messages,clusters"
 
 PREFIX is a conda prefix that contains RabbitMQ. The brokers take turns, and every figure is a
 median. Each part starts new brokers:
 
 messages     W1 to W8 and W12 to W14, as defined in load/run_workloads.py
-realistic    R1 to R10, as defined in realistic.py
+realistic    R1 to R10, as defined in headers_topics_tls.py
 backlog      W9 and W11: fill a queue, kill the broker, restart it and drain the queue
 connections  W10: open connections with one channel each
 clusters     W3 and W4 on three nodes, with two mirrors and with a quorum queue; needs ZooKeeper
@@ -25,10 +25,11 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-import realistic
+import headers_topics_tls
 from _broker import build_amqload, machine_line, parser_of, run_amqload, table
 from _testbed import OTHER, RABBITMQ, THIS, Figures, Target, builds, in_turns, testbed
 from cluster import cluster
+from headers_topics_tls import BACKLOG
 from load.run_workloads import WORKLOADS, listeners, rss_mib
 
 from interop.beside.brokers import rabbitmq_cluster
@@ -73,13 +74,13 @@ def measure_messages(options: argparse.Namespace) -> Iterator[Row]:
 
 def measure_realistic(options: argparse.Namespace) -> Iterator[Row]:
     with testbed(options) as bed:
-        for key, workload in realistic.WORKLOADS.items():
-            yield f"{key}: {workload.title}", realistic.measure_workload(bed, key, options)
+        for key, workload in headers_topics_tls.WORKLOADS.items():
+            yield f"{key}: {workload.title}", headers_topics_tls.measure_workload(bed, key, options)
 
 
 def run_backlog(target: Target, count: int) -> Figures:
     """Fill a queue, crash the broker and drain the queue. The drain checks that nothing is lost."""
-    queue = (*realistic.BACKLOG, "--prefix", "backlog", "--count", str(count), "--timeout", "300")
+    queue = (*BACKLOG, "--prefix", "backlog", "--count", str(count), "--timeout", "300")
     filled = target.load("--mode", "publish", *queue)
     memory = rss_mib(target.pids())
     killed_at = time.monotonic()
@@ -120,7 +121,7 @@ def with_prefix(figures: Figures, prefix: str) -> Figures:
 
 def measure_connections(options: argparse.Namespace) -> Iterator[Row]:
     with testbed(options) as bed:
-        figures = realistic.measure_workload(bed, "connect", options)
+        figures = headers_topics_tls.measure_workload(bed, "connect", options)
     yield "W10: open a connection and a channel", figures
 
 
@@ -194,7 +195,7 @@ def format_part(rows: dict[str, dict[str, Figures]], brokers: list[str]) -> str:
 def main() -> None:
     """Measure, print the results, and draw the chart if requested."""
     parser = parser_of(__doc__)
-    realistic.add_options(parser)
+    headers_topics_tls.add_options(parser)
     parser.add_argument("--parts", default=",".join(PARTS), help="default: %(default)s")
     parser.add_argument("--chart", type=Path, metavar="FILE", help="draw the CPU times as SVG")
     parser.set_defaults(seconds=2.0)

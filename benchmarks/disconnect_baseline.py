@@ -1,6 +1,6 @@
 """Measure the pause that a mass disconnect causes in an echo server on the broker's event loop.
 
-    make bench ARGS="empty_server --connections 19000"
+    make bench ARGS="disconnect_baseline --connections 19000"
 
 The server has no broker code, so this is a lower bound for "all disconnect" in stalls.py.
 """

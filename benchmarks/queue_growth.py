@@ -1,7 +1,7 @@
 """Measure a growing queue: microseconds and bytes per message, and the longest pause.
 
-    python benchmarks/backlog.py
-    python benchmarks/backlog.py --messages 200000 --json
+    python benchmarks/queue_growth.py
+    python benchmarks/queue_growth.py --messages 200000 --json
 
 An in-memory node without consumers receives transient messages, 500 per read. This runs in two
 processes: one with Python's default garbage collector settings and one with the broker's. The

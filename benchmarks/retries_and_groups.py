@@ -1,6 +1,6 @@
 """Compare delayed retries and message groups with their conventional alternatives.
 
-    python benchmarks/workers.py --beside rabbitmq=127.0.0.1:5673
+    python benchmarks/retries_and_groups.py --beside rabbitmq=127.0.0.1:5673
 
 Workers drain a queue of persistent messages. "CPU" is the broker's CPU time per message, from the
 first delivery to the last ack. Methods of retrying each message once, after 100 ms:

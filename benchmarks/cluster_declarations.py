@@ -1,7 +1,7 @@
 """Measure the cost of declaring a replicated queue in a cluster that already has many.
 
-    python benchmarks/declarations.py
-    python benchmarks/declarations.py --queues 500,2000 --declarations 100
+    python benchmarks/cluster_declarations.py
+    python benchmarks/cluster_declarations.py --queues 500,2000 --declarations 100
 
 Starts three nodes and a real ZooKeeper (Debian's package). For each count in --queues, a
 definitions import brings the cluster up to that many quorum queues, and a client then declares

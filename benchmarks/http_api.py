@@ -1,7 +1,7 @@
 """Measure HTTP API and metrics requests with many queues, and how long they delay AMQP clients.
 
-    python benchmarks/management.py
-    python benchmarks/management.py --queues 1000 --runs 3
+    python benchmarks/http_api.py
+    python benchmarks/http_api.py --queues 1000 --runs 3
 
 Each queue holds one message, so it also has statistics. "Took" is the duration of a request.
 Meanwhile an AMQP client polls the length of a queue, and "Waited" is its longest wait during the
