@@ -448,8 +448,8 @@ _TABLE: Final = [
         "Queue type",
         GENERAL,
         either(*ALL_TYPES, reason="\"unsupported queue type 'VALUE'\""),
-        "Quorum queues and streams are durable, store every message on disk and are replicated in "
-        "a cluster. A stream also keeps its messages when they are consumed. The default is the "
+        "Quorum queues and streams are durable, treat every message as persistent and are "
+        "replicated in a cluster. A stream also keeps its consumed messages. The default is the "
         "virtual host's default queue type, normally `classic`.",
         argument_types=ALL_TYPES,
     ),

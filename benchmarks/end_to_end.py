@@ -13,6 +13,10 @@ on demand and checks for lost, duplicated and reordered messages. Rows show medi
 Compare this column, because throughput and latency depend on other activity on the machine. "noise"
 is the fraction of the machine that other processes used; noisy runs are retried a few times. At
 full speed, latency only reflects the queue length, so use W7 to measure it.
+
+"disk" is the number of bytes written per published message. It can be less than the body size,
+because a message that is acknowledged before its journal batch is never written. Linux counts whole
+pages, and nothing on tmpfs.
 """
 
 from __future__ import annotations
@@ -41,6 +45,7 @@ COLUMNS = (
     ("p99 ms", "latency_us.p99", 1e-3, ".3f"),
     ("confirm p50 ms", "confirm_latency_us.p50", 1e-3, ".3f"),
     ("confirm p99 ms", "confirm_latency_us.p99", 1e-3, ".3f"),
+    ("disk B/msg", "written_bytes_per_message", 1.0, ",.0f"),
     ("RSS MiB", "broker_rss_kib", 1 / 1024, ".0f"),
     ("noise %", "noise", 100.0, ".0f"),
 )

@@ -42,6 +42,7 @@ HEADINGS = {
     "p99_ms": "p99 latency (ms)",
     "rss_mib": "memory (MiB)",
     "first_message_s": "first message after (s)",
+    "recovered": "messages recovered",
 }
 REPLICATED = {
     "two mirrors": ("--prefix", "mirrored"),
@@ -94,6 +95,7 @@ def run_backlog(target: Target, count: int) -> Figures:
         "fill per_second": filled["publish_rate"],
         "fill rss_mib": memory,
         "restart first_message_s": first_message_at - killed_at,
+        "restart recovered": drained["consumed"],
         "drain cpu_us": drained["broker_cpu_us_per_message"],
         "drain per_second": drained["consume_rate"],
     }

@@ -181,6 +181,15 @@ def rss_mib(pids):
     return kib / 1024
 
 
+def written_bytes(pids):
+    """Return the bytes that the processes have written to disk, or None if that is unknown."""
+    try:
+        texts = [Path(f"/proc/{pid}/io").read_text() for pid in pids]
+    except OSError:
+        return None
+    return sum(int(text.split("\nwrite_bytes:")[1].split()[0]) for text in texts) if pids else None
+
+
 def children_cpu_seconds():
     use = resource.getrusage(resource.RUSAGE_CHILDREN)
     return use.ru_utime + use.ru_stime
@@ -268,6 +277,7 @@ def run_once(options, endpoint, workload):
     line = command(options, endpoint, workload)
     if pids:
         line += ["--pid", ",".join(map(str, pids[:64]))]
+    written_before = written_bytes(pids)
     noise = Noise(pids)
     done = subprocess.run(line, capture_output=True, text=True)
     share = noise.share()
@@ -281,6 +291,9 @@ def run_once(options, endpoint, workload):
             for key in ("lost", "duplicated", "out_of_order", "corrupt", "confirm_errors")
             if result[key]
         )
+    written = written_bytes(pids)
+    if None not in (written, written_before) and result.get("published"):
+        result["written_bytes_per_message"] = (written - written_before) / result["published"]
     result["exit_status"] = done.returncode
     result["noise"] = share
     return result

@@ -84,6 +84,7 @@ def test_the_end_to_end_benchmark_runs_a_workload_without_loss() -> None:
     assert measured["exit_status"] == measured["lost"] == 0
     assert measured["consumed"] > 0
     assert measured["broker_rss_kib"] > 0
+    assert ("written_bytes_per_message" in measured) == Path("/proc/self/io").exists()
 
 
 @needs_compiler
@@ -102,6 +103,7 @@ def test_the_standard_workloads_benchmark_measures_backlogs_and_connections() ->
     sizes = ("--rounds", "1", "--messages", "100", "--connections", "5")
     found = run("standard_workloads.py", "--parts", "backlog,connections", *sizes)
     assert found["backlog"]["W11: restart after kill -9"]["amqbroker"]["first_message_s"] > 0
+    assert found["backlog"]["W11: restart after kill -9"]["amqbroker"]["recovered"] == 100
     assert len(found["connections"]) == 1
 
 
