@@ -4,7 +4,7 @@ A forwarded command is a CONTROL_REQUEST packet with a call id, the command's na
 as JSON (call_arguments.py). The CONTROL_RESPONSE packet has the same id and the response as JSON.
 
 If the request has the flag ACCEPTS_PARTS, rows are sent in several packets, and each packet but the
-last ends with MORE_FOLLOWS. Each packet is produced within a millisecond, so that a long list does
+last ends with MORE_FOLLOWS. Each packet is produced in one time slice, so that a long list does
 not stall the clients of either node. Without the flag, the caller gets the whole list in one
 packet.
 """

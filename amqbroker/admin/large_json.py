@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import json
 import re
-import time
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from typing import Final
 
 import anyio.lowlevel
 
-from amqbroker.admin.registry import SLICE_S
+from amqbroker.server.loop.time_slices import collect
 
 # A shorter document is parsed at once, in a few milliseconds.
 LARGE_BYTES_MIN: Final = 256 * 1024
@@ -30,20 +29,17 @@ async def parse_json(data: bytes) -> object:
     if len(data) < LARGE_BYTES_MIN:
         return json.loads(data)
     text = data.decode(json.detect_encoding(data), "surrogatepass")
-    steps = _value(text, _skip_whitespace(text, 0))
-    try:
-        while True:
-            await anyio.lowlevel.checkpoint()
-            slice_end = time.monotonic() + SLICE_S
-            next(steps)
-            while time.monotonic() < slice_end:
-                next(steps)
-    except StopIteration as stop:
-        value, end = stop.value
+    await anyio.lowlevel.checkpoint()
+    [(value, end)] = await collect(_document(text))
     end = _skip_whitespace(text, end)
     if end < len(text):
         raise json.JSONDecodeError("Extra data", text, end)
     return value
+
+
+def _document(text: str) -> Iterator[tuple[object, int] | None]:
+    result = yield from _value(text, _skip_whitespace(text, 0))
+    yield result
 
 
 def _value(text: str, start: int) -> Steps:

@@ -16,7 +16,6 @@ declares otherwise.
 from __future__ import annotations
 
 import inspect
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
@@ -27,12 +26,11 @@ from amqbroker.admin import audit
 from amqbroker.core.events.audit import Actor, Event
 from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.server.loop.time_slices import TimeSlices
 
 if TYPE_CHECKING:
     from amqbroker.management.listings.listing import ListingSpec
 
-# The longest time for which a command may block the event loop.
-SLICE_S: Final = 0.001
 
 # Error codes, in addition to those of management/errors.py.
 UNKNOWN_COMMAND: Final = "unknown-command"
@@ -292,18 +290,12 @@ class Commands:
 
 
 def next_rows(listing: Rows) -> list[list[object]]:
-    """Return the rows that can be produced within SLICE_S, or [] if the listing is exhausted.
+    """Return the rows that can be produced in one time slice, or [] at the end of the listing.
 
     Raises ManagementError.
     """
-    rows: list[list[object]] = []
-    end = time.monotonic() + SLICE_S
     with _as_management_errors():
-        for row in listing.rows:
-            rows.append(row)
-            if time.monotonic() >= end:
-                break
-    return rows
+        return list(TimeSlices(listing.rows).take())
 
 
 @contextmanager

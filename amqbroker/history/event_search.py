@@ -13,8 +13,9 @@ import msgspec
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.history.blocks import stored_blocks
 from amqbroker.history.event_log import EventLog
-from amqbroker.history.store import EVENTS, ROUTINE, HistoryStore, in_slices
+from amqbroker.history.store import EVENTS, ROUTINE, HistoryStore
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.server.loop.time_slices import collect
 from amqbroker.store.encryption.keyring import FileCipher
 from amqbroker.text.patterns import Pattern, PatternError
 
@@ -146,7 +147,7 @@ class EventSearch:
         self._since_s = max(self._since_s, store.now_s() - store.limits(EVENTS).age_s_max)
         # Look at the unwritten events first, because they move to the files meanwhile.
         lines = [line.text for pending in unwritten.pending.values() for line in pending]
-        await in_slices(map(self._scan_text, lines))
+        await collect(map(self._scan_text, lines))
         for log in (EVENTS, ROUTINE) if self._filter.routine else (EVENTS,):
             async with aclosing(store.read(log, self._since_s, is_newest_first=True)) as contents:
                 async for data in contents:
@@ -154,7 +155,7 @@ class EventSearch:
         return newest(self._found.values(), self._count)
 
     async def _scan_file(self, data: bytes, cipher: FileCipher | None) -> None:
-        blocks = await in_slices(stored_blocks(data))
+        blocks = await collect(stored_blocks(data))
         latest_s = self._filter.latest_s()
 
         def steps() -> Iterator[None]:
@@ -164,7 +165,7 @@ class EventSearch:
                     self._scan_text(b"" if block is None else block.text)
                 yield None
 
-        await in_slices(steps())
+        await collect(steps())
 
     def _scan_text(self, text: bytes) -> None:
         for line in text.split(b"\n")[1:] if self._may_match(text) else ():

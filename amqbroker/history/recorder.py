@@ -15,6 +15,7 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import oldest_ready_s
 from amqbroker.queues.statistics.queue_map import QueueMap, QueueSet
 from amqbroker.runtime.traffic import History
+from amqbroker.server.loop.time_slices import chunks_of
 
 # The indexes of the published, delivered and acknowledged messages in a sample.
 COUNT_INDEXES: Final = [
@@ -25,8 +26,6 @@ NO_COUNTS: Final = (0, 0, 0)
 # The counts, followed by the numbers of ready and unacknowledged messages.
 NEVER_USED: Final = (*NO_COUNTS, 0, 0)
 NODE_KEY: Final = key_of()
-# The number of queues that one step checks for having been deleted or handed over.
-QUEUES_PER_CHECK: Final = 1000
 
 
 @final
@@ -51,9 +50,8 @@ class ChartRecorder:
     def read(self, now_s: int) -> Iterator[None]:
         """Record the changes since the last reading. Yields after each small step."""
         # A deleted queue comes first, because a new queue may have its name.
-        known = list(self._readings)
-        for first in range(0, len(known), QUEUES_PER_CHECK):
-            for queue in known[first : first + QUEUES_PER_CHECK]:
+        for chunk in chunks_of(list(self._readings)):
+            for queue in chunk:
                 if queue.deleted or queue.role == REMOTE_LEADER:
                     self._read_queue(queue, now_s)
                     if queue.deleted:

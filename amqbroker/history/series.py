@@ -13,7 +13,8 @@ from typing import Final, NamedTuple, final
 
 from amqbroker.history.blocks import Block, BlockInfo, StoredBlock, stored_blocks
 from amqbroker.history.rows import LARGE_KEYFRAME_S, ZERO_ROW, Row, find_row, shard_of
-from amqbroker.history.store import HistoryStore, in_slices
+from amqbroker.history.store import HistoryStore
+from amqbroker.server.loop.time_slices import collect
 from amqbroker.store.encryption.keyring import FileCipher
 
 # How far before a chart's start its keyframe is looked for.
@@ -96,7 +97,7 @@ class SeriesReader:
             # The blocks since each source's last keyframe before the chart's start.
             earlier: dict[int, list[StoredBlock]] = {}
             async for data in contents:
-                await in_slices(self._read_file(data, store.cipher(log), earlier))
+                await collect(self._read_file(data, store.cipher(log), earlier))
 
     def _read_file(
         self, data: bytes, cipher: FileCipher | None, earlier: dict[int, list[StoredBlock]]

@@ -16,9 +16,10 @@ from amqbroker.history.copies import Copies
 from amqbroker.history.event_log import EventLog, blocks_of
 from amqbroker.history.recorder import ChartRecorder
 from amqbroker.history.rows import RowBuffer
-from amqbroker.history.store import QUEUES, TOTALS, HistoryStore, in_slices
+from amqbroker.history.store import QUEUES, TOTALS, HistoryStore
 from amqbroker.runtime.throttles import TokenBucket
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import collect
 from amqbroker.store.io.files import DataDirectory
 
 INTERVAL_S: Final = 60
@@ -138,7 +139,7 @@ class HistoryService:
                     buffer.start_s = end_s - 1
                     buffer.request_keyframe()
             self._read_at_s = now_s
-            await in_slices(charts.read(now_s))
+            await collect(charts.read(now_s))
             if (targets := self._copies.targets()) != self._copy_targets:
                 self._copy_targets = targets
                 charts.totals.request_keyframe()
@@ -173,7 +174,7 @@ class HistoryService:
         """End a buffer's interval and write it. Return the number of bytes written."""
         if end_s <= buffer.start_s:
             return 0
-        blocks = await in_slices(buffer.take(end_s))
+        blocks = await collect(buffer.take(end_s))
         size = await self.store.append(log, blocks)
         if not size:
             buffer.request_keyframe()

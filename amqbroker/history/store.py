@@ -7,21 +7,19 @@ slices, because a thread would hold the GIL for longer. No method raises OSError
 from __future__ import annotations
 
 import logging
-import time
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar, final
 
 import anyio
-import anyio.lowlevel
 from anyio import to_thread
 
-from amqbroker.admin.registry import SLICE_S
 from amqbroker.core.broker import Broker
 from amqbroker.history import files
 from amqbroker.history.blocks import Block, encode_block, key_id_of
 from amqbroker.history.files import HistoryFile, Limits, LogWriter
+from amqbroker.server.loop.time_slices import collect
 from amqbroker.store.encryption.keyring import FileCipher, Keyring, file_cipher
 
 # The node's totals, the rows of queues and virtual hosts, important events and routine events.
@@ -39,19 +37,6 @@ CLOCK_SKEW_S: Final = 3600
 T = TypeVar("T")
 
 logger = logging.getLogger("amqbroker")
-
-
-async def in_slices(steps: Iterable[T | None]) -> list[T]:
-    """Collect the items other than None, yielding to the event loop after each time slice."""
-    found: list[T] = []
-    end = time.monotonic() + SLICE_S
-    for item in steps:
-        if item is not None:
-            found.append(item)
-        if time.monotonic() >= end:
-            await anyio.lowlevel.checkpoint()
-            end = time.monotonic() + SLICE_S
-    return found
 
 
 @final
@@ -92,7 +77,7 @@ class HistoryStore:
             return 0
         async with self._write_lock:
             cipher, key_id = self.cipher(log), files.first_key_id(self._keyring)
-            encoded = await in_slices(encode_block(block, cipher) for block in blocks)
+            encoded = await collect(encode_block(block, cipher) for block in blocks)
             append = self._writers[log].append
             try:
                 await self._call(partial(append, encoded, key_id, self.limits(log), self.now_s()))
@@ -149,7 +134,7 @@ class HistoryStore:
             await self._call(partial(files.check_free_space, self._data_dir, file.size))
             data = await self._call(file.path.read_bytes)
             if key_id_of(data) == file.key_id:
-                chunks = await in_slices(files.converted_chunks(file, data, keyring, keyring))
+                chunks = await collect(files.converted_chunks(file, data, keyring, keyring))
                 await self._call(partial(files.replace_file, file.path, chunks))
 
     def _copy_keyring(self) -> Keyring | None:

@@ -6,12 +6,11 @@ import logging
 from typing import Final
 
 import anyio
-import anyio.lowlevel
 
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import paced
 from amqbroker.server.sockets.connection import Connection
 from amqbroker.server.sockets.listeners import Listeners
-from amqbroker.server.sockets.pacing import CALLS_PER_ROUND
 from amqbroker.server.sockets.tcp_info import is_quiet
 from amqbroker.sessions.client import RUNNING
 
@@ -81,9 +80,7 @@ async def _wait_for_active_clients(runner: Runner) -> None:
 
 
 async def _are_all_idle(runner: Runner) -> bool:
-    for index, connection in enumerate(list(runner.connections.values()), 1):
-        if index % CALLS_PER_ROUND == 0:
-            await anyio.lowlevel.checkpoint()
+    async for connection in paced(list(runner.connections.values())):
         if not _is_idle(runner, connection):
             return False
     return True

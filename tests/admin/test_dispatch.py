@@ -15,11 +15,12 @@ from amqbroker.admin.dispatch import (
     IN_FLIGHT_BYTES_MAX,
     CommandDispatcher,
 )
-from amqbroker.admin.registry import RESOLVE_NODE, SHARED_LIMIT, SLICE_S, Commands, On, Rows, Since
+from amqbroker.admin.registry import RESOLVE_NODE, SHARED_LIMIT, Commands, On, Rows, Since
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.listings.listing import CONSUMERS
+from amqbroker.server.loop.time_slices import SLICE_S
 
 
 class OtherNodes:

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from amqbroker.admin import large_json
 from amqbroker.admin.large_json import parse_json
+from amqbroker.server.loop import time_slices
 
 NAMES = st.sampled_from(["", "a", "é", '"]}', "\\"])
 VALUES = st.recursive(
@@ -47,7 +48,7 @@ def test_an_invalid_document_is_refused_with_a_position(text):
 
 
 def test_other_tasks_run_between_the_elements_of_a_nested_array(monkeypatch):
-    monkeypatch.setattr(large_json, "SLICE_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
     text = json.dumps({"arguments": {"queues": [{"name": "q"}] * 50}})
     turns = []
 

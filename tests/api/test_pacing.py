@@ -3,7 +3,8 @@
 import asyncio
 import time
 
-from amqbroker.api.pacing import SLICE_S, Pacer
+from amqbroker.api.pacing import Pacer
+from amqbroker.server.loop.time_slices import SLICE_S
 
 
 def slow(count):

@@ -6,7 +6,6 @@ import, the changes made so far remain and the import can be repeated.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Final, final
 
@@ -14,12 +13,13 @@ import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.cleanup import wait_for_running_deletions
-from amqbroker.admin.registry import BAD_DATA, FAILED, SLICE_S, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import BAD_DATA, FAILED, Commands, On, Result, Rows, Since
 from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
 from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import TimeSlices, collect
 
 # The section name for top-level fields that are not lists.
 HEADER_SECTION: Final = ""
@@ -66,49 +66,32 @@ class DefinitionsCommands:
             return await self._import(importer, strict, dry_run)
         finally:
             self._runner.running_imports -= 1
-            await _run_in_slices(importer.release())
+            await collect(importer.release())
 
     async def _import(self, importer: DefinitionsImport, strict: bool, dry_run: bool) -> Result:
         # The import would take an object that is being deleted for an existing one.
         await wait_for_running_deletions(self._runner)
-        await _run_in_slices(importer.check())
+        await collect(importer.check())
         if importer.problems:
             raise ManagementError(BAD_DATA, "\n".join(truncate_lines(importer.problems)))
         if importer.losses and strict:
             raise ManagementError(BAD_DATA, "\n".join(truncate_lines(importer.losses)))
         if dry_run:
             return {"imported": {}, "notes": importer.notes, "losses": importer.losses}
-        steps = _ImportSteps(importer.apply())
-        while self._runner.administer(lambda _broker: _run_slice(steps)):
-            await anyio.lowlevel.checkpoint()
+        position = await self._apply(importer)
         self._runner.administer(lambda broker: log_import(broker, importer))
-        await self._runner.wait_durable(steps.position)
+        await self._runner.wait_durable(position)
         if importer.failures:
             raise ManagementError(FAILED, "\n".join(truncate_lines(importer.failures)))
         return {"imported": importer.counts, "notes": importer.notes, "losses": importer.losses}
 
-
-@final
-class _ImportSteps:
-    """An iterator over import steps. `position` is the highest journal position produced so far."""
-
-    def __init__(self, positions: Iterator[int]) -> None:
-        self.position = 0
-        self._positions = positions
-
-    def __iter__(self) -> _ImportSteps:
-        return self
-
-    def __next__(self) -> None:
-        self.position = max(self.position, next(self._positions))
-
-
-async def _run_in_slices(work: Iterator[None]) -> None:
-    while _run_slice(work):
-        await anyio.lowlevel.checkpoint()
-
-
-def _run_slice(work: Iterator[None]) -> bool:
-    """Advance the iterator for one time slice, and return False once it is exhausted."""
-    end = time.monotonic() + SLICE_S
-    return any(time.monotonic() >= end for _ in work)
+    async def _apply(self, importer: DefinitionsImport) -> int:
+        """Apply the changes in time slices, and return their highest journal position."""
+        steps, position = TimeSlices(importer.apply()), 0
+        while True:
+            position = max(
+                position, self._runner.administer(lambda _: max(steps.take(), default=0))
+            )
+            if steps.is_done:
+                return position
+            await anyio.lowlevel.checkpoint()

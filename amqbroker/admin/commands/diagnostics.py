@@ -24,8 +24,6 @@ from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import split_address
 
-# The number of queues or channels to inspect before yielding to the event loop.
-ITEMS_PER_SLICE: Final = 100
 UNACKNOWLEDGED_COLUMNS: Final = (
     *("consumer_tag", "channel_name", "age_s", "redelivered", "exchange", "routing_key"),
     "payload_bytes",

@@ -28,8 +28,9 @@ from amqbroker.history.series import (
     total_points,
 )
 from amqbroker.history.service import INTERVAL_S, HistoryService
-from amqbroker.history.store import DAY_S, LOGS, QUEUES, TOTALS, in_slices
+from amqbroker.history.store import DAY_S, LOGS, QUEUES, TOTALS
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.server.loop.time_slices import collect
 
 EVENTS_MAX: Final = 1000
 POINTS_MAX: Final = 1440
@@ -56,7 +57,7 @@ class HistoryCommands:
     async def list_events(self, where: Mapping[str, object] = {}, count: int = 100) -> Rows:
         """Return the cluster's newest events that match a filter, newest first."""
         rows = await self._from_all_nodes("list_stored_events", where=dict(where), count=count)
-        events = await in_slices(dict(zip(EVENT_COLUMNS, row, strict=True)) for row in rows.rows)
+        events = await collect(dict(zip(EVENT_COLUMNS, row, strict=True)) for row in rows.rows)
         return _event_rows(newest(events, count))
 
     async def list_stored_events(self, where: Mapping[str, object] = {}, count: int = 100) -> Rows:
@@ -90,7 +91,7 @@ class HistoryCommands:
             points = total_points(buckets, grid)
         table: list[list[object]] = [
             [1000 * min(now_s, grid.start_s + index * grid.step_s), *point]
-            for index, point in enumerate(await in_slices(points), 1)
+            for index, point in enumerate(await collect(points), 1)
         ]
         return Rows(list(POINT_COLUMNS), iter(table))
 
@@ -107,7 +108,7 @@ class HistoryCommands:
         for _ in range(2):
             given = {**scope, **steps, "skipped": expected}
             reports: Any = (await self._from_all_nodes("list_stored_history", **given)).rows
-            await in_slices(merge_copies(((r[0], r[1], Bucket(*r[2:])) for r in reports), buckets))
+            await collect(merge_copies(((r[0], r[1], Bucket(*r[2:])) for r in reports), buckets))
             sources = {source for by_source in buckets.values() for source in by_source}
             answered = [node for node in expected if source_of(node) in sources]
             if answered == expected:

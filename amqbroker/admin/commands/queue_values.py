@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter
 from typing import Final
 
-import anyio.lowlevel
-
 from amqbroker.admin.recount import current_census
 from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.core.broker import Broker
@@ -22,6 +20,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics.totals import Census
 from amqbroker.releases import QUEUE_VALUES_RELEASE
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of, paced
 
 COLUMNS: Final = ("vhost", "name", "value")
 # For each supported column, the set of the census outside which the column's value is 0, or for
@@ -35,8 +34,6 @@ CANDIDATES_BY_COLUMN: Final[dict[str, Callable[[Census], Iterable[Queue]]]] = {
     "consumers": attrgetter("consumed"),
     "memory": Census.queues_with_extra_memory,
 }
-# The number of queues to rank before yielding to the event loop.
-QUEUES_PER_SLICE: Final = 1000
 
 
 def add_queue_values_command(commands: Commands, runner: Runner) -> None:
@@ -57,9 +54,8 @@ def add_queue_values_command(commands: Commands, runner: Runner) -> None:
         if count <= 0:
             return Rows(list(COLUMNS), _rows(broker, queues, wanted, column))
         ranking = QueueRanking(broker, column, QUEUES.columns[column].getter, count)
-        for first in range(0, len(queues), QUEUES_PER_SLICE):
-            ranking.add(queues[first : first + QUEUES_PER_SLICE], wanted)
-            await anyio.lowlevel.checkpoint()
+        async for chunk in paced(chunks_of(queues, LARGE_CHUNK_SIZE)):
+            ranking.add(chunk, wanted)
         return Rows(list(COLUMNS), iter(ranking.rows()))
 
     commands.add(On.ALL_NODES, list_queue_values, since=QUEUE_VALUES_RELEASE)

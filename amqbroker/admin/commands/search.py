@@ -32,6 +32,7 @@ from amqbroker.management.search.walk import PROBLEMS_MAX, Search
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import collect, paced
 
 DEFAULT_RESULTS: Final = 100
 RESULTS_MAX: Final = 1000
@@ -41,9 +42,6 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 PAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 # The number of steps after which `search_queue` responds, about a quarter of a second.
 STEPS_PER_CALL: Final = 200
-# The numbers of results that are described, and of queues that are listed, in one turn.
-RESULTS_PER_TURN: Final = 20
-QUEUES_PER_TURN: Final = 100
 
 
 class Place(NamedTuple):
@@ -175,11 +173,7 @@ class SearchCommands:
             result.update(groups=counter.groups(), other=counter.other_count)
         else:
             matches = [match for match in first.matches if match.position < end]
-            messages: list[object] = []
-            for match in matches:
-                messages.append(describe(broker, match, body_bytes_max))
-                if len(messages) % RESULTS_PER_TURN == 0:
-                    await pause(self._runner)
+            messages = await collect(describe(broker, match, body_bytes_max) for match in matches)
             result.update(messages=messages, bytes=sum(map(first.size_of, matches)))
         return {**result, "next": "" if end == END else ".".join(map(str, end))}
 
@@ -325,14 +319,12 @@ class Tour:
         )
         places: dict[Place, int] = {}
         rows: Any = listed.rows
-        for number, (name, count, state, is_exclusive) in enumerate(rows, 1):
+        async for name, count, state, is_exclusive in paced(rows):
             place = Place(True, name, name=name)
             if is_exclusive and count and self._user is not None:
                 self._unreadable[True, name] = True
             elif (count or state == DOWN) and await self._may_read(place):
                 places[place] = count or 0
-            if number % QUEUES_PER_TURN == 0:
-                await pause(self._runner)
         return places
 
     async def _list_delay_queues(self) -> dict[Place, int]:

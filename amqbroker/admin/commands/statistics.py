@@ -32,6 +32,7 @@ from amqbroker.queues.dead_letters.discard import REASONS
 from amqbroker.runtime.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, History
 from amqbroker.server.loop.pauses import BACKGROUND
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import CHUNK_SIZE, TimeSlices, paced
 from amqbroker.sessions.monitoring.sampling import (
     MINUTE_SAMPLES_MAX,
     SAMPLES_PER_HOUR,
@@ -54,8 +55,6 @@ NODE_SERIES: Final = {
 }
 # Added to each sleep, because a timer that fired early would sample the same interval twice.
 TIMER_MARGIN_S: Final = 0.01
-# The number of virtual hosts to visit before yielding to the event loop.
-VHOSTS_PER_SLICE: Final = 250
 
 
 @final
@@ -76,19 +75,22 @@ class Statistics:
         """Take one sample per interval until cancelled."""
         while True:
             sampling = SamplingPass(self._runner.node.broker)
-            while self._run_step(sampling):
+            steps = TimeSlices(iter(partial(sampling.step, CHUNK_SIZE), False))
+            while self._run_slice(steps):
                 await anyio.lowlevel.checkpoint()
             self._on_sampled()
             await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
 
-    def _run_step(self, sampling: SamplingPass) -> bool:
-        """Run one sampling step, and return whether more remain.
+    def _run_slice(self, steps: TimeSlices[bool]) -> bool:
+        """Sample for one time slice, and return whether more steps remain.
 
-        The step is accounted as a turn, because long turns trigger the collection of young objects.
+        The slice counts as a turn, because long turns trigger the collection of young objects.
         """
         self._runner.pauses.switch_to(BACKGROUND)
         self._runner.end_turn()
-        return sampling.step()
+        for _ in steps.take():
+            pass
+        return not steps.is_done
 
     async def list_nodes(
         self,
@@ -194,12 +196,7 @@ def _per_minute_series(broker: Broker, count: int) -> Result:
 
 async def _by_vhost(broker: Broker, describe: Callable[[VirtualHost], object]) -> Result:
     """Describe each virtual host, regularly yielding to the event loop."""
-    found: Result = {}
-    for name, vhost in list(broker.vhosts.items()):
-        found[name] = describe(vhost)
-        if len(found) % VHOSTS_PER_SLICE == 0:
-            await anyio.lowlevel.checkpoint()
-    return found
+    return {name: describe(vhost) async for name, vhost in paced(list(broker.vhosts.items()))}
 
 
 def _vhost_series(broker: Broker, samples: int, sampled: set[str], vhost: VirtualHost) -> object:

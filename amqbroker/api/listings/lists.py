@@ -13,6 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar, final
 from amqbroker.api.http import Item, Raw, Request, bad_request, encode_json
 from amqbroker.api.listings.columns import select_columns
 from amqbroker.api.pacing import Pacer
+from amqbroker.server.loop.time_slices import chunks_of
 from amqbroker.text.patterns import Pattern, PatternError
 
 T = TypeVar("T")
@@ -205,8 +206,7 @@ async def first_entries(
         return (await _sort_in_chunks(pace, entries, reverse))[:count]
     best: list[Entry[T]] = []
 
-    def add_chunk(start: int) -> None:
-        chunk = entries[start : start + SORT_CHUNK_SIZE]
+    def add_chunk(chunk: list[Entry[T]]) -> None:
         if len(best) == count:
             # Skip entries that sort after the last entry in `best`. This eliminates most entries.
             worst = best[-1].sort_key
@@ -215,14 +215,14 @@ async def first_entries(
         best.sort(key=_sort_key, reverse=reverse)
         del best[count:]
 
-    await pace.collect(map(add_chunk, range(0, len(entries), SORT_CHUNK_SIZE)))
+    await pace.collect(map(add_chunk, chunks_of(entries, SORT_CHUNK_SIZE)))
     return best
 
 
 async def _sort_in_chunks(pace: Pacer, entries: list[Entry[T]], reverse: bool) -> list[Entry[T]]:
     """Sort the entries in chunks and merge the chunks, regularly yielding to the event loop."""
     parts = await pace.collect(
-        sorted(entries[start : start + SORT_CHUNK_SIZE], key=_sort_key, reverse=reverse)
-        for start in range(0, len(entries), SORT_CHUNK_SIZE)
+        sorted(chunk, key=_sort_key, reverse=reverse)
+        for chunk in chunks_of(entries, SORT_CHUNK_SIZE)
     )
     return await pace.collect(merge(*parts, key=_sort_key, reverse=reverse))

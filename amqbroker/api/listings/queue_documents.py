@@ -13,13 +13,13 @@ from typing import Any, Final, final
 from amqbroker.api.api import Api
 from amqbroker.api.handlers.topology import normalize_row
 from amqbroker.api.http import Item, Raw, Request, encode_json
-from amqbroker.api.listings.queue_pages import NAMES_PER_SORT_STEP
 from amqbroker.management.listings.down_queues import DOWN, LEADER_ONLY_COLUMNS
 from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS, STREAM_COLUMNS
 from amqbroker.management.listings.row_templates import TEMPLATES_MAX
 from amqbroker.queue_options import STREAM
 from amqbroker.queues.statistics.name_index import merged
 from amqbroker.queues.types import type_named
+from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of
 
 INDIVIDUAL_COLUMNS: Final = frozenset(each.name for each in QUEUE_COLUMNS if each.is_individual)
 
@@ -107,11 +107,9 @@ async def all_queues(api: Api, request: Request, columns: Sequence[str]) -> list
 def _move_in_order(by_name: dict[str, bytes], target: list[Raw]) -> Iterator[None]:
     """Append the values to `target` in the order of their names. Yields after each small step."""
     names: list[str] = []
-    unsorted = list(by_name)
-    for start in range(0, len(unsorted), NAMES_PER_SORT_STEP):
-        names = merged(names, sorted(unsorted[start : start + NAMES_PER_SORT_STEP]))
+    for part in chunks_of(list(by_name), LARGE_CHUNK_SIZE):
+        names = merged(names, sorted(part))
         yield None
-    for start in range(0, len(unsorted), NAMES_PER_SORT_STEP):
-        part = names[start : start + NAMES_PER_SORT_STEP]
+    for part in chunks_of(names, LARGE_CHUNK_SIZE):
         target.extend([Raw(by_name.pop(name)) for name in part])
         yield None

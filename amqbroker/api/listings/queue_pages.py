@@ -35,6 +35,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.queues.statistics.name_index import THIS_NODE, Category
 from amqbroker.releases import QUEUE_VALUES_RELEASE
+from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of
 
 # A queue's virtual host and name.
 Key = tuple[str, str]
@@ -45,9 +46,6 @@ Position = tuple[Any, str, str, bool]
 
 # The columns by which the query can filter the list of queues.
 FILTERS: Final = ("type", "state")
-# The number of names that are filtered, and sorted, in one step.
-NAMES_PER_FILTER_STEP: Final = 200
-NAMES_PER_SORT_STEP: Final = 1000
 
 
 def _state_of(broker: Broker, category: Category) -> str:
@@ -169,7 +167,7 @@ async def sorted_names(api: Api, request: Request) -> Names:
             if category.vhost in vhosts and all(
                 VALUE_BY_COLUMN[name](broker, category) == value for name, value in filters
             ):
-                while category.names.sort_some(NAMES_PER_SORT_STEP):
+                while category.names.sort_some(LARGE_CHUNK_SIZE):
                     yield None
                 yield category
 
@@ -179,10 +177,8 @@ async def sorted_names(api: Api, request: Request) -> Names:
 async def _filter(api: Api, names: Names, accepts: Callable[[str], bool]) -> Names:
     found: Names = {}
     for category, current in names.items():
-        copied = list(current)
         parts = await api.pacer.collect(
-            list(filter(accepts, copied[start : start + NAMES_PER_FILTER_STEP]))
-            for start in range(0, len(copied), NAMES_PER_FILTER_STEP)
+            list(filter(accepts, chunk)) for chunk in chunks_of(list(current))
         )
         found[category] = list(chain.from_iterable(parts))
     return found

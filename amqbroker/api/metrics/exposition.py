@@ -50,9 +50,8 @@ from amqbroker.management.listings.listing import rows_of_down_queues
 from amqbroker.management.listings.statistics import queue_totals
 from amqbroker.runtime.traffic import BUCKET_BOUNDS_S
 from amqbroker.server.loop.pauses import PAUSE_BOUNDS_S
+from amqbroker.server.loop.time_slices import CHUNK_SIZE
 
-# The number of queues, channels or connections whose metrics are rendered in one batch.
-ROWS_PER_STEP: Final = 100
 # A response with more chunks than this is large. A chunk holds one metric for one batch of rows.
 SMALL_CHUNKS_MAX: Final = 500
 # The number of formatted values that are cached. Most samples have one of a few values.
@@ -341,7 +340,7 @@ def _render_in_batches(
         yield _header(prefix + each.name, each.kind, each.help_text)
     # prometheus_client would encode an object's labels again for each of its many samples.
     in_order = sorted(labels.items())
-    while batch := list(islice(rows, ROWS_PER_STEP)):
+    while batch := list(islice(rows, CHUNK_SIZE)):
         labelled = [
             (",".join([f'{label}="{_label_text(row[key])}"' for label, key in in_order]), row)
             for row in batch

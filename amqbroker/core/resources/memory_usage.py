@@ -28,7 +28,6 @@ BINDING_BYTES: Final = 900
 ROUTE_BYTES: Final = 400
 # The memory that a channel uses to track one unacknowledged delivery, excluding the message.
 UNACKED_BYTES: Final = 10
-CONNECTIONS_PER_STEP: Final = 512
 
 
 @final
@@ -114,9 +113,9 @@ class UsageMeasurement:
         self._broker = broker
         self._clients = list(broker.clients.values())
 
-    def step(self) -> bool:
-        """Add more connections to `usage`. Return False once it is complete."""
-        for _ in range(min(len(self._clients), CONNECTIONS_PER_STEP)):
+    def step(self, count: int) -> bool:
+        """Add up to `count` more connections to `usage`. Return False once it is complete."""
+        for _ in range(min(len(self._clients), count)):
             self._clients.pop().add_memory_usage(self.usage)
         if self._clients:
             return True
@@ -127,8 +126,7 @@ class UsageMeasurement:
 def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
     """Estimate the memory usage at once."""
     measurement = UsageMeasurement(broker, base)
-    while measurement.step():
-        pass
+    measurement.step(len(broker.clients))
     return measurement.usage
 
 

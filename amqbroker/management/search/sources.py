@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterator, Sequence
-from typing import Final, final
+from typing import final
 
 from amqbroker.core.broker import Broker
 from amqbroker.message import ON_REMOTE_NODE
@@ -22,9 +22,6 @@ from amqbroker.sessions.monitoring.sampling import unacknowledged_slices
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from amqbroker.store.segments.segment import Segment, bisect_segments
 
-# The number of entries that are taken from one list at a time.
-SLICE_SIZE: Final = 500
-
 
 class LineSource:
     """The messages of one line that no client holds, by index. Only `wanted` states are listed."""
@@ -37,11 +34,11 @@ class LineSource:
             if state != UNACKNOWLEDGED and states.reported_state(line.queue, state) in wanted
         ]
 
-    def slice_end(self, start: int, end: int) -> int:
-        """Return the end, up to `end`, of an index range that has few entries in memory."""
-        for _, entries in self.entries(start, end, SLICE_SIZE):
-            if len(entries) >= SLICE_SIZE:
-                end = min(end, entries[SLICE_SIZE - 1].index + 1)
+    def slice_end(self, start: int, end: int, size: int) -> int:
+        """Return the end, up to `end`, of an index range with about `size` entries per list."""
+        for _, entries in self.entries(start, end, size):
+            if len(entries) >= size:
+                end = min(end, entries[size - 1].index + 1)
         return end
 
     def entries(

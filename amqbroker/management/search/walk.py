@@ -151,7 +151,7 @@ class Search:
         segment = source.next_segment(self._index)
         first_stored = end if segment is None else min(source.first_stored(segment), end)
         if segment is None or first_stored > self._index:
-            slice_end = source.slice_end(self._index, first_stored)
+            slice_end = source.slice_end(self._index, first_stored, WORK_PER_STEP)
             yield from self._visit_entries(self._advance_to(source, slice_end))
         else:
             yield from self._visit_segment(source, segment, end)

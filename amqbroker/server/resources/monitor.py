@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Final, final
 
 import anyio
-import anyio.lowlevel
 import anyio.to_thread
 
 from amqbroker.config import Config
@@ -29,6 +28,7 @@ from amqbroker.node import Node
 from amqbroker.server.loop.garbage import COUNT_INTERVAL_S, Collector, collect_everything
 from amqbroker.server.loop.pauses import TICK_S
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import CHUNK_SIZE, LARGE_CHUNK_SIZE, collect
 from amqbroker.server.resources.damage_watch import DamageWatch
 from amqbroker.store.io.files import DataDirectory
 
@@ -189,7 +189,7 @@ def check_alarms(runner: Runner) -> None:
     """Raise or clear the alarms according to the latest measurements."""
     measured = runner.node.broker.alarms
     measurement = runner.node.begin_usage_measurement()
-    if measurement.step():
+    if measurement.step(LARGE_CHUNK_SIZE):
         # There are too many connections for a new estimate in one turn.
         measured.measure_memory(measured.memory_bytes, measured.accounted_memory_bytes)
         runner.node.broker.alarms_changed()
@@ -289,8 +289,7 @@ class ResourceMonitor:
 
     async def _estimate_usage(self) -> MemoryUsage:
         measurement = self._runner.node.begin_usage_measurement()
-        while measurement.step():
-            await anyio.lowlevel.checkpoint()
+        await collect(iter(lambda: measurement.step(CHUNK_SIZE), False))
         return measurement.usage
 
     def _rule_out_garbage(self, resident: int, accounted: int) -> int:

@@ -9,10 +9,9 @@ from __future__ import annotations
 from typing import Final, final
 
 import anyio
-import anyio.lowlevel
 
 from amqbroker.server.loop.runner import Runner
-from amqbroker.server.sockets.pacing import CALLS_PER_ROUND
+from amqbroker.server.loop.time_slices import paced
 from amqbroker.server.sockets.tcp_info import bytes_acknowledged, has_unsent_output
 
 # The number of checks per `limits.send_timeout_s`.
@@ -39,9 +38,7 @@ class StallDetector:
 
     async def _check(self, timeout_s: int) -> None:
         progress: dict[int, tuple[int, float]] = {}
-        for index, connection in enumerate(list(self._runner.connections.values()), 1):
-            if index % CALLS_PER_ROUND == 0:
-                await anyio.lowlevel.checkpoint()
+        async for connection in paced(list(self._runner.connections.values())):
             transport = connection.transport()
             if transport is None or not has_unsent_output(transport):
                 continue

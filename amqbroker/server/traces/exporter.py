@@ -12,7 +12,6 @@ import time
 from typing import Final, final
 
 import anyio
-import anyio.lowlevel
 import anyio.to_thread
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.trace import ReadableSpan
@@ -22,12 +21,11 @@ from amqbroker.config.tracing import traces_url
 from amqbroker.queues.traces.recorder import TraceRecorder
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import collect
 from amqbroker.server.traces.spans import SpanFactory
 
 # A thread encodes each batch. It holds the interpreter's lock meanwhile, so batches are small.
 BATCH_SIZE: Final = 64
-# The number of spans that are created before yielding to the event loop.
-SPANS_PER_SLICE: Final = 4
 IDLE_INTERVAL_S: Final = 0.25
 # The pause after a failed export.
 RETRY_INTERVAL_S: Final = 5.0
@@ -87,14 +85,9 @@ class TraceExporter:
         """Export the oldest stages. Return whether the next batch should follow at once."""
         stages = self._recorder.take(BATCH_SIZE)
         clock_offset_s = time.time() - self._runner.now
-        spans: list[ReadableSpan] = []
         # A shutdown must not lose the stages that have been taken.
         with anyio.CancelScope(shield=True):
-            for count, stage in enumerate(stages, 1):
-                if span := self._spans.create(stage, clock_offset_s):
-                    spans.append(span)
-                if count % SPANS_PER_SLICE == 0:
-                    await anyio.lowlevel.checkpoint()
+            spans = await collect(self._spans.create(stage, clock_offset_s) for stage in stages)
         if spans:
             self._report(
                 await anyio.to_thread.run_sync(

@@ -30,10 +30,6 @@ from amqbroker.runtime.traffic import (
 )
 from amqbroker.sessions.client import Client
 
-# The number of queues, clients or message holders sampled in one step.
-OBJECTS_PER_STEP: Final = 128
-# A step also ends after this many unacknowledged messages.
-ENTRIES_PER_STEP: Final = 8_000
 # The limit on the number of samples kept across all objects.
 TOTAL_SAMPLES_MAX: Final = 200_000
 # Objects keep more than SAMPLES_DEFAULT samples each only if the total stays below this limit.
@@ -79,14 +75,15 @@ class SamplingPass:
         object_count = queue_count + 2 * len(self._clients)
         self._samples_max: i64 = samples_per_object(object_count)
 
-    def step(self) -> bool:
-        """Sample the next batch of objects. Return False once the pass is complete."""
-        entry_count = 0
-        for _ in range(OBJECTS_PER_STEP):
+    def step(self, count: int = 1) -> bool:
+        """Visit `count` more objects. Return False once the pass is complete.
+
+        Each unacknowledged message counts as an object, but a slice of them is not divided.
+        """
+        while count > 0:
+            count -= 1
             if self._holders or self._slices is not None:
-                entry_count += self._scan_next_slice()
-                if entry_count >= ENTRIES_PER_STEP:
-                    break
+                count -= self._scan_next_slice()
             elif self._queues:
                 self._sample_queue(self._queues.pop())
             elif self._clients:

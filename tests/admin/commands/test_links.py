@@ -8,6 +8,7 @@ import pika
 from amqbroker.admin import registry
 from amqbroker.admin.commands.links import LinkCommands
 from amqbroker.management.parameters import set_parameter
+from amqbroker.server.loop import time_slices
 from amqbroker.server.loop.runner import Runner
 from amqbroker.testing import cluster
 from tests.support.admin.ctl import invoke
@@ -39,7 +40,7 @@ def test_a_link_keeps_its_row_when_its_node_is_down():
 
 
 def test_the_reports_of_links_are_collected_in_time_slices(monkeypatch):
-    monkeypatch.setattr(registry, "SLICE_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
     node = MemoryNode()
     for number in range(10):
         set_parameter(node.broker, "/", "shovel", f"s{number}", SHOVEL)

@@ -5,7 +5,6 @@ import json
 
 import pytest
 
-from amqbroker.api import pacing
 from amqbroker.api.http import ApiError, Raw, Request, encode_json
 from amqbroker.api.listings.lists import (
     NO_RANK,
@@ -18,6 +17,7 @@ from amqbroker.api.listings.lists import (
 )
 from amqbroker.api.pacing import Pacer
 from amqbroker.auth.users import User
+from amqbroker.server.loop import time_slices
 
 ITEMS = [
     {"name": "b", "count": 2, "inner": {"rate": 1.5}},
@@ -137,7 +137,7 @@ def test_page_all_is_filtered_and_sorted_like_a_single_page():
 
 @pytest.mark.parametrize("query", [{}, {"page": "1", "page_size": "1"}])
 def test_the_entries_of_a_list_are_freed_in_time_slices(monkeypatch, query):
-    monkeypatch.setattr(pacing, "SLICE_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
     freed = [0]
 
     class Name(str):
@@ -160,7 +160,7 @@ def test_the_entries_of_a_list_are_freed_in_time_slices(monkeypatch, query):
 
 
 def test_a_long_list_of_encoded_items_is_freed_in_slices(monkeypatch):
-    monkeypatch.setattr(pacing, "SLICE_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
     count = PAGE_SIZE_MAX + 1
     encoded, shared = [Raw(b"1") for _ in range(count)], [{}] * count
 

@@ -10,6 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from amqbroker.api.metrics import exposition
 from amqbroker.api.metrics.table import COUNTER, GAUGE, MetricSpec, Source
+from amqbroker.server.loop.time_slices import CHUNK_SIZE
 from tests.support.polling import wait_until
 
 KINDS = (COUNTER, GAUGE)
@@ -94,7 +95,7 @@ def test_each_detailed_family_serves_its_metrics(read, api, family, sample):
 
 def test_samples_are_written_as_the_client_library_writes_them():
     specs = [MetricSpec(None, kind, kind, "Help", Source(itemgetter("n"))) for kind in KINDS]
-    names = ["plain", 'a"b\\c\nd', "é\udcff", *map(str, range(exposition.ROWS_PER_STEP))]
+    names = ["plain", 'a"b\\c\nd', "é\udcff", *map(str, range(CHUNK_SIZE))]
     values = cycle([0, 1, True, 0.25, None, 12_345_678_901, 1e22])
     rows = [{"vhost": "/", "name": name, "n": next(values)} for name in names]
     labels = {"vhost": "vhost", "queue": "name"}

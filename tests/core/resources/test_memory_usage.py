@@ -8,7 +8,6 @@ from amqbroker.core.resources.memory_usage import (
     BINDING_BYTES,
     CHANNEL_BYTES,
     CONNECTION_BYTES,
-    CONNECTIONS_PER_STEP,
     CONSUMER_BYTES,
     ROUTE_BYTES,
     UNACKED_BYTES,
@@ -89,13 +88,13 @@ def test_memory_usage_includes_the_baseline_at_startup(node: MemoryNode) -> None
 
 def test_many_connections_are_measured_in_steps(node) -> None:
     peer = PeerInfo("127.0.0.1", 1, "127.0.0.1", 2)
-    connection_ids = range(1000, 1001 + CONNECTIONS_PER_STEP)
+    connection_ids = range(1000, 1011)
     for connection_id in connection_ids:
         node.node.client_connected(connection_id, peer, node.now)
     measurement = node.node.begin_usage_measurement()
-    assert measurement.step()
-    assert measurement.usage.connections == CONNECTIONS_PER_STEP * CONNECTION_BYTES
-    assert not measurement.step()
+    assert measurement.step(10)
+    assert measurement.usage.connections == 10 * CONNECTION_BYTES
+    assert not measurement.step(10)
     assert measurement.usage.by_category() == node.node.memory_usage().by_category()
     for connection_id in connection_ids:
         node.node.client_lost(connection_id, "", node.now)

@@ -14,11 +14,12 @@ from pamqp.commands import Connection
 from amqbroker.admin.commands import definitions
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Amount, Config, Disk, Memory
-from amqbroker.core.resources import memory_usage
 from amqbroker.node import PeerInfo
 from amqbroker.queues.paging.memory import UNKNOWN_FREE_SPACE
+from amqbroker.server.loop import time_slices
 from amqbroker.server.loop.garbage import GROWTH_MEASUREMENTS, Collector
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE
 from amqbroker.server.resources import monitor
 from amqbroker.server.resources.monitor import (
     TRIM_BYTES,
@@ -200,7 +201,7 @@ def test_the_disk_is_measured_before_the_first_turn(monkeypatch: pytest.MonkeyPa
 def test_a_new_limit_applies_to_the_last_estimate_if_there_are_many_connections() -> None:
     node = MemoryNode()
     alarms = node.broker.alarms
-    for number in range(memory_usage.CONNECTIONS_PER_STEP + 1):
+    for number in range(LARGE_CHUNK_SIZE + 1):
         node.node.client_connected(10_000 + number, PeerInfo("", 0, "", 0), node.now)
     alarms.measure_memory(2 * GIB, GIB)
     alarms.memory_watermark = GIB
@@ -220,7 +221,7 @@ def test_the_memory_of_a_running_import_causes_no_full_collection(monkeypatch) -
     monkeypatch.setattr(
         monitor, "collect_everything", lambda *sizes: collections.append(sizes) or 0
     )
-    monkeypatch.setattr(definitions, "SLICE_S", 0)
+    monkeypatch.setattr(time_slices, "SLICE_S", 0)
     node = MemoryNode()
     node.node.start_serving(0)
     node.broker.alarms.memory_watermark = 100 * GIB

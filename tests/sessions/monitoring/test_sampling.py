@@ -6,8 +6,6 @@ from amqbroker.management.listings.listing import CHANNELS, CONNECTIONS, EXCHANG
 from amqbroker.management.listings.statistics import READY_COUNT_INDEX, UNACKED_COUNT_INDEX, rate
 from amqbroker.runtime.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S, TRAFFIC_COUNTERS
 from amqbroker.sessions.monitoring.sampling import (
-    ENTRIES_PER_STEP,
-    OBJECTS_PER_STEP,
     SAMPLES_PER_MINUTE,
     SamplingPass,
     samples_per_object,
@@ -180,12 +178,12 @@ def test_fewer_samples_per_object_are_kept_as_objects_multiply():
 
 
 def test_a_sampling_pass_over_many_objects_takes_several_steps(node, ch):
-    for number in range(OBJECTS_PER_STEP + 1):
+    for number in range(21):
         ch.declare_queue(f"q{number}")
     found = SamplingPass(node.broker)
-    assert found.step()
+    assert found.step(20)
     ch.delete_queue("q0")
-    assert not found.step()
+    assert not found.step(20)
 
 
 def test_vhost_and_node_histories_sum_their_queues_and_channels(node, ch):
@@ -218,7 +216,7 @@ def test_vhost_and_node_histories_sum_their_queues_and_channels(node, ch):
 
 def test_the_deliveries_of_one_channel_are_scanned_in_several_steps(node, ch):
     ch.declare_queue("q")
-    ch.peer.send_raw(publish("", "q", b"", persistent=False) * (2 * ENTRIES_PER_STEP + 1))
+    ch.peer.send_raw(publish("", "q", b"", persistent=False) * 2001)
     first = ch.must_get("q")
     ch.send(Basic.Consume(queue="q", consumer_tag="c", nowait=True))
     # The oldest message gets the last delivery tag.
@@ -227,5 +225,5 @@ def test_the_deliveries_of_one_channel_are_scanned_in_several_steps(node, ch):
     line = node.queue("q").line
     line.oldest_unacked_index = -1
     sampling = SamplingPass(node.broker)
-    assert [sampling.step() for _ in range(3)] == [True, True, False]
+    assert [sampling.step(1000) for _ in range(3)] == [True, True, False]
     assert line.oldest_unacked_index == 0

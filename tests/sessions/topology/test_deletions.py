@@ -127,7 +127,7 @@ def test_an_exchange_routes_nothing_during_its_deletion(node, ch, exchange):
 
 
 def test_an_import_waits_for_the_deletion_of_its_queue(node, ch, monkeypatch):
-    monkeypatch.setattr("amqbroker.admin.commands.definitions.SLICE_S", 1000)
+    monkeypatch.setattr("amqbroker.server.loop.time_slices.SLICE_S", 1000)
     begin(node, ch, DELETIONS["q"])
     runner = TurnByTurn(node)
     runner.running_imports = 0
