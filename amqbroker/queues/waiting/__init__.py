@@ -1,4 +1,4 @@
-"""Messages that wait outside a queue's ready list without having been delivered.
+"""Messages that wait outside a queue's ready list, and that no client holds.
 
 A message can wait for a retry (retries.py, backoff.py), for an earlier message of its group
 (groups.py), or for the end of a move that has skipped it (skipped.py, move_scan.py). Each kind of
