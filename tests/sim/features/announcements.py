@@ -12,7 +12,7 @@ BURST_SIZE = 5
 
 
 class Announcements:
-    """Each listener gets a process's events once and in order, and all of them if nothing fails."""
+    """Each listener gets a node's events once and in order, and all of them if nothing fails."""
 
     def __init__(self, run):
         self.run = run
@@ -35,7 +35,7 @@ class Announcements:
         numbers = range(self._count, self._count + BURST_SIZE)
         self._count += BURST_SIZE
         for number in numbers:
-            broker.events.emit(KEY, {"source": f"{node.name} {node.incarnation}", "number": number})
+            broker.events.emit(KEY, {"source": node.name, "number": number})
         return numbers
 
     def step(self):
