@@ -27,7 +27,10 @@ DEMO := .venv-demo
 # The reference RabbitMQ installation for the side-by-side comparison.
 REFERENCE := .rabbitmq
 PIP := python -m pip --disable-pip-version-check -q -q
-INSTALL := $(DEV)/bin/$(PIP) install -c constraints.txt
+# Most installed modules are never imported, so pip need not byte-compile them.
+INSTALL := $(DEV)/bin/$(PIP) install --no-compile -c constraints.txt
+# An isolated build would first download the compiler, which an editable install does not use.
+EDITABLE := --no-build-isolation --config-settings editable_mode=compat -e
 PYTEST := $(DEV)/bin/python -m pytest --dist worksteal
 # Pins the compiler in pip's isolated build environment. pip before 25.3 reads only the first variable.
 PINNED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
@@ -84,18 +87,18 @@ demo: $(DEMO)/.ready
 	@set -e; for each in $(EXAMPLES); do echo "--- examples/$$each.py"; \
 		PYTHONPATH=$(CURDIR) $(DEMO)/bin/python $(QUIET) examples/$$each.py; done
 
-test: $(DEV)/.collected
+test: $(DEV)/.ready
 	$(PYTEST) -n auto -m 'not long' $(ARGS)
 
 # `make check` runs the architecture tests.
-test-quick: $(DEV)/.collected
+test-quick: $(DEV)/.ready
 	$(PYTEST) -n logical -m 'not (io or slow or long)' --ignore tests/test_architecture.py $(ARGS)
 
 test-long: $(DEV)/.ready
 	$(PYTEST) -n logical -m long $(ARGS)
 
 # Records which tests are io, slow or long, in tests/durations.txt. Run it interpreted, on an idle machine.
-durations: $(DEV)/.collected
+durations: $(DEV)/.ready
 	$(PYTEST) -n auto --record-durations $(ARGS)
 
 check: $(DEV)/.ready
@@ -201,7 +204,9 @@ clean:
 
 $(DEV)/.ready: pyproject.toml setup.py constraints.txt | python
 	$(call environment,$(DEV))
-	AMQBROKER_PURE=1 $(INSTALL) --config-settings editable_mode=compat -e '.[dev,fast]'
+	$(INSTALL) pytest setuptools
+	$(DEV)/bin/python tools/cache_bytecode.py & \
+		AMQBROKER_PURE=1 $(INSTALL) $(EDITABLE) '.[dev,fast]' && wait
 	touch $@
 
 $(DEV)/.interop: interop/requirements.txt $(DEV)/.ready
@@ -212,15 +217,10 @@ $(DEV)/.ansible: interop/rabbitmqctl/requirements.txt $(DEV)/.ready
 	$(INSTALL) -r $<
 	@touch $@
 
-# Caches the tests' bytecode once. Otherwise every pytest worker would compile all tests on the first run.
-$(DEV)/.collected: $(DEV)/.ready
-	@for each in 'tests/[!s]*' 'tests/s*'; do \
-		$(DEV)/bin/python -m pytest --collect-only -q -p no:cacheprovider $$each >/dev/null 2>&1 & done; wait
-	@touch $@
-
 $(DEMO)/.ready: examples/requirements.txt pyproject.toml | python
 	@$(call environment,$(DEMO))
-	AMQBROKER_PURE=1 $(DEMO)/bin/$(PIP) install --config-settings editable_mode=compat -r examples/requirements.txt -e '.[fast]'
+	$(DEMO)/bin/$(PIP) install --no-compile 'setuptools>=77'
+	AMQBROKER_PURE=1 $(DEMO)/bin/$(PIP) install --no-compile -r examples/requirements.txt $(EDITABLE) '.[fast]'
 	touch $@
 
 $(REFERENCE)/.ready:
