@@ -10,6 +10,7 @@ broker reports it.
                                   falling back to the interpreted build
     AMQBROKER_OPT_LEVEL=0..3      C optimization level for modules outside HOT (default: 1);
                                   0 also applies to HOT, for the quickest build
+    AMQBROKER_COMPILE_ONLY=FILE   compile one module, such as errors.py, to test an installation
 
 Editable installs are interpreted; `make compile` compiles in place.
 """
@@ -87,6 +88,7 @@ INTERPRETED = (
 
 PURE = os.environ.get("AMQBROKER_PURE")
 REQUIRED = bool(os.environ.get("AMQBROKER_REQUIRE_COMPILED"))
+ONLY = os.environ.get("AMQBROKER_COMPILE_ONLY")
 OPT_LEVEL = os.environ.get("AMQBROKER_OPT_LEVEL", "1")
 
 # The modules on the per-message path. They are compiled with HOT_OPTION, in one translation unit
@@ -189,7 +191,7 @@ OUT_OF_MEMORY = re.compile(
 def modules() -> list[str]:
     """Return the source files to compile."""
     files: list[str] = []
-    for name in COMPILED:
+    for name in [ONLY] if ONLY else COMPILED:
         path = Path(PACKAGE, name)
         sources = [path] if path.suffix else sorted(path.rglob("*.py"))
         files += [str(source) for source in sources if source.name != "__init__.py"]
@@ -399,7 +401,7 @@ def merge_sources(sources: list[str]) -> list[str]:
     """
     codes = {Path(source).name: Path(source).read_text() for source in sources}
     codes["misc_ops.c"] = without_deprecated_throw(codes["misc_ops.c"])
-    hot = [f"__native_{PACKAGE}___{name.replace('.', '___')}.c" for name in HOT]
+    hot = [f"__native_{PACKAGE}___{name.replace('.', '___')}.c" for name in HOT if not ONLY]
     hot += [name for name in codes if not name.startswith("__native")]
     # The hot unit takes longest to compile, so it starts first.
     pieces = {HOT_PIECE: "".join([codes.pop(name) for name in hot])}

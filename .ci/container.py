@@ -31,7 +31,7 @@ SETTINGS = (
     *("/root/.netrc", "/root/.pip"),
 )
 # Prefixes of the host's environment variables that apply inside the chroots.
-VARIABLES = ("PIP_", "AMQBROKER_OPT_LEVEL")
+VARIABLES = ("PIP_", "AMQBROKER_COMPILE_ONLY", "AMQBROKER_OPT_LEVEL")
 # The unshare(2) flag for a new network namespace.
 CLONE_NEWNET = 0x40000000
 # Generous, because CI runs this script with a low CPU priority.
