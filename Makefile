@@ -54,7 +54,7 @@ help:
 	@echo 'make demo      run the examples: work queue, publish/subscribe, Celery task, administration'
 	@echo 'make test      run the tests, with a sample of the long ones'
 	@echo '                 test-quick  only the fast, deterministic tests'
-	@echo '                 test-long   the other long tests: simulation, crash points and random faults'
+	@echo '                 test-long   the other long tests: large sizes, real timeouts, simulation and crash points'
 	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
 	@echo 'make compile   compile the package in place (make clean reverts this)'
 	@echo 'make sdist     build the source distribution in dist/'
@@ -87,19 +87,19 @@ demo: $(DEMO)/.ready
 	@set -e; for each in $(EXAMPLES); do echo "--- examples/$$each.py"; \
 		PYTHONPATH=$(CURDIR) $(DEMO)/bin/python $(QUIET) examples/$$each.py; done
 
+# Tests that ARGS selects by path run with all their cases. `make check` runs the architecture tests.
 test: $(DEV)/.ready
-	$(PYTEST) -n auto -m 'not long' $(ARGS)
+	$(PYTEST) -n auto $(if $(filter tests tests/%,$(ARGS)),,-m 'not long' --ignore tests/test_architecture.py) $(ARGS)
 
-# `make check` runs the architecture tests.
 test-quick: $(DEV)/.ready
 	$(PYTEST) -n logical -m 'not (io or slow or long)' --ignore tests/test_architecture.py $(ARGS)
 
 test-long: $(DEV)/.ready
-	$(PYTEST) -n logical -m long $(ARGS)
+	$(PYTEST) -n auto -m long $(ARGS)
 
 # Records which tests are io, slow or long, in tests/durations.txt. Run it interpreted, on an idle machine.
 durations: $(DEV)/.ready
-	$(PYTEST) -n auto --record-durations $(ARGS)
+	$(PYTEST) -n logical --record-durations $(ARGS)
 
 check: $(DEV)/.ready
 	$(DEV)/bin/ruff format --check .

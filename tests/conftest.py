@@ -7,9 +7,11 @@ Select a profile with HYPOTHESIS_PROFILE: `dev` (the default) runs 50 random exa
 from __future__ import annotations
 
 import gc
+import math
 import os
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 
@@ -30,6 +32,8 @@ PROFILE = os.environ.get("HYPOTHESIS_PROFILE", "ci" if os.environ.get("CI") else
 settings.load_profile(PROFILE)
 
 PACKAGE = Path(amqbroker.__file__).parent
+# Every worker collects all tests, which takes seconds and about 250 MB.
+WORKERS_MAX = 16
 
 # Tests create many objects and little cyclic garbage, so frequent collections only cost time.
 gc.set_threshold(50_000)
@@ -46,13 +50,26 @@ def _compiled() -> list[tuple[Path, Path]]:
     return pairs
 
 
+def _available_cpus() -> float:
+    """Return the number of CPUs that this process's affinity and its container's quota allow."""
+    count = (
+        len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    )
+    # Without a limit, the quota is "max".
+    with suppress(OSError, ValueError):
+        quota, period = map(int, Path("/sys/fs/cgroup/cpu.max").read_text().split())
+        return min(count, quota / period)
+    return count
+
+
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
-    """Use two workers per core for `-n auto`, since many tests wait, and one for `-n logical`."""
+    """Use one worker per CPU for `-n logical`, and half as many again for `-n auto`: tests wait."""
     if config.getoption("--broker-url", default=None):
         # Workers cannot share an external broker.
         return 0
-    return (2 if config.option.numprocesses == "auto" else 1) * (os.cpu_count() or 1)
+    per_cpu = 1.5 if config.option.numprocesses == "auto" else 1
+    return min(math.ceil(per_cpu * _available_cpus()), WORKERS_MAX)
 
 
 def pytest_report_header() -> str:
@@ -73,10 +90,15 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.skip("only interpreted modules can be changed")
 
 
-def pytest_collection_finish() -> None:
-    """Freeze the collected tests, so that the garbage collector does not keep traversing them."""
-    gc.collect()
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Keep the garbage collector from traversing the collected tests, which stay until the end."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_configure() -> None:

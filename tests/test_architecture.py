@@ -21,6 +21,9 @@ from pathlib import Path
 
 import pytest
 
+# `make check` runs these tests, so `make test` does not.
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).parents[1]
 PACKAGE = "amqbroker"
 CLUSTER = "amqbroker.cluster"

@@ -1,6 +1,7 @@
 """The markers plugin distinguishes `io` tests from deterministic ones, and records them."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -22,6 +23,7 @@ def test_first_user(shared_socket): pass
 def test_second_user(shared_socket): pass
 def test_quick(): pass
 
+@pytest.mark.essential
 @pytest.mark.parametrize("case", ["a [b]", "c"])
 def test_busy(case):
     end = time.process_time() + 0.1
@@ -66,12 +68,22 @@ def test_io_and_slow_tests_are_recorded_and_can_be_deselected(run, tmp_path):
     assert "1 failed, 1 passed, 6 deselected" in run("-m", "not io and not slow")
 
 
-def test_the_cases_of_a_deterministic_test_are_long_beyond_a_cpu_budget(run, tmp_path):
-    rows = ["test_busy 0.60 -", "test_quick 1.00 -", "test_marked 9.00 io"]
+def listed(run, root, rows, expression):
+    """Return the names of the cases that match a marker expression, given these durations."""
     lines = [DURATIONS_HEADER, *(f"tests/test_sample.py::{row}" for row in rows)]
-    (tmp_path / DURATIONS_FILE).write_text("\n".join(lines) + "\n")
-    listed = run("-m", "long", "--collect-only").splitlines()
-    assert [line for line in listed if "::" in line] == ["tests/test_sample.py::test_busy[c]"]
+    (root / DURATIONS_FILE).write_text("\n".join(lines) + "\n")
+    return re.findall(r"::(.+)", run("-m", expression, "--collect-only"))
+
+
+def test_the_cases_of_a_test_are_long_beyond_a_time_budget(run, tmp_path):
+    rows = ["test_busy 0.060 -", "test_quick 0.100 -", "test_marked 9.000 io"]
+    assert listed(run, tmp_path, rows, "long") == ["test_busy[c]", "test_marked"]
+
+
+def test_essential_tests_and_the_quickest_test_of_a_file_keep_one_case(run, tmp_path):
+    names = re.findall(r"def (test_\w+)", SAMPLE)
+    rows = [f"{name} {8 if name == 'test_quick' else 9} -" for name in names]
+    assert listed(run, tmp_path, rows, "not long") == ["test_quick", "test_busy[a [b]]"]
 
 
 def test_only_failures_of_io_tests_allow_a_retry(run, tmp_path):

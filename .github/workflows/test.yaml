@@ -1,4 +1,4 @@
-# The quick checks. `.ci/run` is the complete suite.
+# The checks and tests on each Python. `.ci/run` is the complete suite.
 name: Test
 
 on:
@@ -27,3 +27,5 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends zookeeper default-jre-headless
       - run: make check test
+      # The nightly workflow runs the simulation and the model.
+      - run: make test-long ARGS="--ignore tests/sim --ignore tests/model --ignore tests/test_architecture.py"

@@ -50,7 +50,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> Path:
         for body in (b"hello", "h\u00e9llo\n".encode(), b"\xff\x00"):
             channel.basic_publish("logs", "a.b", body, persistent)
         for number in range(30):
-            body = b"%d" % number + bytes(100_000)
+            body = b"%d" % number + b"x" * 100_000
             channel.basic_publish("", "big", body, pika.BasicProperties(delivery_mode=2))
         channel.basic_get("tasks")
     return path
@@ -187,7 +187,7 @@ def test_dump_prints_one_queue_as_json(folder: Path) -> None:
 def test_dump_reads_segments_in_order(folder: Path) -> None:
     result = invoke("dump", "--data-dir", str(folder), "--json", "--queue", "big", "--bodies")
     messages = objects(result)
-    assert [str(message["body"]).rstrip("\0") for message in messages] == [
+    assert [str(message["body"]).rstrip("x") for message in messages] == [
         str(number) for number in range(30)
     ]
     assert any(str(message["file"]).startswith("queues/") for message in messages)

@@ -42,6 +42,7 @@ def id_counts(cluster):
     return [queue(cluster, node.name).deduplication.count() for node in cluster.up()]
 
 
+@pytest.mark.essential
 def test_deduplication_survives_leader_changes(cluster):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=ONCE)

@@ -30,6 +30,7 @@ def drain(cluster, node):
 
 
 @pytest.mark.parametrize(("before", "node"), [("bbbbbba", "a"), ("aaaaaab", "b")])
+@pytest.mark.essential
 def test_a_drain_moves_only_the_leaders_of_its_node(cluster, before, node):
     lead(cluster, before)
     assert drain(cluster, node) == 1

@@ -118,6 +118,7 @@ def test_a_commits_acked_message_survives_if_the_clients_node_dies_with_the_publ
 
 
 @KINDS
+@pytest.mark.essential
 def test_a_commits_acked_message_survives_a_crash_before_its_publish_is_fsynced(arguments):
     cluster, ch = begin("b", arguments)
     cluster.slow_disks.add("b")

@@ -23,6 +23,7 @@ def test_the_same_seed_generates_the_same_stream() -> None:
     assert command.stream_of(7, 1).tail != command.stream_of(8, 1).tail
 
 
+@pytest.mark.essential
 def test_a_short_fuzz_run_finds_no_failure() -> None:
     reports = [command.run_one(5, number) for number in range(150)]
     assert [report for report in reports if report] == []

@@ -76,6 +76,7 @@ RARE_CASES = [
 
 
 @pytest.mark.parametrize("seed", [*range(RUNS), *RARE_CASES])
+@pytest.mark.essential
 def test_the_node_matches_the_reference_model(seed):
     outcome = play(seed)
     assert not outcome.finding, str(outcome)

@@ -37,6 +37,7 @@ def opened(release: str, tmp_path: Path):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.essential
 def test_an_earlier_releases_data_directory_opens_with_all_its_contents(
     release: str, tmp_path: Path
 ) -> None:

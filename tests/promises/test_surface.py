@@ -79,6 +79,7 @@ def is_still_taken(line: str) -> bool:
 
 
 @pytest.mark.parametrize("release", RELEASED, ids=lambda file: file.stem)
+@pytest.mark.essential
 def test_the_released_public_interface_still_exists(release: Path, offered: set[str]) -> None:
     kept = offered | CORRECTED.keys()
     gone = [

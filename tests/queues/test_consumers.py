@@ -249,9 +249,8 @@ class ChannellessConsumer(Consumer):
         self.unblock()
 
 
-@pytest.mark.skipif(
-    not consumers.__file__.endswith(".py"), reason="a compiled class has no interpreted subclasses"
-)
+# A compiled class has no interpreted subclasses.
+@pytest.mark.interpreted
 def test_a_queue_delivers_to_a_consumer_without_a_channel(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     node.is_unfinished = True

@@ -6,13 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.runtime import timers as timers_module
 from amqbroker.runtime.timers import COMPACT_MIN, Timer, Timers, TimerTarget
 
-pytestmark = pytest.mark.skipif(
-    not str(timers_module.__file__).endswith(".py"),
-    reason="a compiled class has no interpreted subclasses",
-)
+# A compiled class has no interpreted subclasses.
+pytestmark = pytest.mark.interpreted
 
 
 class Log(TimerTarget):

@@ -4,8 +4,9 @@ A test is `io` if it opens a socket, sleeps, or starts a thread, a process or an
 itself or through a fixture. Its result may depend on the machine's load, whereas all other tests
 are deterministic. The plugin observes this while the test runs.
 
-A deterministic test may use `SAMPLE_S` of CPU time in `make test`. Its cases beyond that are
-`long`, and left to `make test-long`.
+Each test gets `SAMPLE_S` in `make test`. Its cases beyond that are `long`, and left to
+`make test-long`. Two kinds of test run their first case however long it takes: the quickest test
+of each file, and those marked `essential`.
 
 Selecting tests needs the markers before the run, so they also come from tests/durations.txt.
 `make durations` regenerates that file. A test that is not listed there counts as quick.
@@ -21,17 +22,18 @@ from collections.abc import Callable, Generator
 from functools import wraps
 from pathlib import Path
 from statistics import mean
+from time import perf_counter, process_time
 from typing import NamedTuple, final
 
 import pytest
 
 DURATIONS_FILE = "tests/durations.txt"
 DURATIONS_HEADER = (
-    "# The io and slow tests, with CPU seconds per case. Written by `make durations`."
+    "# The io, slow and long tests, with seconds per case. Written by `make durations`."
 )
-# A test is slow if its cases take this much CPU time on average.
+# A test is slow if its cases take this long on average.
 SLOW_S = 0.05
-SAMPLE_S = 1.0
+SAMPLE_S = 0.1
 # Audit events. An event loop counts too, because it opens a socket pair.
 IO_EVENTS = frozenset(
     ["socket.__new__", "os.fork", "os.posix_spawn", "os.system", "subprocess.Popen"]
@@ -41,8 +43,12 @@ ONLY_IO_FAILED = "Only io tests failed, which can happen on a busy machine."
 
 
 class Duration(NamedTuple):
-    cpu_s: float
+    # CPU time, or elapsed time for an io test, which may wait or run other processes.
+    seconds: float
     is_io: bool
+
+
+QUICK = Duration(0.0, False)
 
 
 def function_id(node_id: str) -> str:
@@ -58,13 +64,13 @@ def read_durations(root: Path) -> dict[str, Duration]:
 
 
 def write_durations(root: Path, durations: dict[str, Duration]) -> None:
-    """Record the io and slow tests. Omit those that no longer exist."""
+    """Record the durations. Omit the tests that no longer exist."""
     lines = [DURATIONS_HEADER]
-    for name, (cpu_s, is_io) in sorted(durations.items()):
+    for name, (seconds, is_io) in sorted(durations.items()):
         file, function, *_ = name.split("::")
         path = root / file
-        if (is_io or cpu_s >= SLOW_S) and path.exists() and function in path.read_text():
-            lines.append(f"{name} {cpu_s:.2f} {'io' if is_io else '-'}")
+        if path.exists() and function in path.read_text():
+            lines.append(f"{name} {seconds:.3f} {'io' if is_io else '-'}")
     (root / DURATIONS_FILE).write_text("\n".join(lines) + "\n")
 
 
@@ -76,7 +82,7 @@ class Observer:
         self._io_count = 0
         # The fixtures that did I/O: their names, and the ids of the nodes that share them.
         self._io_fixtures: dict[str, set[str]] = defaultdict(set)
-        self._start_io_count, self._start_cpu_s = 0, 0.0
+        self._start_io_count, self._start_cpu_s, self._started_at = 0, 0.0, 0.0
         self._test_thread = threading.get_ident()
         sys.addaudithook(lambda event, _: event in IO_EVENTS and self._count_io())
         # Only some Python versions have audit events for these.
@@ -106,16 +112,21 @@ class Observer:
                 self._io_fixtures[request.fixturename].add(request.node.nodeid)
 
     def pytest_runtest_logstart(self) -> None:
-        self._start_io_count, self._start_cpu_s = self._io_count, time.process_time()
+        self._start_io_count, self._start_cpu_s = self._io_count, process_time()
+        self._started_at = perf_counter()
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_makereport(self, item: pytest.Item) -> Generator[None]:
         report = yield
-        report.cpu_s = time.process_time() - self._start_cpu_s
         report.is_io = (
             self._io_count > self._start_io_count
             or self._shares_io_fixture(item)
             or any(not mark.kwargs.get("is_recorded") for mark in item.iter_markers("io"))
+        )
+        report.seconds = (
+            perf_counter() - self._started_at
+            if report.is_io
+            else process_time() - self._start_cpu_s
         )
         return report
 
@@ -139,7 +150,7 @@ class Recorder:
         if report.skipped:
             self._skipped.add(report.nodeid)
         elif report.when == "teardown" and report.nodeid not in self._skipped:
-            self._cases[report.nodeid] = Duration(report.cpu_s, report.is_io)
+            self._cases[report.nodeid] = Duration(report.seconds, report.is_io)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         cases: dict[str, list[Duration]] = defaultdict(list)
@@ -147,8 +158,12 @@ class Recorder:
             cases[function_id(node_id)].append(duration)
         durations = read_durations(session.config.rootpath)
         for name, found in cases.items():
-            cpu_s = mean(case.cpu_s for case in found)
-            durations[name] = Duration(cpu_s, any(case.is_io for case in found))
+            seconds = mean(case.seconds for case in found)
+            is_io = any(case.is_io for case in found)
+            if is_io or seconds >= SLOW_S or seconds * len(found) > SAMPLE_S:
+                durations[name] = Duration(seconds, is_io)
+            else:
+                durations.pop(name, None)
         write_durations(session.config.rootpath, durations)
 
 
@@ -162,8 +177,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "io: depends on real time, sockets, threads or processes")
-    config.addinivalue_line("markers", f"slow: takes at least {SLOW_S} s of CPU time")
+    config.addinivalue_line("markers", f"slow: takes at least {SLOW_S} s")
     config.addinivalue_line("markers", "long: `make test` leaves it to `make test-long`")
+    config.addinivalue_line("markers", "essential: `make test` always runs its first case")
     config.pluginmanager.register(Observer())
     if config.getoption("--record-durations") and not hasattr(config, "workerinput"):
         config.pluginmanager.register(Recorder())
@@ -172,14 +188,20 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     durations = read_durations(config.rootpath)
+    recorded = {item: durations.get(function_id(item.nodeid), QUICK) for item in items}
+    quickest: dict[Path, pytest.Item] = {}
+    for item in sorted(items, key=recorded.__getitem__):
+        quickest.setdefault(item.path, item)
     case_counts: Counter[str] = Counter()
-    for item in items:
+    for item, (seconds, is_io) in recorded.items():
         name = function_id(item.nodeid)
-        cpu_s, is_io = durations.get(name, Duration(0.0, False))
         case_counts[name] += 1
-        if not is_io and case_counts[name] * cpu_s > SAMPLE_S:
+        is_kept = item is quickest[item.path] or (
+            case_counts[name] == 1 and item.get_closest_marker("essential")
+        )
+        if case_counts[name] * seconds > SAMPLE_S and not is_kept:
             item.add_marker(pytest.mark.long)
-        if cpu_s >= SLOW_S:
+        if seconds >= SLOW_S:
             item.add_marker(pytest.mark.slow)
         if is_io:
             item.add_marker(pytest.mark.io(is_recorded=True))

@@ -289,6 +289,7 @@ def test_a_growing_stream_is_copied_past_its_initial_end(running, source, channe
     assert [int(each.body) for each in running.messages("events")] == list(range(total))
 
 
+@pytest.mark.essential
 def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
     running, source, channel, monkeypatch
 ):

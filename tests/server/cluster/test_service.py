@@ -34,6 +34,7 @@ RANDOM = random.Random(1).randbytes(100_000)
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
 
 
+@pytest.mark.essential
 def test_a_cluster_keeps_serving_after_its_controller_is_killed(cluster):
     cluster.start_all("abc")
     channels = {name: node.channel() for name, node in cluster.nodes.items()}
