@@ -122,6 +122,7 @@ HOT = (
     "queues.streams.reader",
     "queues.streams.stamps",
     "queues.unacked",
+    "runtime.scheduler",
     "server.loop.batch_timing",
     "server.loop.pauses",
     "server.loop.runner",

@@ -25,6 +25,7 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity, join
 from amqbroker.config import Config
 from amqbroker.core.broker import Broker
+from amqbroker.core.dead_letters.router import DeadLetterPhase
 from amqbroker.core.definitions.apply_config import apply_changes, apply_config
 from amqbroker.core.recovery.restore import restore
 from amqbroker.core.recovery.startup_damage import record_startup_damage
@@ -37,7 +38,6 @@ from amqbroker.core.topology.deletions import finish_deletions
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
 from amqbroker.queues.clock import TOLERANCE_MS
-from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR
 from amqbroker.queues.limits.ttl import handle_clock_jump
 from amqbroker.queues.paging.damage import report_repaired_journal
 from amqbroker.queues.paging.memory import FileRead, ReadRequest
@@ -46,6 +46,10 @@ from amqbroker.queues.queue import deliver_with_gets, last_served
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.saved_state import store_carry_over
 from amqbroker.runtime import log
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Phase,
+)
 from amqbroker.sessions import connection_methods
 from amqbroker.sessions.client import CLOSING, DONE, Client
 from amqbroker.sessions.flow import read_ahead
@@ -93,6 +97,32 @@ class PeerInfo:
 
 
 @final
+class LinkPhase(Phase):
+    """Runs the link engine, which is not compiled, only while there are links."""
+
+    def __init__(self, broker: Broker, relay: Relay) -> None:
+        self._broker = broker
+        self._relay = relay
+        # A copy of `relay.is_active`, which is slow to read.
+        self.is_active = False
+        self._definitions_version: i64 = -1
+
+    def run(self, budget: Budget) -> None:
+        if self._definitions_version != self._broker.link_definitions_version:
+            self._definitions_version = self._broker.link_definitions_version
+            self._relay.on_definitions_changed()
+            self.is_active = True
+        if self.is_active:
+            self._relay.run_turn()
+            self.is_active = self._relay.is_active
+
+    def has_work(self) -> bool:
+        if self._definitions_version != self._broker.link_definitions_version:
+            return True
+        return self.is_active and self._relay.has_work()
+
+
+@final
 class Node:
     """A complete broker except for its sockets, files and clock."""
 
@@ -137,9 +167,10 @@ class Node:
         if recovered is not None:
             record_startup_damage(self._broker, recovered)
         self.relay = Relay(self._broker, PROVIDERS, self.client_lost)
-        # A copy of `relay.is_active`, which is slow to read because the relay is not compiled.
-        self.has_links = False
-        self._link_definitions_version: i64 = -1
+        self._links = LinkPhase(self._broker, self.relay)
+        scheduler = self._broker.scheduler
+        dead_letters = DeadLetterPhase(self._broker.dead_letters)
+        scheduler.phases = [self._links, *scheduler.job_queues, dead_letters]
         self.verifier: Verifier | None = None
 
     # Inputs.
@@ -293,7 +324,7 @@ class Node:
         broker.channels_awaiting_journal = []
         for channel in waiting:
             client = channel.client
-            if channel.waiting_position > 0 and not client.is_closing():
+            if channel.awaited_position() > 0 and not client.is_closing():
                 client.close(journal_failed_error())
 
     def limit_memory(self, watermark_bytes: int, queue_bytes_max: int) -> None:
@@ -396,35 +427,24 @@ class Node:
         return self._broker.alarms.needs_disk_check(self._broker.unwritten_bytes())
 
     def end_turn(self, now: float) -> None:
-        """Finish the turn: run deferred work, deliver messages and send confirms."""
+        """Finish the turn: run its phases, deliver messages and send confirms."""
         broker = self._broker
         broker.now = now
         if self._gateway is not None and self._gateway.progress():
             self._wake_waiters()
         elif broker.context.pending_watermarks.count > 0:
-            broker.context.pending_watermarks.advance()
+            broker.context.pending_watermarks.poll()
         self._update_cut_off()
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()
-        if self._link_definitions_version != broker.link_definitions_version:
-            self._link_definitions_version = broker.link_definitions_version
-            self.relay.on_definitions_changed()
-            self.has_links = True
-        if self.has_links:
-            self.relay.run_turn()
-            self.has_links = self.relay.is_active
-        if broker.deferred_publishers and not broker.must_defer_publishers():
-            broker.deferred_jobs.extend(broker.deferred_publishers)
-            broker.deferred_publishers = []
-        if broker.deferred_jobs:
-            self._run_deferred()
-        if broker.dead_letters.has_work():
-            broker.dead_letters.route_discarded()
+        if broker.backpressure_ended.waiters and not broker.must_defer_publishers():
+            broker.backpressure_ended.notify()
+        broker.scheduler.run()
         if broker.context.scheduled_queues and not (
             broker.context.is_cut_off or self.holds_deliveries
         ):
             self._serve_queues()
-        broker.context.work = 0
+            broker.budget.renew()
         if broker.memory.needs_paging():
             reduce_memory(broker)
         if broker.channels_to_confirm:
@@ -452,21 +472,6 @@ class Node:
                 channel.confirms_await_journal = True
                 broker.channels_with_pending_confirms.append(channel)
 
-    def _run_deferred(self) -> None:
-        """Run deferred tasks in order until the turn's work budget is used up."""
-        broker = self._broker
-        context = broker.context
-        tasks = broker.deferred_jobs
-        broker.deferred_jobs = []
-        context.work = 0
-        done = 0
-        for task in tasks:
-            task.resume()
-            done += 1
-            if context.work >= context.work_max:
-                break
-        broker.deferred_jobs = tasks[done:] + broker.deferred_jobs
-
     def _serve_queues(self) -> None:
         """Deliver messages and enforce queue rules, until the turn's work budget is used up.
 
@@ -481,7 +486,6 @@ class Node:
         # was served least recently.
         if len(queues) > 1:
             queues.sort(key=last_served)
-        context.work = 0
         done = 0
         for queue in queues:
             has_work = deliver_with_gets(queue) if queue.consumers.waiting_gets else queue.deliver()
@@ -495,7 +499,7 @@ class Node:
                 for line in queue.priority_lines:
                     memory.check_tail(line)
             done += 1
-            if context.work >= context.work_max:
+            if broker.budget.is_spent():
                 break
         if self.has_links and self.relay.watchers:
             self.relay.on_queues_served(queues)
@@ -532,10 +536,11 @@ class Node:
             waiting = broker.channels_awaiting_journal
             broker.channels_awaiting_journal = []
             for channel in waiting:
-                if channel.waiting_position == 0:
+                wait = channel.wait
+                if wait is None or wait.position == 0:
                     continue
-                if broker.is_durable(channel.waiting_position):
-                    channel.client.resume(channel)
+                if broker.is_durable(wait.position):
+                    channel.resume(wait)
                 else:
                     broker.channels_awaiting_journal.append(channel)
 
@@ -554,17 +559,12 @@ class Node:
         broker = self._broker
         if (
             broker.channels_to_confirm
-            or broker.deferred_jobs
-            or broker.context.pending_watermarks.unvisited_count > 0
+            or broker.scheduler.has_work()
             or (broker.context.scheduled_queues and not self._is_cut_off())
-            or (self.has_links and self.relay.has_work())
-            or self._link_definitions_version != broker.link_definitions_version
             or (self._gateway is not None and self._gateway.nodes.pace.is_behind)
         ):
             return True
-        return broker.dead_letters.has_work() or any(
-            client.proxy_for for client in broker.clients_with_output
-        )
+        return any(client.proxy_for for client in broker.clients_with_output)
 
     def next_deadline(self) -> float | None:
         """Return the time of the next timer or journal deadline, or None if there is none."""
@@ -582,9 +582,9 @@ class Node:
     def fire_timers(self, now: float) -> None:
         """Fire the timers that are due, with the work budget of one connection."""
         self._broker.now = now
-        context = self._broker.context
-        work_max = context.work + context.work_max // CONNECTION_SHARE_DIVISOR
-        self._broker.timers.fire(now, lambda: context.work >= work_max)
+        budget = self._broker.budget
+        work_max = budget.used + budget.share()
+        self._broker.timers.fire(now, lambda: budget.used >= work_max)
 
     def shut_down(self, reason: str, now: float) -> None:
         """Close every connection with 320 (CONNECTION_FORCED). That may take several turns."""
@@ -610,8 +610,7 @@ class Node:
             self.verifier.stop()
         if self.cluster is not None:
             self.cluster.flush_changes()
-        while self._broker.deferred_jobs:
-            self._run_deferred()
+        self._broker.scheduler.finish_jobs()
         self._broker.notifications.flush()
         self._broker.dead_letters.finish_fan_out()
         self._broker.dead_letters.save_checkpoints()
@@ -805,6 +804,7 @@ class Node:
         for holder in broker.holders():
             holder.release_entries()
         broker.context.disposal.unused.clear()
+        broker.scheduler.discard_jobs()
         broker.dead_letters.release()
         self.compaction.release()
         self._journal.discard_pending()
@@ -817,6 +817,10 @@ class Node:
         return self._broker
 
     # Read-only queries.
+
+    @property
+    def has_links(self) -> bool:
+        return self._links.is_active
 
     def memory_usage(self) -> MemoryUsage:
         """Return the broker's memory usage by category."""

@@ -11,8 +11,7 @@ from amqbroker.core.topology.cleanup import RECHECK_INTERVAL_S
 from amqbroker.management.parameters import clear_parameter, set_parameter
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT
-from amqbroker.runtime.disposal import BATCH_PAUSE_S
-from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
+from tests.support.budgets import QUEUES_UPDATED_AT_ONCE
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 
@@ -131,13 +130,11 @@ def test_the_auto_delete_queues_of_a_closed_channel_are_freed_in_many_turns(node
     for number in range(count):
         ch.declare_queue(f"q{number}", auto_delete=True)
         ch.consume(f"q{number}")
-    node.broker.context.work_max = node.broker.context.disposal.references_per_batch = count
+    node.broker.budget.size = count
     counts = [live_count("Queue")]
     node.paused = True
     node.lose(node.core_client(ch.peer).id)
-    while node.node.has_work() or node.broker.context.disposal.unused:
-        node.now += BATCH_PAUSE_S
-        node.node.fire_timers(node.now)
+    while node.node.has_work():
         node.node.end_turn(node.now)
         counts.append(live_count("Queue"))
     assert counts[0] - counts[-1] == count

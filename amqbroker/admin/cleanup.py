@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
+from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.core.topology.deletion_jobs import may_delete
 from amqbroker.errors import CONTROLLER_CHANGED, ChangeAbandonedError
 from amqbroker.server.loop.runner import Runner
@@ -11,24 +12,22 @@ from amqbroker.server.loop.runner import Runner
 
 async def wait_for_cleanup(runner: Runner) -> None:
     """Wait until all purged messages are released and all forced closes are complete."""
-    while runner.node.broker.cleanup.is_busy():
-        await runner.wait_turn()
+    await _wait_until(runner, runner.node.broker.cleanup.is_idle)
 
 
 async def wait_for_requeues(runner: Runner) -> None:
     """Wait until the channels that have closed so far have requeued their deliveries."""
-    await _wait_for_current(runner, runner.node.broker.closing_channels)
+    await _wait_until(runner, all_have_left(runner.node.broker.closing_channels))
 
 
 async def wait_for_running_deletions(runner: Runner) -> None:
     """Wait until the queues and exchanges that are being deleted now are gone."""
-    await _wait_for_current(runner, runner.node.broker.cleanup.running_deletions)
+    await _wait_until(runner, all_have_left(runner.node.broker.cleanup.running_deletions))
 
 
-async def _wait_for_current(runner: Runner, running: Mapping[int, object]) -> None:
-    for key, job in list(running.items()):
-        while running.get(key) is job:
-            await runner.wait_turn()
+async def _wait_until(runner: Runner, condition: Callable[[], bool]) -> None:
+    while not condition():
+        await runner.wait_signal(runner.node.broker.cleanup.progressed)
 
 
 async def wait_for_deletion(runner: Runner, key: bytes, exists: Callable[[], bool]) -> None:
@@ -37,8 +36,7 @@ async def wait_for_deletion(runner: Runner, key: bytes, exists: Callable[[], boo
     Raise ChangeAbandonedError if another node becomes the controller.
     """
     broker = runner.node.broker
-    while exists() and may_delete(broker):
-        await runner.wait_turn()
+    await _wait_until(runner, lambda: not (exists() and may_delete(broker)))
     if not may_delete(broker):
         raise ChangeAbandonedError(CONTROLLER_CHANGED)
     await runner.wait_durable(broker.journal.change_positions.get(key, 0))

@@ -293,12 +293,12 @@ class Handovers:
             self._resign_as_requested()
 
     def _resign_as_requested(self) -> None:
-        pace, context = self._nodes.pace, self._broker.context
+        pace, budget = self._nodes.pace, self._broker.budget
         allowance = pace.allowance()
         while self._resign_requests and allowance > 0:
-            queue_id, work = next(iter(self._resign_requests)), context.work
+            queue_id, work = next(iter(self._resign_requests)), budget.used
             self._resign(queue_id, self._resign_requests.pop(queue_id))
-            steps = 1 + int(context.work - work) // DELIVERIES_PER_STEP
+            steps = 1 + int(budget.used - work) // DELIVERIES_PER_STEP
             pace.spend(steps)
             allowance -= steps
         if self._resign_requests:

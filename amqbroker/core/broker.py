@@ -31,6 +31,7 @@ from amqbroker.core.vhost import RoutingResult, VirtualHost
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.dead_letters.discard import NODE_UNROUTED_MAX
+from amqbroker.queues.holders import Holders
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.memory import Memory
@@ -41,10 +42,12 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import close_ledger
 from amqbroker.queues.traces.recorder import recorder_for
 from amqbroker.queues.types import type_of
-from amqbroker.queues.unacked import ExternalHolder, Holder
+from amqbroker.queues.unacked import Holder
 from amqbroker.runtime import log
 from amqbroker.runtime.log import LogLine
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Signal,
+)
 from amqbroker.runtime.traffic import Churn, History
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.store.journal.journal import Journal
@@ -83,12 +86,12 @@ class Broker:
         self.journal = journal
         self.random = random
         self.memory = Memory(journal.segments, config.memory.queue_bytes_max)
+        holders, traces = Holders(self._list_channels), recorder_for(config.tracing)
+        self.context = QueueContext(self.memory, holders, random, traces, self._free_queue)
+        self.scheduler = self.context.scheduler
+        self.budget = self.scheduler.budget
+        self.timers = self.scheduler.timers
         self.cleanup = Cleanup(self)
-        traces = recorder_for(config.tracing)
-        self.context = QueueContext(
-            self.memory, self.holders, random, traces, self.cleanup.queue_deleted
-        )
-        self.timers = self.context.timers
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}
         self.global_parameters: dict[str, str] = {}
@@ -105,8 +108,6 @@ class Broker:
         self.buffer_pool: list[BytesWriter] = []  # Large output buffers for all connections.
         # Channels without a connection, which administrators use to inspect messages.
         self.internal_channels: list[Channel] = []
-        # Leases and message moves, which hold unacknowledged messages but have no channel.
-        self.external_holders: list[ExternalHolder] = []
         self.open_connections = 0
         # The number of clients whose consumers wait for space in the output buffer.
         self.clients_awaiting_space = 0
@@ -115,10 +116,8 @@ class Broker:
         self.clients_with_output: list[Client] = []
         # Channels with publisher confirms that may be sent now.
         self.channels_to_confirm: list[Channel] = []
-        # Unfinished jobs, which are resumed in order as the turn's work budget allows.
-        self.deferred_jobs: list[Work] = []
-        # The jobs that backpressure has paused, such as the pending commands of publishers.
-        self.deferred_publishers: list[Work] = []
+        # Notified when `must_defer_publishers` no longer holds.
+        self.backpressure_ended = Signal()
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
         # Channels that cannot send a reply until the journal is durable.
@@ -228,16 +227,10 @@ class Broker:
         """Return the channels, leases and other objects that may hold unsettled, non-ready
         messages.
         """
-        result: list[Holder] = [
-            *self.internal_channels,
-            *self.closing_channels.values(),
-            *self.external_holders,
-        ]
-        result.extend(self.cleanup.dropped)
-        result.extend(self.context.retries.values())
-        result.extend(self.context.blocked_groups.values())
-        result.extend(self.context.skipped.values())
-        result.extend(self.dead_letters.unroutable.by_queue.values())
+        return self.context.holders.all()
+
+    def _list_channels(self) -> list[Holder]:
+        result: list[Holder] = [*self.internal_channels, *self.closing_channels.values()]
         for client in self.clients.values():
             # mypyc compiles this loop without the view and iterator that `extend` would allocate.
             for channel in client.channels.values():
@@ -286,10 +279,10 @@ class Broker:
         """
         if self.alarm_reason:
             return False
-        return self.is_disk_behind() or self.context.discarded_count > NODE_UNROUTED_MAX
+        return self.is_disk_behind() or self.context.dead_letters.count > NODE_UNROUTED_MAX
 
     def must_defer_publishers(self) -> bool:
-        """Return whether the jobs in `deferred_publishers` must keep waiting."""
+        """Return whether jobs that publish must wait for `backpressure_ended`."""
         return self.context.is_cut_off or self.must_publishers_wait()
 
     def create_queue(
@@ -328,7 +321,7 @@ class Broker:
             self.queues_by_id[queue.id] = queue
         if queue.owner != 0:
             self.exclusive_queues.setdefault(queue.owner, {})[queue.id] = queue
-        self.context.add_work(QUEUE_CREATION_COST)
+        self.budget.charge(QUEUE_CREATION_COST)
         position = vhost.add_queue(queue)
         if self.cluster is not None:
             self.cluster.queue_created(queue, from_snapshot)
@@ -385,7 +378,7 @@ class Broker:
             return int(queue.waiting_count()), vhost.drop_delay_queue(queue)
         if self.queues_by_id.pop(queue.id, None) is not None and self.cluster is not None:
             self.cluster.queue_deleted(queue)
-        self.context.add_work(QUEUE_DELETION_COST + vhost.binding_count_of(queue))
+        self.budget.charge(QUEUE_DELETION_COST + vhost.binding_count_of(queue))
         position = vhost.remove_queue(queue)
         if queue.owner != 0:
             owned = self.exclusive_queues[queue.owner]
@@ -402,6 +395,9 @@ class Broker:
             self.churn.queues_deleted += 1
         self.events.queue_deleted(vhost.name, queue)
         return count, position
+
+    def _free_queue(self, queue: Queue) -> None:
+        self.cleanup.queue_deleted(queue)
 
     def on_consumer_removed(self, vhost: VirtualHost, queue: Queue) -> None:
         """Update a queue that has lost a consumer. An auto-delete queue with none left is

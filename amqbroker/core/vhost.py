@@ -39,7 +39,10 @@ from amqbroker.queues.queue import Queue, QueueHost
 from amqbroker.queues.rules.effective import NO_LIMIT, Rules, rules_of
 from amqbroker.queues.rules.policies import ALTERNATE_EXCHANGE, Policies
 from amqbroker.queues.types import CLASSIC_TYPE, type_of
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.store.journal.journal import Journal
 from amqbroker.wire.properties import headers_of, property_as_text, select_headers
@@ -55,8 +58,8 @@ ROUTES_MAX: Final = 20_000
 # Routes from the class cache enter the route cache only while it is smaller than this. Beyond that
 # size it outgrows the CPU cache, and a lookup costs as much as finding the key's class.
 CLASS_ROUTES_ADMITTED_MAX: Final = 2048
-# The maximum number of bindings removed in one turn when a queue or exchange is deleted.
-UNBINDS_PER_TURN: Final = 1024
+# The work of removing a binding.
+UNBIND_COST: Final = 2
 # The name prefix of the internal queues that hold delayed messages.
 DELAY_QUEUE_PREFIX: Final = "amq.waiting-"
 
@@ -155,7 +158,7 @@ class VirtualHost(QueueHost):
         self.policies = Policies()
         self.operator_policies = Policies()
         # Policy changes that have not been applied to all queues yet, oldest first.
-        self.policy_changes: list[Work] = []
+        self.policy_changes: list[Job] = []
         # Runtime parameters by component and name.
         self.parameters: dict[tuple[str, str], Parameter] = {}
         # Whether all messages are copied to the trace exchange.
@@ -383,31 +386,32 @@ class VirtualHost(QueueHost):
             position = max(position, self.remove_exchange(source))
         return position
 
-    def unbind_exchange_batch(self, source: Exchange) -> bool:
+    def unbind_exchange_batch(self, source: Exchange, budget: Budget) -> bool:
         """Remove one batch of the bindings from or to an exchange, if they are too many for a turn.
 
         Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
-        if source.binding_count() <= UNBINDS_PER_TURN:
-            return self.unbind_destination_batch(Destination(EXCHANGE, source.name))
-        for binding in source.some_bindings(UNBINDS_PER_TURN):
+        if source.binding_count() <= budget.share(UNBIND_COST):
+            return self.unbind_destination_batch(Destination(EXCHANGE, source.name), budget)
+        for binding in source.some_bindings(budget.take(source.binding_count(), UNBIND_COST)):
             self.unbind(source, binding)
         return True
 
-    def unbind_queue_batch(self, queue: Queue) -> bool:
+    def unbind_queue_batch(self, queue: Queue, budget: Budget) -> bool:
         """Apply `unbind_destination_batch` to a queue."""
-        return self.unbind_destination_batch(Destination(QUEUE, queue.name))
+        return self.unbind_destination_batch(Destination(QUEUE, queue.name), budget)
 
-    def unbind_destination_batch(self, destination: Destination) -> bool:
+    def unbind_destination_batch(self, destination: Destination, budget: Budget) -> bool:
         """Remove one batch of the bindings to a destination if there are too many for one turn.
 
         Return whether a batch was removed. The deletion must then be retried in the next turn.
         """
         counts = self._binding_counts.get(destination)
-        if counts is None or sum(islice(counts.values(), UNBINDS_PER_TURN + 1)) <= UNBINDS_PER_TURN:
+        count_max = int(budget.share(UNBIND_COST))
+        if counts is None or sum(islice(counts.values(), count_max + 1)) <= count_max:
             return False
-        left = UNBINDS_PER_TURN
-        for name in list(islice(counts, UNBINDS_PER_TURN)):
+        left = int(budget.take(count_max, UNBIND_COST))
+        for name in list(islice(counts, left)):
             # Unbinding can delete auto-delete exchanges.
             source = self.exchanges.get(name)
             if source is not None:

@@ -103,7 +103,7 @@ class Session:
             return 0
         except AmqpError as error:
             raise invalid_request_error(error) from None
-        return int(self._channel.waiting_position)
+        return int(self._channel.awaited_position())
 
     def publish(self, message: Message) -> bool:
         """Publish a mandatory message, or raise `ManagementError`.
@@ -173,7 +173,8 @@ class Session:
 
     def is_waiting_for_page_in(self) -> bool:
         """Return whether the last `get` is waiting for a message to be paged in."""
-        return self._channel.waiting_get is not None
+        wait = self._channel.wait
+        return wait is not None and wait.is_for_messages
 
     def fetched_entries(self) -> list[QueueEntry]:
         """Return the fetched, unsettled messages in order."""

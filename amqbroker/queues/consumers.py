@@ -386,7 +386,7 @@ class Consumers:
             consumer.queue_deleted()
         if ordered:
             context = ordered[0].queue.context
-            context.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER, context.now)
+            context.disposal.add(ordered, len(ordered) * REFERENCES_PER_CONSUMER)
 
     def cancel_newest(self, count: int) -> None:
         """Cancel the newest consumers, except the active one, because the queue will be deleted."""

@@ -382,7 +382,7 @@ class Line:
         if len(paged_out) < len(entries):
             self.ready.put_back([entry for entry in entries if not entry.message.is_evicted()])
         # Returning a message to its segment costs about twice as much as any other requeue.
-        self.queue.context.add_work(len(paged_out))
+        self.queue.context.budget.charge(len(paged_out))
         paged_out.sort(key=index_of)
         backlog = self._ensure_backlog()
         # Close the open segment, whose index range must not grow to cover messages that were

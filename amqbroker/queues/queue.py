@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.context import QueueContext
     from amqbroker.queues.statistics.totals import Share
     from amqbroker.queues.streams.stream import Stream
+    from amqbroker.queues.waiting.base import WaitingMessages
     from amqbroker.queues.waiting.retries import Retries
     from amqbroker.queues.waiting.skipped import SkippedMessages
 
@@ -497,12 +498,12 @@ class Queue:
         if self.dead_letters is not None and self.dead_letters.loader is not None:
             self.dead_letters.loader.resume()
         if self.is_suspended and self.retries is not None:
-            self.retries.update_suspension()
+            self.retries.check_quota()
         has_more_work = self._run_delivery_pass()
         if self.pruner is not None and self.pruner.is_stalled():
             # The queue is woken again when dead-letter routing has caught up, or draining ends.
             if not self.is_draining_dead_letters():
-                self.context.stalled_queues[self.id] = self
+                self.context.dead_letters.stalled_queues[self.id] = self
             return False
         return has_more_work
 
@@ -660,7 +661,7 @@ class Queue:
         line = self.line if self.priority_lines is None else self.first_line()
         if line.ready.is_paged:
             line.read_ahead(pruner is not None and pruner.needs_head_read, drops > 0)
-        self.context.add_work(1 + sent + drops)
+        self.context.budget.charge(1 + sent + drops)
         self.is_delivering = False
         if pruner is not None and pruner.is_overdue:
             return True
@@ -800,7 +801,16 @@ class Queue:
             line.reset_accounting()
         if self.watermark is not None:
             self.watermark.reset()
-        self.is_suspended = False
+        self.update_suspension()
+
+    def update_suspension(self) -> None:
+        """Suspend deliveries while there are too many delayed messages or blocked dead letters."""
+        was_suspended = self.is_suspended
+        self.is_suspended = (self.retries is not None and self.retries.is_full) or (
+            self.dead_letters is not None and self.dead_letters.is_blocked_limit_reached()
+        )
+        if was_suspended and not self.is_suspended:
+            self.wake()
 
     def retrying_count(self) -> i64:
         """Return the number of messages waiting for a delayed retry."""
@@ -821,21 +831,23 @@ class Queue:
             self.pruner.clear_surplus()
         self._drop_waiting_messages(reasons.PURGED)
         for line in self.lines():
+            self._charge_for_dropping(line)
             line.purge()
         if self.consumers.waiting_gets or self.groups is not None:
             self.wake()
         return count
 
+    def _charge_for_dropping(self, line: Line) -> None:
+        self.context.budget.charge(line.ready.count - line.ready.on_disk_count)
+
+    def waiting_lists(self) -> list[WaitingMessages]:
+        """Return the holders of the delayed, blocked and skipped messages."""
+        lists: list[WaitingMessages | None] = [self.retries, self.groups, self.skipped]
+        return [each for each in lists if each is not None]
+
     def take_waiting(self) -> list[QueueEntry]:
         """Remove and return all delayed, blocked and skipped messages."""
-        entries: list[QueueEntry] = []
-        if self.retries is not None:
-            entries = self.retries.take_all()
-        if self.groups is not None:
-            entries.extend(self.groups.take_all())
-        if self.skipped is not None:
-            entries.extend(self.skipped.take_all())
-        return entries
+        return [entry for each in self.waiting_lists() for entry in each.take_all()]
 
     def _drop_waiting_messages(self, reason: Reason) -> None:
         for entry in self.take_waiting():
@@ -865,6 +877,7 @@ class Queue:
             self.stream.close()
         journal = self._journal()
         for line in self.lines():
+            self._charge_for_dropping(line)
             line.close()
         self._drop_waiting_messages(reasons.QUEUE_DELETED)
         if self.deduplication is not None:

@@ -210,5 +210,5 @@ def retry_now(queue: Queue) -> int:
     retries = queue.retries
     if retries is not None:
         retries.make_all_due()
-        retries.requeue_due(queue.context.now)
+        retries.requeue_now()
     return count

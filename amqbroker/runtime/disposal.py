@@ -8,40 +8,35 @@ from __future__ import annotations
 
 from typing import Final, TypeVar, cast, final
 
-from amqbroker.runtime.timers import Timers, TimerTarget
+from amqbroker.runtime.scheduler import Budget, Job, JobQueue
 
-# The number of references that are dropped in one batch, and the pause between two batches.
-REFERENCES_PER_BATCH: Final = 32_768
-BATCH_PAUSE_S: Final = 0.001
+# Dropping this many references costs one unit of work.
+REFERENCES_PER_UNIT: Final = 16
 
 T = TypeVar("T")
 
 
 @final
-class Disposal(TimerTarget):
+class Disposal(Job):
     """The unused objects of one node that remain to be freed."""
 
-    def __init__(self, timers: Timers) -> None:
-        self._timers = timers
-        self.references_per_batch = REFERENCES_PER_BATCH
-        # Each list of objects, and how many of them one batch frees.
+    def __init__(self, phase: JobQueue) -> None:
+        super().__init__(phase)
+        # Each list of objects, and the work of freeing one of them.
         self.unused: list[tuple[list[object], int]] = []
 
-    def add(self, objects: list[T], references: int, now: float) -> None:
-        """Free `objects` in batches if they hold many `references`. The list is emptied."""
-        if references <= self.references_per_batch:
-            return
-        if not self.unused:
-            self._timers.set(now + BATCH_PAUSE_S, self, 0)
-        batch_size = max(len(objects) * self.references_per_batch // references, 1)
-        self.unused.append((cast("list[object]", objects), batch_size))
+    def add(self, objects: list[T], references: int) -> None:
+        """Free `objects` gradually if they hold many `references`. The list is then emptied."""
+        work = references // REFERENCES_PER_UNIT
+        budget = self.phase.budget
+        if objects and (work > budget.share() or not budget.take_all(work)):
+            self.unused.append((cast("list[object]", objects), max(work // len(objects), 1)))
+            self.schedule()
 
-    def on_timer(self, kind: int, now: float) -> None:
-        if not self.unused:
-            return
-        objects, batch_size = self.unused[-1]
-        del objects[-batch_size:]
-        if not objects:
-            self.unused.pop()
-        if self.unused:
-            self._timers.set(now + BATCH_PAUSE_S, self, 0)
+    def step(self, budget: Budget) -> bool:
+        while self.unused and not budget.is_spent():
+            objects, cost = self.unused[-1]
+            del objects[len(objects) - budget.take(len(objects), cost) :]
+            if not objects:
+                self.unused.pop()
+        return bool(self.unused)

@@ -6,8 +6,7 @@ A channel is in one of three states:
   deferred in order;
 - closing: the broker has sent channel.close and ignores everything except close and close-ok.
 
-The AMQP methods are implemented in sessions/consume/settling.py, sessions/consume/consuming.py,
-sessions/transactions/tx_methods.py and so on. handlers.py has the dispatch table.
+The AMQP methods are implemented in the subpackages, and handlers.py has the dispatch table.
 
 Source: RabbitMQ's `rabbit_channel`.
 """
@@ -26,7 +25,7 @@ from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
-from amqbroker.queues.consumers import Consumer, WaitingGet
+from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
@@ -37,9 +36,9 @@ from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.sessions.remote import remote_sessions
-from amqbroker.sessions.remote.remote_sessions import RemoteCommand
-from amqbroker.sessions.teardown import RequeueJob
+from amqbroker.sessions.teardown import LEFT_QUEUE_COST, RequeueJob
 from amqbroker.sessions.transactions.buffer import Transaction
+from amqbroker.sessions.waits import Wait
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
@@ -51,13 +50,6 @@ DEFERRED_OVERHEAD_BYTES: Final = 200
 # The maximum number of revoked delivery tags that a channel remembers.
 REVOKED_TAGS_MAX: Final = 65_536
 
-# The number of queues that learn of a closed channel's consumers immediately. Each may have to be
-# deleted, so any others follow in later turns.
-QUEUES_UPDATED_AT_ONCE: Final = 1024
-
-# The value of `Channel.waiting_position` while the channel waits for messages to be paged in,
-# committed or released.
-WAITING_FOR_DISK: Final = -1
 
 # Sentinel values of `Channel._source_id`.
 NO_SOURCE: Final = -1
@@ -75,7 +67,6 @@ class Channel(Holder):
         "claimed_tags",
         "client",
         "closing",
-        "committing",
         "confirms",
         "confirms_await_journal",
         "confirms_due",
@@ -95,7 +86,7 @@ class Channel(Holder):
         "prefetch_global",
         "publisher",
         "recover_last_tag",
-        "remote_command",
+        "repeated_frame",
         "reply_consumer",
         "revoked_tags",
         "stalled_queues",
@@ -103,9 +94,7 @@ class Channel(Holder):
         "transaction",
         "unacked",
         "vhost",
-        "waiting_get",
-        "waiting_position",
-        "waiting_reply",
+        "wait",
     )
 
     def __init__(self, client: Client, number: i64, vhost: VirtualHost) -> None:
@@ -157,16 +146,9 @@ class Channel(Holder):
         self.last_address = b""
         self.last_route: Route | None = None
         self.last_routing_version: i64 = -1
-        # The journal position that must be durable before `waiting_reply` is sent; 0 if the channel
-        # is not waiting.
-        self.waiting_position: i64 = 0
-        self.waiting_reply: bytes = b""
-        self.committing = False
-        # The request that is waiting for a message while `waiting_position` is WAITING_FOR_DISK.
-        self.waiting_get: WaitingGet | None = None
-        # The command that another node is executing while `waiting_position` is
-        # WAITING_FOR_OTHER_NODE.
-        self.remote_command: RemoteCommand | None = None
+        self.wait: Wait | None = None
+        # The command that is running again after waiting for its queue (queue_waits.py).
+        self.repeated_frame: Frame | None = None
         self.deferred_commands: list[object] = []
         self.deferred_bytes: i64 = 0
 
@@ -192,7 +174,7 @@ class Channel(Holder):
             self.delivery_times = ArrivalTimes()
         self.delivery_times.record(now, self.unacked.first_tag(), self.next_delivery_tag)
 
-    def reply_when_durable(self, position: i64, frame: Frame) -> None:
+    def reply_when_durable(self, position: i64, frame: Frame, is_commit: bool = False) -> None:
         """Send `frame` once the journal is durable up to `position`, deferring later commands.
 
         Raises 541 if the journal has failed.
@@ -202,7 +184,7 @@ class Channel(Holder):
             return
         if self.client.broker.journal.broken:
             raise journal_failed_error()
-        self._wait(position, self.client.encode(self.number, frame))
+        self.suspend(Wait(position, self.client.encode(self.number, frame), is_commit=is_commit))
 
     def wait_until_replicated(self, position: i64) -> None:
         """Defer later commands until the journal is durable up to `position` across the cluster.
@@ -212,29 +194,36 @@ class Channel(Holder):
         broker = self.client.broker
         is_replicated = broker.cluster is None or broker.is_durable(position)
         if not is_replicated and not broker.journal.broken:
-            self._wait(position, b"")
+            self.suspend(Wait(position))
 
-    def wait(self, position: i64) -> None:
-        """Defer commands until the journal is durable up to `position`."""
-        self._wait(position, b"")
+    def suspend(self, wait: Wait, command: object = None) -> None:
+        """Defer all commands until `wait` ends. `command`, if given, is then executed again."""
+        self.wait = wait
+        if wait.position != 0:
+            self.client.broker.channels_awaiting_journal.append(self)
+        if command is not None:
+            self.defer(command)
 
-    def _wait(self, position: i64, reply: bytes) -> None:
-        self.waiting_position = position
-        self.waiting_reply = reply
-        self.client.broker.channels_awaiting_journal.append(self)
+    def resume(self, wait: Wait, command: object = None) -> None:
+        """End a wait: send its reply, then execute `command`, if given, and the deferred commands.
 
-    def reply_after_cleanup(self, reply: bytes) -> None:
-        """Send a reply once the broker has released all dropped messages, deferring later
-        commands.
+        Do nothing if the channel has closed or has begun another wait.
         """
-        self.waiting_position = WAITING_FOR_DISK
-        self.waiting_reply = reply
-        self.client.broker.cleanup.call_when_done(self._resume_after_cleanup)
+        if self.wait is not wait:
+            return
+        self.wait = None
+        if wait.reply:
+            self.client.send_bytes(wait.reply)
+        deferred = self.take_deferred()
+        self.client.run(deferred if command is None else [command, *deferred])
 
-    def _resume_after_cleanup(self) -> None:
-        # Closing the channel resets its waiting position.
-        if self.waiting_position != 0:
-            self.client.resume(self)
+    def awaited_position(self) -> i64:
+        """Return the journal position for which the channel waits, or 0."""
+        return 0 if self.wait is None else self.wait.position
+
+    def is_committing(self) -> bool:
+        """Return whether the channel waits in a tx.commit."""
+        return self.wait is not None and self.wait.is_commit
 
     def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the most recently declared queue's name if it is empty.
@@ -361,7 +350,7 @@ class Channel(Holder):
         by_queue: dict[int, list[QueueEntry]] = {}
         queues: list[Queue] = []
         counted = clear_global_prefetch_flags(entries)
-        self.client.broker.context.add_work(len(entries))
+        self.client.broker.budget.charge(len(entries))
         for entry in entries:
             self.release_delivery(entry)
             queue = entry.line.queue
@@ -455,9 +444,7 @@ class Channel(Holder):
             self.vhost.traffic.add(self.current_traffic())
             self.traffic = Traffic()
         self.take_deferred()
-        self.waiting_position = 0
-        self.remote_command = None
-        self.waiting_get = None
+        self.wait = None
         # Drop pending confirms. No frame may follow close-ok, and the channel number may have been
         # reused by the time the journal is flushed.
         self.confirms = None
@@ -475,14 +462,15 @@ class Channel(Holder):
             consumer.leave()
         # Delete auto-delete queues before requeueing, so that their messages are dropped with the
         # queue instead of being dead-lettered.
-        for consumer in consumers[:QUEUES_UPDATED_AT_ONCE]:
+        count = self.client.broker.budget.take_share(len(consumers), LEFT_QUEUE_COST)
+        for consumer in consumers[:count]:
             self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:
             self.client.broker.cleanup.has_closed_busy_channel = True
-        left_queues = [each.queue for each in consumers[QUEUES_UPDATED_AT_ONCE:]]
-        RequeueJob(self, consumers, left_queues).resume()
+        left_queues = [each.queue for each in consumers[count:]]
+        RequeueJob(self, consumers, left_queues).start()
         self.client.broker.cleanup.channel_closed(id(self))
         if self.reply_consumer is not None:
             self.client.broker.reply_consumers.pop(self.reply_consumer.key, None)

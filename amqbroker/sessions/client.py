@@ -39,10 +39,13 @@ from amqbroker.errors import (
     reply_text,
 )
 from amqbroker.message import Message
-from amqbroker.queues.context import METHOD_WORK
 from amqbroker.queues.queue import Queue
 from amqbroker.runtime import log
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    METHOD_WORK,
+    MustWait,
+    TurnExhausted,
+)
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.runtime.traffic import SocketCounters
 from amqbroker.sessions import connection_methods
@@ -192,6 +195,9 @@ class Client(TimerTarget):
     def suspend_deliveries(self, is_suspended: bool) -> None:
         """Treat the output buffer as full, because the connection is ending, or stop doing so."""
         self.output_size_max = 0 if is_suspended else self.broker.config.limits.outbox_bytes_max
+        if not is_suspended:
+            # Commands for its exclusive queues may have waited for the teardown.
+            self.broker.cleanup.progressed.notify()
 
     def awaits_teardown(self) -> bool:
         """Return whether the connection is ending, but `tear_down` is left to a later turn."""
@@ -316,24 +322,27 @@ class Client(TimerTarget):
         during an alarm or on a node that is cut off. Unexecuted commands are put at the front of
         the pending list, because they were received before the commands that are already in it.
         """
-        context = self.broker.context
-        work_max = context.work if self.awaits_peer() else context.connection_work_limit()
+        budget = self.broker.budget
+        work_max = budget.used if self.awaits_peer() else budget.command_limit()
         done: i64 = 0
         count: i64 = len(commands)
         while done < count:
             command = commands[done]
-            if context.work >= work_max and not ignores_budget:
+            if budget.used >= work_max and not ignores_budget:
                 self.pending_commands.prepend(commands[done:])
                 return
             done += 1
-            context.add_work(1)
+            budget.charge(1)
             try:
                 self._handle(command)
             except TurnExhausted:
                 self.pending_commands.prepend(commands[done - 1 :])
                 return
+            except MustWait as wait:
+                self.pending_commands.hold(commands[done - 1 :], wait.signal)
+                return
             except FanOutStarted as started:
-                self.pending_commands.prepend([started.job, *commands[done:]])
+                self.pending_commands.hold([started.job, *commands[done:]], started.job.finished)
                 return
             except AuthorizationPending as pending:
                 self._suspend(commands[done - 1 :], pending.decision)
@@ -400,13 +409,13 @@ class Client(TimerTarget):
                 if self.broker.alarm_reason:
                     block_publisher(self)
                     if not self.broker.journal.broken:
-                        raise TurnExhausted
+                        raise MustWait(None)
                 self.has_published = True
                 if self.broker.context.is_cut_off and not self.proxy_for:
-                    raise TurnExhausted
+                    raise MustWait(self.broker.backpressure_ended)
                 if self.broker.has_publish_limits and self._is_over_limit(command):
                     ensure_read_ahead(self)
-                    raise TurnExhausted
+                    raise MustWait(None)
                 publish(channel, command)
         elif isinstance(command, Ack):
             channel = self._find_channel(command.channel, command)
@@ -414,13 +423,13 @@ class Client(TimerTarget):
                 ack(channel, command)
         elif isinstance(command, Method):
             # `run` has already counted one unit.
-            self.broker.context.add_work(METHOD_WORK - 1)
+            self.broker.budget.charge(METHOD_WORK - 1)
             if command.channel == 0:
                 connection_methods.handle(self, command.frame)
             else:
                 self._handle_channel_method(command)
         elif isinstance(command, FanOut) and not command.is_finished():
-            raise TurnExhausted
+            raise MustWait(command.finished)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
             # The parser reported malformed input.
             timeout_s = SILENT_CLOSE_DELAY_S if self.parser.framing_lost else CLOSE_OK_TIMEOUT_S
@@ -450,8 +459,8 @@ class Client(TimerTarget):
             self._channel = channel
         if channel.closing:
             return None
-        if channel.waiting_position != 0 and not (self.proxy_for and is_urgent(command)):
-            if channel.committing:
+        if channel.wait is not None and not (self.proxy_for and is_urgent(command)):
+            if channel.wait.is_commit:
                 raise channel_error("unexpected command while processing 'tx.commit'")
             channel.defer(command)
             return None
@@ -538,13 +547,6 @@ class Client(TimerTarget):
         channel.tear_down()
         events.channel_closed(channel)
 
-    def resume(self, channel: Channel) -> None:
-        """Send the reply that was waiting for the journal, then run the deferred commands."""
-        channel.waiting_position = 0
-        channel.committing = False
-        self.send_bytes(channel.waiting_reply)
-        self.run(channel.take_deferred())
-
     def record_settled_job(self, number: int, queue: Queue) -> None:
         """Note that a channel has settled a unique job from a queue on another node."""
         if self.settled_jobs is None:
@@ -629,18 +631,19 @@ class Client(TimerTarget):
         self.channels = {}
         self._channel = None
         self._adjust_channel_count(-len(channels))
-        self.broker.context.add_work(CLOSE_COST * (1 + len(channels)))
+        self.broker.budget.charge(CLOSE_COST * (1 + len(channels)))
         for channel in channels:
             channel.tear_down()
             events.channel_closed(channel)
         if self.remote_sessions:
             remote_sessions.close_sessions(self)
         assert self.vhost is not None or not channels
+        self.broker.cleanup.progressed.notify()
         if self.proxy_for:
             self.vhost = None
         if self.vhost is not None:
             self._exclusive_cleanup = ExclusiveQueueCleanup(self.broker, self.vhost, self.id)
-            self._exclusive_cleanup.resume()
+            self._exclusive_cleanup.start()
             self.vhost.connections -= 1
             self.user.connections -= 1
             self.broker.open_connections -= 1
@@ -700,7 +703,7 @@ class Client(TimerTarget):
         """Handle connection.close from the client.
 
         close-ok is sent only after the client's exclusive queues have been deleted on all nodes.
-        Raises TurnExhausted while this node is still deleting them. A repeated connection.close
+        Raises MustWait while this node is still deleting them. A repeated connection.close
         also gets a reply, because each thread of a client may send one.
         """
         if self.state == RUNNING and not self.close_reason:

@@ -153,7 +153,7 @@ def password_checked(client: Client, check: PasswordCheck, passed: bool) -> None
         _refuse_login(client, credentials, _loopback_only_error(credentials.user))
     else:
         _complete_login(client, credentials, check, passed)
-    client.pending_commands.run()
+    client.pending_commands.execute()
 
 
 def _complete_login(

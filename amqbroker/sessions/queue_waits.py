@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, final
 
 from pamqp.base import Frame
 
+from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.queues.consumers import WaitingGet
-from amqbroker.runtime.scheduler import Work
-from amqbroker.sessions.channel import WAITING_FOR_DISK
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
     watermark = queue.watermark
     if watermark is None or not watermark.is_pending() or not _may_defer(channel, frame):
         return False
-    watermark.wait(_defer(channel, frame))
+    watermark.wait(DeferredCommand(channel, queue, frame))
     return True
 
 
@@ -42,66 +42,43 @@ def defer_until_requeued(channel: Channel, queue: Queue, frame: Frame) -> bool:
     """Like `defer_until_committed`, but first wait for the requeues of closed channels."""
     broker = channel.client.broker
     if broker.closing_channels and queue.unacked_count > 0 and _may_defer(channel, frame):
-        broker.deferred_jobs.append(RequeueWait(queue, _defer(channel, frame)))
+        command = DeferredCommand(channel, queue, frame)
+        broker.cleanup.call_when(all_have_left(broker.closing_channels), command.await_commit)
         return True
     return defer_until_committed(channel, queue, frame)
 
 
 def _may_defer(channel: Channel, frame: Frame) -> bool:
-    previous_wait = channel.waiting_get
-    has_waited = isinstance(previous_wait, DeferredCommand) and previous_wait.frame is frame
-    return not has_waited and channel.client.id != 0
-
-
-def _defer(channel: Channel, frame: Frame) -> DeferredCommand:
-    wait = DeferredCommand(channel, frame)
-    channel.waiting_get = wait
-    channel.waiting_position = WAITING_FOR_DISK
-    channel.defer(Method(channel.number, frame))
-    return wait
+    return channel.repeated_frame is not frame and channel.client.id != 0
 
 
 @final
 class DeferredCommand(WaitingGet):
     """A command that is waiting for a queue's messages to be committed or requeued."""
 
-    def __init__(self, channel: Channel, frame: Frame) -> None:
-        self.channel = channel
-        self.frame = frame
+    def __init__(self, channel: Channel, queue: Queue, frame: Frame) -> None:
+        """Suspend the channel."""
+        self._channel = channel
+        self._queue = queue
+        self._frame = frame
+        self._wait = Wait(is_for_messages=True)
+        channel.suspend(self._wait, Method(channel.number, frame))
 
     def is_active(self) -> bool:
         """Return whether the channel is still waiting on this command."""
-        return self.channel.waiting_get is self
+        return self._channel.wait is self._wait
+
+    def await_commit(self) -> None:
+        """Pass the command on to the queue's watermark, or execute it."""
+        watermark = None if self._queue.deleted else self._queue.watermark
+        if watermark is not None and watermark.is_pending():
+            watermark.wait(self)
+        else:
+            self.complete()
 
     def complete(self) -> None:
         """Execute the waiting command and any commands that were deferred after it."""
-        channel = self.channel
-        channel.waiting_position = 0
-        channel.client.run(channel.take_deferred())
-        if channel.waiting_get is self:
-            channel.waiting_get = None
-
-
-@final
-class RequeueWait(Work):
-    """A job that holds back a command until the channels that are closing now have finished."""
-
-    def __init__(self, queue: Queue, wait: DeferredCommand) -> None:
-        self._queue = queue
-        self._wait = wait
-        self._channels = list(wait.channel.client.broker.closing_channels.values())
-
-    def resume(self) -> None:
-        """Pass the command on to the queue's watermark, or execute it."""
-        if not self._wait.is_active():
-            return
-        broker = self._wait.channel.client.broker
-        while self._channels and id(self._channels[-1]) not in broker.closing_channels:
-            self._channels.pop()
-        watermark = None if self._queue.deleted else self._queue.watermark
-        if self._channels:
-            broker.deferred_jobs.append(self)
-        elif watermark is not None and watermark.is_pending():
-            watermark.wait(self._wait)
-        else:
-            self._wait.complete()
+        channel = self._channel
+        channel.repeated_frame = self._frame
+        channel.resume(self._wait)
+        channel.repeated_frame = None

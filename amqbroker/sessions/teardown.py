@@ -6,7 +6,12 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.consumers import REFERENCES_PER_CONSUMER
-from amqbroker.runtime.scheduler import TurnExhausted, Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+    MustWait,
+    TurnExhausted,
+)
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
 from amqbroker.sessions.transactions.tx_methods import apply_commit
 
@@ -19,13 +24,14 @@ if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
     from amqbroker.sessions.consume.consumer import ChannelConsumer
 
-# The smallest batch of a job that takes turns with others, and the extra work of such a batch.
-SHARED_BATCH_MIN: Final = 16
-SHARED_BATCH_WORK: Final = 8
+# The work of updating a queue that has lost a consumer.
+LEFT_QUEUE_COST: Final = 2
+# At most this many requeue jobs divide a share among them.
+SHARING_JOBS_MAX: Final = 128
 
 
 @final
-class RequeueJob(Work):
+class RequeueJob(Job):
     """A job that requeues the unacknowledged deliveries of a closed channel.
 
     If a commit is in progress, the job finishes the commit first. If the transaction's publishes
@@ -42,19 +48,18 @@ class RequeueJob(Work):
     def __init__(
         self, channel: Channel, consumers: list[ChannelConsumer], left_queues: list[Queue]
     ) -> None:
+        super().__init__(channel.client.broker.scheduler.requeues)
         self._channel = channel
         self._consumers = consumers
         self._left_queues = left_queues
         # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
         self._waiting: list[tuple[Queue, Consumers]] = []
 
-    def resume(self) -> None:
-        """Requeue deliveries until the turn's budget is used up."""
+    def step(self, budget: Budget) -> bool:
         channel = self._channel
         broker = channel.client.broker
-        work_max = broker.context.connection_work_limit()
         try:
-            self._update_left_queues(work_max)
+            self._update_left_queues(budget)
             if channel.transaction is not None:
                 if not apply_commit(channel, channel.transaction):
                     channel.roll_back(channel.transaction)
@@ -62,36 +67,37 @@ class RequeueJob(Work):
         except TurnExhausted:
             pass
         else:
-            self._requeue_some(work_max)
+            self._requeue_some(budget)
         if channel.transaction is not None:
             # An atomic commit delays all journal writes, so it must not wait for other channels.
-            broker.deferred_jobs.append(self)
+            self.phase = broker.scheduler.commands
         elif self._left_queues or channel.unacked.count > 0:
-            broker.cleanup.continue_requeue(self)
+            self.phase = broker.scheduler.requeues
         else:
-            broker.closing_channels.pop(id(channel), None)
-            self._resume_queues()
-            return
+            if broker.closing_channels.pop(id(channel), None) is not None:
+                self._resume_queues()
+                broker.cleanup.progressed.notify()
+            return False
         if id(channel) not in broker.closing_channels:
             broker.closing_channels[id(channel)] = channel
             self._hold_back_queues()
             # Release the consumers now, or their deleted queues would all be freed in one turn.
             consumers, self._consumers = self._consumers, []
             references = len(consumers) * REFERENCES_PER_CONSUMER
-            broker.context.disposal.add(consumers, references, broker.context.now)
+            broker.context.disposal.add(consumers, references)
+        return True
 
-    def _requeue_some(self, work_max: int) -> None:
+    def _requeue_some(self, budget: Budget) -> None:
         channel = self._channel
         broker = channel.client.broker
-        context = broker.context
-        other_jobs = broker.cleanup.requeue_job_count()
+        other_jobs = broker.scheduler.requeues.count
         is_new = id(channel) not in broker.closing_channels
-        if other_jobs == 0 or (is_new and channel.unacked.count <= SETTLE_BATCH_SIZE):
-            while channel.unacked.count > 0 and context.work < work_max:
-                self._requeue(SETTLE_BATCH_SIZE)
+        batch_size = min(budget.share(), SETTLE_BATCH_SIZE)
+        if other_jobs == 0 or (is_new and channel.unacked.count <= batch_size):
+            while channel.unacked.count > 0 and not budget.is_spent():
+                self._requeue(batch_size)
         elif not is_new:
-            context.add_work(SHARED_BATCH_WORK)
-            self._requeue(max(SETTLE_BATCH_SIZE // (other_jobs + 1), SHARED_BATCH_MIN))
+            self._requeue(max(budget.share() // min(other_jobs + 1, SHARING_JOBS_MAX), 1))
 
     def _requeue(self, count_max: int) -> None:
         entries = self._channel.unacked.take_first(count_max)
@@ -120,17 +126,16 @@ class RequeueJob(Work):
             if not queue.deleted:
                 queue.wake()
 
-    def _update_left_queues(self, work_max: int) -> None:
+    def _update_left_queues(self, budget: Budget) -> None:
         broker = self._channel.client.broker
         while self._left_queues:
-            if broker.context.work >= work_max:
+            if not budget.take_one(LEFT_QUEUE_COST):
                 raise TurnExhausted
-            broker.context.add_work(1)
             broker.on_consumer_removed(self._channel.vhost, self._left_queues.pop())
 
 
 @final
-class ExclusiveQueueCleanup(Work):
+class ExclusiveQueueCleanup(Job):
     """A job that deletes the exclusive queues of a closed connection.
 
     `queues` holds the queues still to delete, and `position` is the journal position at which the
@@ -138,6 +143,7 @@ class ExclusiveQueueCleanup(Work):
     """
 
     def __init__(self, broker: Broker, vhost: VirtualHost, owner: int) -> None:
+        super().__init__(broker.scheduler.commands)
         self._broker = broker
         self._vhost = vhost
         self._owner = owner
@@ -149,34 +155,31 @@ class ExclusiveQueueCleanup(Work):
         """Return whether the exclusive queues have been deleted on all nodes.
 
         If other nodes have yet to delete them, `owner` is registered so that its connection.close
-        is retried later. Raises TurnExhausted while this node still has queues to delete.
+        is retried later. Raises MustWait while this node still has queues to delete.
         """
         if self.queues:
-            raise TurnExhausted
+            raise MustWait(self._broker.cleanup.progressed)
         if self._broker.is_durable(self.position) or self._broker.journal.broken:
             return True
         self._broker.closing_clients.append(owner)
         return False
 
-    def resume(self) -> None:
-        """Delete queues until the turn's budget is used up."""
-        self._delete_some()
+    def step(self, budget: Budget) -> bool:
+        self._delete_some(budget)
+        cleanup = self._broker.cleanup
         if self.queues:
-            self._broker.cleanup.closed_owners[self._owner] = None
-            self._broker.deferred_jobs.append(self)
-        else:
-            self._broker.cleanup.closed_owners.pop(self._owner, None)
+            cleanup.closed_owners[self._owner] = None
+            return True
+        cleanup.closed_owners.pop(self._owner, None)
+        cleanup.progressed.notify()
+        return False
 
-    def _delete_some(self) -> None:
-        context = self._broker.context
-        work_max = context.connection_work_limit()
-        while self.queues:
-            if context.work >= work_max:
-                return
+    def _delete_some(self, budget: Budget) -> None:
+        while self.queues and not budget.is_spent():
             queue = self.queues[-1]
             cluster = self._broker.cluster
             may_unbind = not queue.deleted and (cluster is None or cluster.is_controller())
-            if may_unbind and self._vhost.unbind_queue_batch(queue):
+            if may_unbind and self._vhost.unbind_queue_batch(queue, budget):
                 return
             self.queues.pop()
             if not queue.deleted:

@@ -80,7 +80,7 @@ class SavedLease:
 
 def leases_of(broker: Broker) -> Leases | None:
     """Return the broker's registry of leases, if it has one."""
-    for holder in broker.external_holders:
+    for holder in broker.context.holders.external:
         if isinstance(holder, Leases):
             return holder
     return None
@@ -98,7 +98,7 @@ class Leases(ExternalHolder):
         self.waiting_count = 0
         self._leases: dict[str, Lease] = {}
         self.owners: dict[tuple[str, int, str, str], LeaseOwner] = {}
-        broker.external_holders.append(self)
+        broker.context.holders.add(self)
 
     def exists(self, name: str) -> bool:
         """Return whether a lease with this name exists."""
@@ -412,7 +412,7 @@ class Lease(TimerTarget):
     def _apply_outcome(self, entries: list[QueueEntry], outcome: int) -> None:
         queue = self.queue
         self._leases.leased_count -= len(entries)
-        self._leases.broker.context.add_work(len(entries))
+        self._leases.broker.budget.charge(len(entries))
         for entry in entries:
             entry.outstanding = False
             queue.remove_unacked(entry)

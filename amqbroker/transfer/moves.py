@@ -259,7 +259,7 @@ class Move(ExternalHolder):
         self._decision: Decision | None = None
         self._trusts_publishers = broker.config.dead_letters.published_history == "believed"
         self._publisher = MovePublisher()
-        broker.external_holders.append(self)
+        broker.context.holders.add(self)
 
     @property
     def is_waiting(self) -> bool:
@@ -281,7 +281,7 @@ class Move(ExternalHolder):
             scanned < scan_max and len(self._publisher.sent_messages) < count and self._scan_next()
         ):
             scanned += 1
-        self._broker.context.add_work(scanned)
+        self._broker.budget.charge(scanned)
         return scanned
 
     def _scan_next(self) -> bool:
@@ -471,7 +471,7 @@ class Move(ExternalHolder):
         self.awaits_head = False
         if not self.lost_leadership:
             self.scan.end()
-        self._broker.external_holders.remove(self)
+        self._broker.context.holders.remove(self)
 
     def _put_back(self, taken: list[ScannedMessage]) -> None:
         entries = [scanned.entry for scanned in taken]

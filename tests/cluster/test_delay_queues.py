@@ -116,7 +116,9 @@ def test_a_message_in_its_last_second_survives_a_failover(cluster):
     delayed(ch, b"1", 5_900)
     ch.expect_confirms(1)
     cluster.advance(5.2)
-    (leader,) = [name for name in "abc" if broker(cluster, name).context.retries]
+    (leader,) = [
+        name for name in "abc" if any(each.retries for each in broker(cluster, name).all_queues())
+    ]
     cluster.nodes[leader].stop()
     cluster.advance(4.0)
     cluster.nodes[leader].start()

@@ -59,7 +59,7 @@ def test_a_failover_between_two_queues_loses_nothing(cluster):
 def test_a_commit_reaches_all_queues_in_order(cluster):
     ch = publisher(cluster)
     ch.call(Tx.Select(), Tx.SelectOk)
-    broker(cluster, "c").context.work_max = 16
+    broker(cluster, "c").context.budget.size = 16
     for body in (b"1", b"2"):
         ch.publish(body, exchange="amq.fanout", properties=PERSISTENT)
     ch.call(Tx.Commit(), Tx.CommitOk)

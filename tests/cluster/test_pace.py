@@ -23,6 +23,7 @@ from amqbroker.cluster.transport.packets import Packet, PacketWriter
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -450,12 +451,13 @@ def start_purge(client, arguments=QUORUM):
         worker.nack(tag)
     cluster.advance(0.5)
     cleanup = broker(cluster, "b").cleanup
-    cleanup.releases_per_turn = 1
+    broker(cluster, "b").budget.size = SHARE_COUNT
+    broker(cluster, "b").budget.renew()
     with patch.object(cluster, "run"):
         ch.send(Queue.Purge(queue="q"))
     while not cleanup.dropped:
         cluster.turn()
-    assert cleanup.dropped[0].entries.count >= QUEUES - 2
+    assert next(iter(cleanup.dropped)).entries.count >= QUEUES - 2
     return cluster, ch
 
 
@@ -487,7 +489,8 @@ def test_a_queue_may_become_replicated_during_a_large_purge():
     broker(cluster, "a").cluster.placements.tick(cluster.now)
     while queue(cluster, "b").placement is None:
         cluster.turn()
-    assert len(bodies(cluster, "b")) == broker(cluster, "b").cleanup.dropped[0].entries.count
+    (dropped,) = broker(cluster, "b").cleanup.dropped
+    assert len(bodies(cluster, "b")) == dropped.entries.count
     cluster.advance(2.0)
     assert ch.expect(Queue.PurgeOk).message_count == QUEUES
     assert [bodies(cluster, node) for node in "abc"] == [[]] * 3

@@ -4,9 +4,9 @@ import pytest
 from pamqp.commands import Basic, Connection, Queue, Tx
 from pamqp.frame import marshal
 
-from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
 from amqbroker.sessions.flow.read_ahead import InputDrain
+from amqbroker.sessions.waits import Wait
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
@@ -26,7 +26,7 @@ def holding_worker(cluster, count=COUNT):
     for _ in range(count):
         worker.expect_delivery()
     worker.cancel("worker")
-    broker(cluster, "b").context.work_max = 16
+    broker(cluster, "b").context.budget.size = 16
     return worker
 
 
@@ -140,12 +140,11 @@ def test_a_consumer_that_moves_to_a_waiting_channel_loses_no_attempts(cluster):
     worker.consume("q", "worker")
     (proxy,) = [each for each in broker(cluster, "b").clients.values() if each.proxy_for]
     waiting = proxy.channels[worker.number]
-    waiting.waiting_position = WAITING_FOR_DISK
+    waiting.suspend(Wait())
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "b")
     cluster.advance(1.0)
     owner.fill("q", b"new")
-    waiting.waiting_position = 0
-    proxy.run(waiting.take_deferred())
+    waiting.resume(waiting.wait)
     cluster.advance(0.2)
     delivery = worker.expect_delivery()
     assert (delivery.body, delivery.redelivered) == (b"new", False)

@@ -160,7 +160,7 @@ def test_a_publish_refused_during_a_long_commit_requeues_the_acked_message():
     channel(cluster, "c").declare_queue("more")
     for _ in range(300):
         ch.publish(b"more", key="more")
-    cluster.nodes["c"].node.broker.context.work_max = 64
+    cluster.nodes["c"].node.broker.budget.size = 64
     ch.send(Tx.Commit())
     ch.expect_channel_close(406, "PRECONDITION_FAILED - partial tx completion")
     assert surviving_bodies(cluster) == [b"input"]

@@ -257,10 +257,10 @@ def test_a_commit_waits_for_acks_that_the_leader_executes_over_several_turns(clu
         each
         for client in broker(cluster, "a").clients.values()
         for each in client.channels.values()
-        if each.committing
+        if each.is_committing()
     ]
-    broker(cluster, "b").context.work_max = 16
+    broker(cluster, "b").context.budget.size = 16
     cluster.late = set()
-    cluster.until(lambda: not committing.committing)
+    cluster.until(lambda: not committing.is_committing())
     assert queue(cluster, "b").unacked_count == 0
     worker.expect(commands.Tx.CommitOk)

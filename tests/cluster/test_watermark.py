@@ -5,8 +5,10 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
+from amqbroker.queues.replication.watermark import VISIT_COST
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import ALL, Policy
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 from tests.support.peer import Peer
@@ -307,13 +309,13 @@ def test_many_waiting_queues_are_examined_a_few_per_turn(cluster):
     cluster.advance(1.0)
     node, worker = cluster.nodes["b"].node, channel(cluster, "b")
     pending = node.broker.context.pending_watermarks
-    pending.visits_max = 2
+    node.broker.budget.size = SHARE_COUNT * VISIT_COST
     cluster.slow_disks = {"c"}
     for name in names:
         worker.consume(name)
         ch.publish(name.encode(), key=name, properties=PERSISTENT)
     cluster.advance(0.2)
-    for unvisited in (5, 3, 1, 0):
+    for unvisited in (5, 4, 3, 2, 1, 0):
         node.end_turn(node.broker.now)
         assert (pending.count, pending.unvisited_count) == (7, unvisited)
         assert node.has_work() == (unvisited > 0)

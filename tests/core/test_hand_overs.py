@@ -243,7 +243,7 @@ class HandOvers:
     def is_held_back(self, ch: Channel) -> bool:
         """Return whether the channel is throttled or is waiting for commit-ok."""
         transport = ch.peer.transport
-        is_committing = self.node.core_channel(ch).waiting_position != 0
+        is_committing = self.node.core_channel(ch).wait is not None
         return is_committing or self.node.is_held_back(transport)
 
     def fetch(self, worker: Worker | None = None) -> None:

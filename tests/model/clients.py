@@ -3,7 +3,6 @@ on."""
 
 from dataclasses import replace
 from functools import partial, wraps
-from unittest.mock import patch
 
 from pamqp import frame
 from pamqp.body import ContentBody
@@ -11,7 +10,7 @@ from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
 from pamqp.commands import Queue as QueueMethod
 from pamqp.header import ContentHeader
 
-from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
 from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
@@ -49,7 +48,7 @@ def open_channel(run):
 
 
 def _sometimes_paced(step):
-    """Run about half of the steps with minimal budgets, in the interpreted build.
+    """Run about half of the steps with minimal budgets.
 
     A turn then requeues one message, and a get blocks one message at a time.
     """
@@ -59,14 +58,11 @@ def _sometimes_paced(step):
         if run.numbers % 2 == 0:
             step(run)
             return
-        context = run.node.node.broker.context
-        work_max, context.work_max = context.work_max, CONNECTION_SHARE_DIVISOR
-        with (
-            patch.multiple("amqbroker.sessions.teardown", SETTLE_BATCH_SIZE=1, SHARED_BATCH_MIN=1),
-            patch("amqbroker.queues.waiting.groups.BLOCK_BATCH_SIZE", 1),
-        ):
-            step(run)
-        context.work_max = work_max
+        budget = run.node.node.broker.budget
+        size, budget.size = budget.size, SHARE_COUNT
+        step(run)
+        budget.size = size
+        budget.renew()
 
     return paced
 

@@ -20,6 +20,7 @@ from amqbroker.api.metrics.exposition import Metrics
 from amqbroker.queues.context import FAN_OUT_MAX
 from amqbroker.server.loop.runner import wait_until_durable
 from tests.model.rules import TICK_MS
+from tests.support import signals
 from tests.support.node import MemoryNode
 from tests.support.queues.paging import LateDiskNode
 
@@ -164,6 +165,8 @@ class Node:
         assert self._turns < TURNS_MAX, "a command does not end"
         self.memory_node._turn()
         self.between_turns()
+
+    wait_signal = signals.wait_signal
 
     async def wait_durable(self, position):
         await wait_until_durable(self.node, self.wait_turn, position)

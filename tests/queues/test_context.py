@@ -13,7 +13,7 @@ def test_a_new_turn_has_empty_work_lists() -> None:
     context = QueueContext()
     assert (
         context.scheduled_queues,
-        context.discards,
+        context.dead_letters.batches,
         context.log_lines,
         context.delivery_sequence,
     ) == (

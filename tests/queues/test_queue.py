@@ -36,7 +36,10 @@ def test_the_dead_letter_backlog_is_bounded_by_count_and_size() -> None:
     queue = make_queue(context=context)
     entry = make_entry(queue, 0)
     backlog = queue.ensure_dead_letters()
-    for context.unrouted_max, context.unrouted_bytes_max in ((1, 1 << 30), (9, entry.message.cost)):
+    for context.dead_letters.unrouted_max, context.dead_letters.unrouted_bytes_max in (
+        (1, 1 << 30),
+        (9, entry.message.cost),
+    ):
         assert not backlog.is_full()
         backlog.schedule([entry], REJECTED)
         assert backlog.is_full()

@@ -11,7 +11,7 @@ import pytest
 from pamqp.commands import Basic, Connection
 
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
-from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR, OVERRUN_FACTOR
+from amqbroker.runtime.scheduler import OVERRUN_FACTOR, SHARE_COUNT
 from amqbroker.server import shutdown
 from amqbroker.testing import broker, broker_thread
 from tests.support.node import MemoryNode
@@ -64,10 +64,10 @@ def test_shutdown_waits_for_the_backlog_of_events_but_not_for_later_ones():
     ch, core = node.channel(), node.broker
     ch.declare_queue("events", durable=True)
     ch.bind("events", EVENT_EXCHANGE, "test")
-    core.context.work_max = CONNECTION_SHARE_DIVISOR
+    core.context.budget.size = SHARE_COUNT
 
     def emit_in_a_busy_turn(count):
-        core.context.add_work(OVERRUN_FACTOR * core.context.work_max)
+        core.context.budget.charge(OVERRUN_FACTOR * core.context.budget.size)
         for _ in range(count):
             core.events.emit("test", {})
 

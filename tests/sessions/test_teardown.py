@@ -9,12 +9,11 @@ import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 from pamqp.commands import Channel as ChannelMethods
 
-from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.access.vhosts import delete_vhost
 from amqbroker.queues.unacked import UnackedDeliveries
-from amqbroker.sessions.channel import QUEUES_UPDATED_AT_ONCE
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
+from tests.support.budgets import QUEUES_UPDATED_AT_ONCE, UNBINDS_PER_TURN
 from tests.support.factories import make_message
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, items
@@ -34,7 +33,7 @@ def out(node: MemoryNode, ch: Channel) -> Channel:
     items(ch)
     ch.ack(5)
     assert node.queue("q").unacked_count == COUNT
-    node.broker.context.work_max = 4 * SETTLE_BATCH_SIZE
+    node.broker.budget.size = 4 * SETTLE_BATCH_SIZE
     return ch
 
 
@@ -165,7 +164,7 @@ def test_exclusive_queues_are_deleted_before_close_ok(node: MemoryNode, ch: Chan
     count = 100
     for number in range(count):
         ch.send(Queue.Declare(queue=f"q{number}", exclusive=True, nowait=True))
-    node.broker.context.work_max = count
+    node.broker.budget.size = count
     assert len(node.vhost().queues) == count
     seen: list[int] = []
 
@@ -191,7 +190,7 @@ def _prepare_large_commit(node: MemoryNode, ch: Channel) -> None:
     for number in range(100):
         ch.publish(b"%d" % number, exchange="x")
     ch.ack(ch.must_get("settled").tag)
-    node.broker.context.work_max = 800
+    node.broker.budget.size = 800
 
 
 def test_a_large_commit_takes_several_turns(node: MemoryNode, ch: Channel) -> None:
@@ -345,7 +344,7 @@ def test_deferred_command_does_not_wait_for_the_requeues_of_many_channels(node, 
     for _ in range(20 * SETTLE_BATCH_SIZE):
         queue.enqueue(make_message())
     node.run()
-    node.broker.context.work_max = SETTLE_BATCH_SIZE
+    node.broker.budget.size = SETTLE_BATCH_SIZE
     node.paused = True
     node.lose(node.core_client(workers).id)
     ch.send(Basic.Qos(prefetch_count=7))
@@ -378,7 +377,7 @@ def test_a_close_searches_for_queues_only_if_some_deliveries_have_no_consumer(
         worker.must_get("c")
     else:
         monkeypatch.delattr(UnackedDeliveries, "queues")
-    node.broker.context.work_max = 4
+    node.broker.budget.size = 4
     node.paused = True
     node.lose(node.core_client(worker.peer).id)
     waits = [node.queue(name).consumers.awaited_requeues for name in names]
@@ -396,7 +395,7 @@ def test_channels_that_shared_a_queue_requeue_roughly_in_index_order(node, ch):
     for _ in range(channel_count * 2 * SETTLE_BATCH_SIZE):
         queue.enqueue(make_message())
     node.run()
-    node.broker.context.work_max = 4 * SETTLE_BATCH_SIZE
+    node.broker.budget.size = 4 * SETTLE_BATCH_SIZE
     node.paused = True
     node.lose(node.core_client(workers).id)
     while queue.unacked_count > 0:
@@ -414,7 +413,7 @@ def test_a_new_message_does_not_reach_another_consumer_before_a_long_requeue(nod
     worker, other = node.channel(), node.channel()
     worker.consume("q")
     other.consume("q", no_ack=True)
-    node.broker.context.work_max = SETTLE_BATCH_SIZE
+    node.broker.budget.size = SETTLE_BATCH_SIZE
     node.paused = True
     node.lose(node.core_client(worker.peer).id)
     node.queue("q").publish(make_message(b"new"), 0, 0)
@@ -437,10 +436,10 @@ def test_newer_messages_do_not_overtake_a_requeue_that_takes_several_turns(
         ch.declare_queue(name, arguments={"x-single-active-consumer": is_single_active})
         ch.fill(name, *bodies)
         worker.consume(name)
-    node.broker.context.work_max = SETTLE_BATCH_SIZE
+    node.broker.budget.size = SETTLE_BATCH_SIZE
     node.paused = True
     node.lose(node.core_client(worker.peer).id)
-    node.broker.context.work = 0
+    node.broker.budget.used = 0
     successor.send(Basic.Consume(queue="c", no_ack=True, nowait=True))
     node.hand_over()
     node.queue("c").publish(make_message(b"new"), 0, 0)

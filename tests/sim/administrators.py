@@ -18,6 +18,7 @@ from amqbroker.admin.registry import Commands
 from amqbroker.management.errors import ManagementError
 from amqbroker.server.loop.runner import wait_until_durable
 from tests.sim.parts import Part, log_in
+from tests.support import signals
 from tests.support.peer import Message, Peer
 
 
@@ -54,6 +55,8 @@ class Hand:
 
     async def wait_turn(self):
         await turn()
+
+    wait_signal = signals.wait_signal
 
     async def wait_durable(self, position):
         await wait_until_durable(self.node, self.wait_turn, position)

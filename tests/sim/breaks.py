@@ -468,17 +468,19 @@ def _keep_guards_local(patch):
 
 def _fan_out_confirms_early(patch):
     """The confirm of a fan-out waits only for its first queue."""
-    resume = fan_out.FanOut.resume
+    step = fan_out.FanOut.step
 
-    def confirm_first(self):
+    def confirm_first(self, budget):
         if self._done_count > 0:
             self._enqueue(self._queues[self._done_count :])
             self._done_count = len(self._queues)
+            self.finished.notify()
         else:
-            resume(self)
+            step(self, budget)
             self._channel.confirm(self._position)
+        return not self.is_finished()
 
-    patch(fan_out.FanOut, "resume", confirm_first)
+    patch(fan_out.FanOut, "step", confirm_first)
 
 
 def _fan_out_settles_early(patch):
@@ -489,10 +491,10 @@ def _fan_out_settles_early(patch):
         if job.is_finished():
             self._fan_out = None
         if job.offset == 1:
-            return self._deliver_now(job.pending, job.message, targets, job.may_wait)
+            self._deliver_now(job.pending, job.message, targets, job.may_wait)
+            return
         for target in targets:
             target.enqueue(job.message, 0)
-        return router.DEAD_LETTERS_PER_TURN
 
     patch(router.DeadLettering, "_continue_fan_out", continue_uncounted)
 

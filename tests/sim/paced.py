@@ -1,11 +1,10 @@
 """Other kinds of run, on nodes whose budget for work on many queues is a single step per turn.
 
 The few queues of a run then fill the backlogs as thousands do in a real cluster, and faults strike
-while a failover, a handover or the loss of a connection has reached only some of the queues. The
-search for the entries to compact likewise visits one queue or holder per turn, and a purge releases
-one held message per turn. Watermarks advance one at a time. In the interpreted build, paging skips
-held messages two at a time, and closed channels requeue one message at a time.
-A turn runs only a few of the clients' commands, but must not leave a remote settlement waiting.
+while a failover, a handover or the loss of a connection has reached only some of the queues. Every
+job likewise handles one item per turn. In the interpreted build, paging skips held messages two at
+a time. A turn runs only a few of the clients' commands, but must not leave a remote settlement
+waiting.
 """
 
 from contextlib import contextmanager
@@ -13,6 +12,7 @@ from functools import partial
 from itertools import chain
 from unittest.mock import patch
 
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.wire.commands import is_urgent
 from tests.sim import broken_links, messages, mixed
 from tests.sim.bad_disks import runs as disk_runs
@@ -45,12 +45,8 @@ def _check_settlements(broker):
 
 def _smallest_budget(_cluster, node):
     _check_settlements(node.node.broker)
-    node.node.compaction.visits_per_turn = 1
-    node.node.broker.context.work_max = 16
+    node.node.broker.budget.size = SHARE_COUNT
     node.node.broker.context.fan_out_max = 1
-    node.node.broker.context.pending_watermarks.visits_max = 1
-    node.node.broker.cleanup.releases_per_turn = 1
-    node.node.broker.context.disposal.references_per_batch = 1
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
     return 1 + len(node.node.broker.queues_by_id) // 8
 
@@ -60,8 +56,6 @@ def smallest_budgets():
     """Give all nodes the smallest budgets within the block."""
     with (
         patch.object(MemoryCluster, "steps_per_turn", _smallest_budget),
-        patch("amqbroker.sessions.teardown.SETTLE_BATCH_SIZE", 1),
-        patch("amqbroker.sessions.teardown.SHARED_BATCH_MIN", 1),
         patch("amqbroker.queues.unacked.SLICE_SIZE", 2),
         patch("amqbroker.queues.paging.held_index.SLICE_SIZE", 2),
         patch("amqbroker.queues.sorted_entries.CHUNK_MAX", 2),

@@ -64,12 +64,13 @@ def check_end(node: NodeBroker) -> None:
 def _check_clients(broker: Broker) -> None:
     """Assert that no client state remains."""
     assert not broker.clients
+    assert not broker.cleanup.progressed.waiters
     assert broker.memory.stream_buffers.bytes == 0
     for user in broker.users.users.values():
         assert (user.connections, user.channels) == (0, 0), user.name
     for vhost in broker.vhosts.values():
         assert vhost.connections == 0, vhost.name
-    lenders = [*broker.internal_channels, *broker.external_holders]
+    lenders = [*broker.internal_channels, *broker.context.holders.external]
     lent = [entry for lender in lenders for entry in lender.held_entries()]
     for queue in broker.all_queues():
         assert not queue.consumers.all, queue.name

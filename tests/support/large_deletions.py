@@ -2,13 +2,13 @@
 
 from contextlib import suppress
 
-from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.management.access import vhosts
 from amqbroker.management.session import Session
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import MustWait
 from amqbroker.wire import methods as m
+from tests.support.budgets import UNBINDS_PER_TURN
 
 KINDS = ("queue", "unused queue", "exchange", "vhost")
 BINDING_COUNT = 4 * UNBINDS_PER_TURN + 1
@@ -28,7 +28,7 @@ def populate(broker, name="/", *, durable=True, auto_delete=False, arguments=Non
 def start_deletion(broker, kind, name="/"):
     """Start a deletion."""
     session = Session(broker, broker.vhosts[name], None)
-    with suppress(TurnExhausted):
+    with suppress(MustWait):
         if kind == "vhost":
             vhosts.delete_vhost(broker, name)
         elif kind == "queue":

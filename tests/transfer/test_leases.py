@@ -228,9 +228,9 @@ def test_settling_a_lease_counts_towards_the_turns_work(ch: Channel, lender: Len
     ch.fill("q", *[b"m"] * 50)
     lender.open(count=50).start_expiry(10)
     context = lender.leases.broker.context
-    before = context.work
+    before = context.budget.used
     lender.leases.settle(lender.node.queue("q"), "a", 0, ACK)
-    assert context.work >= before + 50
+    assert context.budget.used >= before + 50
 
 
 def test_a_lease_alone_does_not_trigger_auto_delete(ch: Channel, lender: Lender) -> None:

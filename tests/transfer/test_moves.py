@@ -38,7 +38,7 @@ def test_a_move_preserves_message_order(ch: Channel, node: MemoryNode) -> None:
     carry_out(node, move, 2)
     carry_out(node, move)
     move.end()
-    assert (move.moved_count, node.broker.external_holders) == (3, [])
+    assert (move.moved_count, node.broker.context.holders.external) == (3, [])
     assert ch.get_bodies("other") == [b"1", b"2", b"3"]
     assert ch.get_bodies("q") == []
 
@@ -102,9 +102,9 @@ def test_skipped_messages_are_evicted_under_memory_pressure(ch: Channel, node: M
     ch.declare_queue("q")
     ch.fill("q", *[bytes(1000)] * 5)
     move = begin(node, "q", routing_key="none")
-    before = node.broker.context.work
+    before = node.broker.budget.used
     move.send_batch(100, 1000)
-    assert node.broker.context.work >= before + 5
+    assert node.broker.budget.used >= before + 5
     memory = node.broker.memory
     memory.bytes_max, memory.segment_messages_min = 0, 2
     ch.sync("q")

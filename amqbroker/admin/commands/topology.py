@@ -20,7 +20,9 @@ from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session
 from amqbroker.management.values import field_value_error
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    MustWait,
+)
 from amqbroker.server.loop.runner import Runner
 from amqbroker.wire import methods as m
 
@@ -92,7 +94,7 @@ class TopologyCommands:
         def start(broker: Broker) -> Awaitable[None]:
             try:
                 return self._runner.wait_durable(execute(broker))
-            except TurnExhausted:
+            except MustWait:
                 # A job has taken over. Repeating the method would check the permission again.
                 exchanges = broker.vhosts[vhost].exchanges
                 exchange, key = exchanges[name], exchange_key(vhost, name)

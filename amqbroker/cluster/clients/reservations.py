@@ -150,7 +150,7 @@ class Reservations:
         if reservation is None:
             reservation = Reservation()
             self._reservations_by_node[node] = reservation
-            self._broker.external_holders.append(reservation)
+            self._broker.context.holders.add(reservation)
         reservation.expires_at = self._broker.now + RESERVATION_TIMEOUT_S
         reservation.has_ended = False
         for proxy in proxies:
@@ -222,7 +222,7 @@ class Reservations:
 
     def _remove(self, node: str) -> Reservation:
         reservation = self._reservations_by_node.pop(node)
-        self._broker.external_holders.remove(reservation)
+        self._broker.context.holders.remove(reservation)
         return reservation
 
     def _release(self, reservation: Reservation, *, has_claimed: bool) -> None:

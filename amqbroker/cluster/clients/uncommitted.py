@@ -38,7 +38,7 @@ class UncommittedChanges:
         """
         self._abandoned.append((int(first), int(last), reason))
         waiting = self._broker.channels_awaiting_journal
-        for channel in [each for each in waiting if first <= each.waiting_position <= last]:
+        for channel in [each for each in waiting if first <= each.awaited_position() <= last]:
             client = channel.client
             if client.proxy_for and not _is_consuming(client):
                 self._sessions.abort_proxy(client)

@@ -82,7 +82,7 @@ class DeadLetterBarrier:
         broker = self._broker
         if self._phase == IDLE:
             self._phase = COMMITTING
-            self._messages_in_round = broker.context.discarded_count
+            self._messages_in_round = broker.context.dead_letters.count
             self._awaited_position = broker.journal.barrier_position()
         if self._phase == COMMITTING and broker.is_durable(self._awaited_position):
             self._phase = AWAITING_MIRRORS
@@ -95,6 +95,9 @@ class DeadLetterBarrier:
     def _await_mirrors(self) -> None:
         cluster = self._broker.cluster
         if cluster is not None:
-            queues = {discard.queue.id: discard.queue for discard in self._broker.context.discards}
+            queues = {
+                discard.queue.id: discard.queue
+                for discard in self._broker.context.dead_letters.batches
+            }
             for queue in queues.values():
                 cluster.await_mirrors(queue)

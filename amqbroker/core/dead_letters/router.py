@@ -8,7 +8,7 @@ ones wait behind it.
 
 Dead letters wait for a slow disk whenever publishers would (`must_wait_for_disk`). Meanwhile, queue
 rules stop discarding messages that would need dead-lettering, and their queues wait in
-`context.stalled`. If the backlog still grows, because consumers reject messages or new messages
+`DeadLetterInbox`. If the backlog still grows, because consumers reject messages or new messages
 displace old ones, publishers are paused. Dead letters from a replicated queue also wait for its
 mirrors (barrier.py). A target below `min-in-sync` is treated as full.
 
@@ -50,12 +50,10 @@ from amqbroker.queues.dead_letters.checkpoint import (
     store_record,
 )
 from amqbroker.queues.dead_letters.discard import (
-    DEAD_LETTERS_PER_TURN,
+    DEAD_LETTER_COST,
     DROP_REASONS,
     MAXLEN,
     NODE_UNROUTED_MAX,
-    PENDING_DEAD_LETTER_BYTES_MAX,
-    PENDING_DEAD_LETTERS_MAX,
     REASONS,
     REJECTED,
     DiscardBatch,
@@ -74,6 +72,10 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.waiting.retries import attempts_of
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Phase,
+)
 from amqbroker.runtime.timers import TimerTarget
 from amqbroker.wire.escaped_headers import may_have_escaped_headers
 
@@ -237,25 +239,24 @@ class DeadLettering(TimerTarget):
         # Whether blocked dead letters should be retried, because a target may have capacity again.
         self.should_retry = False
         self.unsynced_max: i64 = UNSYNCED_MAX
-        self.blocked_max: i64 = PENDING_DEAD_LETTERS_MAX
-        self.blocked_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
 
-    def route_discarded(self) -> None:
-        """Dead-letter discarded messages, up to the limit for one turn."""
-        context = self._broker.context
-        discards = context.discards
-        budget: i64 = DEAD_LETTERS_PER_TURN
+    def route_discarded(self, budget: Budget) -> None:
+        """Dead-letter discarded messages, as far as the budget allows."""
+        inbox = self._broker.context.dead_letters
+        discards = inbox.batches
         if self.should_retry:
-            budget -= self._retry_blocked(budget)
+            self._retry_blocked(budget)
         if self.unroutable.has_work():
-            self.unroutable.sweep()
+            self.unroutable.sweep(budget)
         done = 0
-        while budget > 0 and not self.must_wait_for_disk():
+        while not budget.is_spent() and not self.must_wait_for_disk():
             if self._fan_out is not None:
-                budget -= self._continue_fan_out(self._fan_out)
-                continue
+                self._continue_fan_out(self._fan_out)
+                break
             if self._overflowed_letters:
-                budget -= self._send_overflowed(self._overflowed_letters.pop())
+                budget.charge(
+                    DEAD_LETTER_COST * self._send_overflowed(self._overflowed_letters.pop())
+                )
                 continue
             if done == len(discards):
                 break
@@ -264,22 +265,22 @@ class DeadLettering(TimerTarget):
                 break
             entry = discard.entries[discard.position]
             discard.position += 1
-            context.discarded_count -= 1
+            inbox.count -= 1
             discard.queue.ensure_dead_letters().mark_routed(entry)
-            budget -= self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
-            budget -= vhost_of(discard.queue).take_routing_work()
+            copies = self._send(PendingDeadLetter(discard.queue, entry, discard.reason))
+            budget.charge(DEAD_LETTER_COST * (copies + vhost_of(discard.queue).take_routing_work()))
             if discard.position == len(discard.entries):
                 done += 1
         del discards[:done]
-        if context.stalled_queues and context.discarded_count < NODE_UNROUTED_MAX:
-            stalled = context.stalled_queues
-            context.stalled_queues = {}
+        if inbox.stalled_queues and inbox.count < NODE_UNROUTED_MAX:
+            stalled = inbox.stalled_queues
+            inbox.stalled_queues = {}
             for queue in stalled.values():
                 queue.wake()
 
     def has_work(self) -> bool:
         """Return whether any dead letter can be routed or retried now."""
-        discards = self._broker.context.discards
+        discards = self._broker.context.dead_letters.batches
         can_send = bool(discards) and not self._barrier.is_waiting(discards[0].queue)
         return (
             self.should_retry
@@ -402,9 +403,9 @@ class DeadLettering(TimerTarget):
     def entries(self) -> list[QueueEntry]:
         """Return the entries that are being dead-lettered. The list may contain duplicates."""
         entries = [pending.entry for _, pending in self._unsynced_entries]
-        for discard in self._broker.context.discards:
+        for discard in self._broker.context.dead_letters.batches:
             entries.extend(discard.entries[discard.position :])
-        for postponed in self._broker.context.postponed_discards.values():
+        for postponed in self._broker.context.dead_letters.postponed.values():
             entries.extend([entry for discard in postponed for entry in discard.entries])
         if self._fan_out is not None:
             entries.append(self._fan_out.pending.entry)
@@ -438,19 +439,19 @@ class DeadLettering(TimerTarget):
         The new leader will dead-letter those entries again.
         """
         entries: list[QueueEntry] = []
-        context = self._broker.context
+        inbox = self._broker.context.dead_letters
         if queue.dead_letters is not None:
             queue.dead_letters.schedule_postponed()
         kept: list[DiscardBatch] = []
-        for discard in context.discards:
+        for discard in inbox.batches:
             if discard.queue is queue:
                 unrouted = discard.entries[discard.position :]
-                context.discarded_count -= len(unrouted)
+                inbox.count -= len(unrouted)
                 self._barrier.reset()
                 entries.extend(unrouted)
             else:
                 kept.append(discard)
-        context.discards = kept
+        inbox.batches = kept
         unsynced = self._unsynced_entries
         self._unsynced_entries = [item for item in unsynced if item[1].queue is not queue]
         for _, pending in unsynced:
@@ -488,8 +489,8 @@ class DeadLettering(TimerTarget):
         self._overflowed_letters = []
         self._fan_out = None
         self._unsynced_entries = []
-        self._broker.context.discards = []
-        self._broker.context.postponed_discards.clear()
+        self._broker.context.dead_letters.batches = []
+        self._broker.context.dead_letters.postponed.clear()
 
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""
@@ -560,9 +561,7 @@ class DeadLettering(TimerTarget):
     # Routing a single dead letter.
 
     def _send(self, pending: PendingDeadLetter) -> i64:
-        """Route a discarded entry. Return the work units used, which is the number of targets but
-        at least 1.
-        """
+        """Route a discarded entry. Return the number of targets, but at least 1."""
         queue, reason = pending.queue, pending.reason
         if queue.is_delay_queue:
             return self._send_delayed(queue, pending.entry.message, pending)
@@ -593,7 +592,7 @@ class DeadLettering(TimerTarget):
 
     def _send_overflowed(self, refused: OutgoingLetter) -> i64:
         """Route a dead letter that a full `reject-publish-dlx` queue dead-letters in turn. Whether
-        it may wait still depends on its original queue. Return the work units used.
+        it may wait still depends on its original queue. Return the same count as `_send`.
         """
         pending, queue = refused.pending, refused.target
         letter = self._build(queue, refused.message, MAXLEN, NO_ATTEMPTS)
@@ -634,8 +633,8 @@ class DeadLettering(TimerTarget):
     def _deliver_all(
         self, pending: PendingDeadLetter, letter: DeadLetter, targets: list[Queue], may_wait: bool
     ) -> i64:
-        """Offer a dead letter to its targets, and return the work units used. A copy that a target
-        rejects is kept for a retry if `may_wait` is set, and dropped otherwise.
+        """Offer a dead letter to its targets, and return the same count as `_send`. A copy that a
+        target rejects is kept for a retry if `may_wait` is set, and dropped otherwise.
         """
         if letter.has_bcc or may_have_escaped_headers(letter.message.header):
             for target in targets:
@@ -650,14 +649,13 @@ class DeadLettering(TimerTarget):
         self._fan_out = LetterFanOut(pending, message, targets, may_wait)
         return 1
 
-    def _continue_fan_out(self, fan_out: LetterFanOut) -> i64:
+    def _continue_fan_out(self, fan_out: LetterFanOut) -> None:
         targets = fan_out.take_targets(self._broker.context.fan_out_max)
         if fan_out.is_finished():
             self._fan_out = None
         else:
             fan_out.pending.copies_pending += 1
         self._deliver_now(fan_out.pending, fan_out.message, targets, fan_out.may_wait)
-        return DEAD_LETTERS_PER_TURN
 
     def _deliver_now(
         self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
@@ -879,27 +877,17 @@ class DeadLettering(TimerTarget):
         target = letter.target
         self._begin_waiting(letter.pending)
         queue.ensure_dead_letters().block(letter.message)
-        if self._must_suspend(queue):
-            queue.is_suspended = True
         self.blocked_letters.setdefault(target.id, []).append(letter)
         self._set_timer()
-
-    def _must_suspend(self, queue: Queue) -> bool:
-        if queue.ensure_dead_letters().is_blocked_limit_reached(
-            self.blocked_max, self.blocked_bytes_max
-        ):
-            return True
-        return queue.retries is not None and queue.retries.is_full
 
     def _set_timer(self) -> None:
         if self.blocked_letters and not self._timer_is_set:
             self._timer_is_set = True
             self._broker.timers.set(self._broker.now + RETRY_INTERVAL_S, self, RETRY_TIMER)
 
-    def _retry_blocked(self, count_max: i64) -> i64:
-        """Retry blocked dead letters in order, and return how many were delivered."""
+    def _retry_blocked(self, budget: Budget) -> None:
+        """Retry blocked dead letters in order."""
         self.should_retry = False
-        delivered: i64 = 0
         for target_id, letters in list(self.blocked_letters.items()):
             target = letters[0].target
             under_replicated = self._is_under_replicated(target)
@@ -912,7 +900,7 @@ class DeadLettering(TimerTarget):
                     (under_replicated and letter.may_wait) or self._refuses(target, letter.message)
                 ):
                     break
-                if delivered == count_max or done == allowed or self.must_wait_for_disk():
+                if budget.is_spent() or done == allowed or self.must_wait_for_disk():
                     self.should_retry = True
                     break
                 if done == 0:
@@ -921,12 +909,11 @@ class DeadLettering(TimerTarget):
                         break
                 self._deliver_blocked(letter)
                 done += 1
-                delivered += 1
+                budget.charge(DEAD_LETTER_COST)
             del letters[:done]
             if not letters:
                 del self.blocked_letters[target_id]
         self._set_timer()
-        return delivered
 
     def _granted_count(self, target: Queue, letters: list[OutgoingLetter]) -> int:
         """Return how many of these dead letters the target's leader has granted capacity for."""
@@ -946,10 +933,22 @@ class DeadLettering(TimerTarget):
     def _unblock(self, letter: OutgoingLetter) -> None:
         queue = letter.pending.queue
         queue.ensure_dead_letters().unblock(letter.message)
-        if queue.is_suspended and not self._must_suspend(queue):
-            queue.is_suspended = False
-            queue.wake()
         self._request_checkpoint(queue)
+
+
+@final
+class DeadLetterPhase(Phase):
+    """Routes dead letters whenever the disk, the mirrors and the targets allow it."""
+
+    def __init__(self, router: DeadLettering) -> None:
+        self._router = router
+
+    def run(self, budget: Budget) -> None:
+        if self._router.has_work():
+            self._router.route_discarded(budget)
+
+    def has_work(self) -> bool:
+        return self._router.has_work()
 
 
 def _has_lasting_id(queue: Queue) -> bool:

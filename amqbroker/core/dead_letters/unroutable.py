@@ -17,16 +17,18 @@ from mypy_extensions import i64
 
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
+from amqbroker.queues.dead_letters.discard import DEAD_LETTER_COST
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.runtime.scheduler import (
+    Budget,
+)
 from amqbroker.runtime.timers import TimerTarget
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
-# The number of routes or dead letters that a sweep examines in one turn.
-SLICE_SIZE: Final = 256
 # A queue's sweeps are separated by this interval for each route and dead letter that the last one
 # examined, so that constant changes of the routes cannot keep the node busy. A sweep of at most one
 # slice causes no pause.
@@ -124,10 +126,11 @@ class KeptLetters(WaitingMessages):
         if not self.is_sweeping():
             return self.needs_sweep and queue.context.now >= self.paused_until
         backlog = queue.ensure_dead_letters()
-        is_busy = backlog.loader is not None or backlog.unrouted_count >= SLICE_SIZE
+        slice_size = queue.context.budget.share(DEAD_LETTER_COST)
+        is_busy = backlog.loader is not None or backlog.unrouted_count >= slice_size
         return not is_busy and not queue.is_suspended
 
-    def advance(self) -> None:
+    def advance(self, budget: Budget) -> None:
         """Perform one slice of a sweep."""
         if not self.is_sweeping():
             self.needs_sweep = False
@@ -135,21 +138,22 @@ class KeptLetters(WaitingMessages):
             self._line_id, self._index = self.queue.lines()[0].id, 0
             self._examined_count = 0
         if self._untested_routes:
-            for route in self._untested_routes[-SLICE_SIZE:]:
+            for _ in range(budget.take_share(len(self._untested_routes), DEAD_LETTER_COST)):
+                route = self._untested_routes.pop()
                 route.may_work = route.has_changed(self.queue, self.vhost)
                 self._is_scanning = self._is_scanning or route.may_work
                 self._examined_count += 1
-            del self._untested_routes[-SLICE_SIZE:]
         else:
-            self._retry_slice()
-        if not self.is_sweeping() and self._examined_count > SLICE_SIZE:
+            # One more visit finds the end.
+            self._retry_slice(budget.take_share(self.entries.count + 1, DEAD_LETTER_COST))
+        if not self.is_sweeping() and self._examined_count > budget.share(DEAD_LETTER_COST):
             self.paused_until = (
                 self.queue.context.now + int(self._examined_count) * PAUSE_PER_ITEM_S
             )
 
-    def _retry_slice(self) -> None:
+    def _retry_slice(self, count: i64) -> None:
         backlog = self.queue.ensure_dead_letters()
-        for _ in range(SLICE_SIZE):
+        for _ in range(count):
             entry = self.entries.first_from(self._line_id, self._index)
             if entry is None:
                 self._is_scanning = False
@@ -195,6 +199,7 @@ class UnroutableLetters(TimerTarget):
             vhost = queue.vhost
             assert isinstance(vhost, VirtualHost), queue.name
             kept = self.by_queue[queue.id] = KeptLetters(queue, vhost)
+            queue.context.holders.add(kept)
             self._versions.setdefault(vhost, int(vhost.routing_version))
         kept.keep(entry, route)
 
@@ -205,19 +210,24 @@ class UnroutableLetters(TimerTarget):
 
     def take_all(self, queue: Queue) -> list[QueueEntry]:
         """Remove and return a queue's unroutable dead letters."""
-        kept = self.by_queue.pop(queue.id, None)
-        self._active.pop(queue.id, None)
+        kept = self._remove(queue)
         return [] if kept is None else kept.remove_all_entries()
 
     def detach_entries(self, queue: Queue) -> SortedEntries:
         """Remove a queue's unroutable dead letters from it altogether, and return them."""
-        kept = self.by_queue.pop(queue.id, None)
+        kept = self._remove(queue)
         if kept is None:
             return SortedEntries()
-        self._active.pop(queue.id, None)
         for line in queue.lines():
             line.forget_kept_dead_letters()
         return kept.detach_entries()
+
+    def _remove(self, queue: Queue) -> KeptLetters | None:
+        kept = self.by_queue.pop(queue.id, None)
+        if kept is not None:
+            self._active.pop(queue.id, None)
+            queue.context.holders.remove(kept)
+        return kept
 
     def request_sweep(self, queue: Queue) -> None:
         """Schedule a sweep of a queue, if it has unroutable dead letters."""
@@ -238,7 +248,7 @@ class UnroutableLetters(TimerTarget):
     def _have_routes_changed(self) -> bool:
         return any(vhost.routing_version != seen for vhost, seen in self._versions.items())
 
-    def sweep(self) -> None:
+    def sweep(self, budget: Budget) -> None:
         """Notice changes of the routes, and advance one queue's sweep. Queues take turns."""
         if self._have_routes_changed():
             seen, self._versions = self._versions, {}
@@ -248,17 +258,17 @@ class UnroutableLetters(TimerTarget):
                     self.request_sweep(kept.queue)
         for kept in self._active.values():
             if kept.can_advance():
-                self._advance(kept)
+                self._advance(kept, budget)
                 return
 
-    def _advance(self, kept: KeptLetters) -> None:
+    def _advance(self, kept: KeptLetters, budget: Budget) -> None:
         queue_id = kept.queue.id
         del self._active[queue_id]
-        kept.advance()
+        kept.advance(budget)
         if kept.is_sweeping():
             self._active[queue_id] = kept
         elif kept.entries.count == 0:
-            del self.by_queue[queue_id]
+            self._remove(kept.queue)
         elif kept.needs_sweep:
             self._active[queue_id] = kept
             self._wake_after_pause(kept)

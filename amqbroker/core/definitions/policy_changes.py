@@ -18,7 +18,10 @@ from amqbroker.core.definitions.settings_changes import record_priorities
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import Policies, Policy
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -26,8 +29,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 
-# The maximum number of queues that a policy change is applied to in one turn.
-QUEUES_PER_TURN: Final = 256
+# The work of applying a policy change to a queue.
+QUEUE_UPDATE_COST: Final = 8
 
 
 def set_policy(broker: Broker, vhost: VirtualHost, policy: Policy, operator: bool) -> i64:
@@ -70,7 +73,7 @@ def apply_all_policies(broker: Broker, vhost: VirtualHost) -> None:
 
 
 @final
-class PolicyChange(Work):
+class PolicyChange(Job):
     """A job that updates the queues of a virtual host after a policy is set or cleared.
 
     With many queues, the job takes several turns. Jobs run one at a time, in order.
@@ -84,6 +87,7 @@ class PolicyChange(Work):
         removed: Policy | None,
         operator: bool,
     ) -> None:
+        super().__init__(broker.scheduler.commands)
         self._broker = broker
         self._vhost = vhost
         self._policy = policy
@@ -97,21 +101,21 @@ class PolicyChange(Work):
         changes = self._vhost.policy_changes
         changes.append(self)
         if len(changes) == 1:
-            self.resume()
+            self.run(self._broker.budget.share())
 
-    def resume(self) -> None:
-        """Update the next batch of queues."""
-        end = min(self._next_queue_index + QUEUES_PER_TURN, len(self._queues))
-        for queue in self._queues[self._next_queue_index : end]:
+    def step(self, budget: Budget) -> bool:
+        while self._next_queue_index < len(self._queues):
+            if not budget.take_one(QUEUE_UPDATE_COST):
+                return True
+            queue = self._queues[self._next_queue_index]
+            self._next_queue_index += 1
             if not queue.deleted:
                 self._update_queue(queue)
-        self._broker.context.add_work(end - self._next_queue_index)
-        self._next_queue_index = end
         changes = self._vhost.policy_changes
-        if end == len(self._queues):
-            del changes[0]
+        del changes[0]
         if changes:
-            self._broker.deferred_jobs.append(changes[0])
+            changes[0].schedule()
+        return False
 
     def _update_queue(self, queue: Queue) -> None:
         policy = self._policy

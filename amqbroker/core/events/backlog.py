@@ -10,8 +10,10 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.queues.context import OVERRUN_FACTOR
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -81,15 +83,15 @@ class Notification:
 
 
 @final
-class Notifications(Work):
+class Notifications(Job):
     """The backlog of a node's events and traces, and the job that enqueues them."""
 
     def __init__(self, broker: Broker) -> None:
+        super().__init__(broker.scheduler.commands)
         self._broker = broker
         self._backlog: deque[Notification] = deque()
         self._backlog_bytes = 0
         self._shared_routes: dict[tuple[Exchange, str], SharedRoute] = {}
-        self._is_scheduled = False
         # Enqueuing an event can deliver it, and so cause a trace, which must then wait its turn.
         self._is_enqueuing = False
         # The number of notifications so far, and of those that have reached all of their queues.
@@ -109,10 +111,9 @@ class Notifications(Work):
         self._backlog.append(notification)
         self.published_count += 1
         self._backlog_bytes += notification.size_bytes
-        context = self._broker.context
         if not self._is_enqueuing:
             # Each notification pays for one step, so that steady traffic cannot outpace the job.
-            if context.work < OVERRUN_FACTOR * context.work_max:
+            if not self._broker.budget.is_overrun():
                 self._enqueue_oldest()
             while self._backlog_bytes > BACKLOG_BYTES_MAX:
                 self._enqueue_oldest()
@@ -132,14 +133,11 @@ class Notifications(Work):
             self._shared_routes[exchange, key] = SharedRoute(vhost, result)
         return result.queues, BYTES_PER_QUEUE * len(result.queues)
 
-    def resume(self) -> None:
-        """Enqueue notifications until this job's share of the turn's budget is used up."""
-        self._is_scheduled = False
-        context = self._broker.context
-        work_max = context.connection_work_limit()
-        while self._backlog and context.work < work_max:
+    def step(self, budget: Budget) -> bool:
+        while self._backlog and not budget.is_spent():
             self._enqueue_oldest()
         self._schedule_backlog()
+        return False
 
     def flush(self) -> None:
         """Enqueue the whole backlog now, because the node is stopping."""
@@ -148,12 +146,12 @@ class Notifications(Work):
 
     def _schedule_backlog(self) -> None:
         """Schedule the job. Like a publisher, it waits while the disk is behind."""
-        if not self._backlog or self._is_scheduled:
+        if not self._backlog or self.is_due or self.awaited_signal is not None:
             return
-        self._is_scheduled = True
-        broker = self._broker
-        jobs = broker.deferred_publishers if broker.must_publishers_wait() else broker.deferred_jobs
-        jobs.append(self)
+        if self._broker.must_publishers_wait():
+            self.wait_for(self._broker.backpressure_ended)
+        else:
+            self.schedule()
 
     def _enqueue_oldest(self) -> None:
         """Enqueue the oldest notification in its next queues."""
@@ -165,7 +163,7 @@ class Notifications(Work):
             self._backlog_bytes -= oldest.size_bytes
             if not self._backlog:
                 self._shared_routes.clear()
-        context.add_work(max(1, len(queues)))
+        context.budget.charge(max(1, len(queues)))
         self._is_enqueuing = True
         try:
             for queue in queues:

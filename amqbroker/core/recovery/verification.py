@@ -19,7 +19,10 @@ from mypy_extensions import i64
 
 from amqbroker.queues.paging.damage import report_damaged_file, report_damaged_segment
 from amqbroker.queues.paging.memory import FileRead
-from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.store.format.file_checks import BlockFileCheck, FileCheck, MarkCheck, TextCheck
 from amqbroker.store.format.records import (
     JOURNAL_MAGIC,
@@ -47,9 +50,8 @@ BURST_S: Final = 0.5
 ATTEMPTS_MAX: Final = 3
 RETRY_AFTER_MISMATCH_S: Final = 0.1
 RETRY_AFTER_ERROR_S: Final = 1.0
-# The number of files that one turn may pass over because they need no check.
-SKIPS_PER_TURN: Final = 256
-SKIP_PAUSE_S: Final = 0.001
+# The work of deciding whether a file needs a check.
+FILE_COST: Final = 8
 
 NEVER: Final = float("-inf")
 
@@ -204,13 +206,14 @@ class VerificationRead(FileRead):
 
 
 @final
-class Verifier(TimerTarget):
+class Verifier(Job):
     """Schedules the reads of one node's background verification.
 
     `id_file_name` is the file that holds the node's id, or "" if there is none.
     """
 
     def __init__(self, broker: Broker, id_file_name: str) -> None:
+        super().__init__(broker.scheduler.background)
         self._broker = broker
         self._scans: list[Scan] = [JournalScan(broker, id_file_name), SegmentScan(broker)]
         self.pass_interval_s = PASS_INTERVAL_S
@@ -218,7 +221,6 @@ class Verifier(TimerTarget):
         self.verified_bytes = 0
         # The time by which the configured rate allows all the reads made so far.
         self._rested_at = broker.now
-        self._timer: Timer | None = None
         self._is_reading = False
         self._is_stopped = False
         self.reschedule()
@@ -241,9 +243,9 @@ class Verifier(TimerTarget):
         """Start no more reads or repairs, because the node is shutting down."""
         self._is_stopped = True
 
-    def on_timer(self, kind: int, now: float) -> None:
-        self._timer = None
+    def step(self, budget: Budget) -> bool:
         self._continue()
+        return False
 
     def on_read(self, request: VerificationRead, data: bytes | None, reason: str) -> None:
         """Check the data of a finished read. If it failed, `data` is None."""
@@ -288,10 +290,9 @@ class Verifier(TimerTarget):
             self._rested_at += cost_bytes / self._rate()
 
     def _wake_at(self, deadline: float) -> None:
-        timers = self._broker.timers
-        if self._timer is not None:
-            timers.cancel(self._timer)
-        self._timer = timers.set(deadline, self, 0) if self._rate() > 0 else None
+        self.cancel()
+        if self._rate() > 0:
+            self.schedule_at(deadline)
 
     def _continue(self) -> None:
         """Request the next read, or set the timer for it."""
@@ -316,19 +317,19 @@ class Verifier(TimerTarget):
                 )
                 return
         if any(scan.is_in_pass for scan in self._scans):
-            self._wake_at(now + SKIP_PAUSE_S)
+            self.schedule()
         else:
             self._wake_at(min([scan.began_at for scan in self._scans]) + self.pass_interval_s)
 
     def _find_file(self, scan: Scan) -> None:
-        """Set `scan.check` to a file that is in use, if one is due and can be found quickly."""
+        """Set `scan.check` to a file that is in use, if one is due and the budget suffices."""
         now = self._broker.now
-        for _ in range(SKIPS_PER_TURN):
-            if scan.check is not None and scan.is_in_use(scan.check):
-                return
+        while scan.check is None or not scan.is_in_use(scan.check):
             scan.check = None
             scan.failure_count = 0
             if scan.has_files():
+                if not self._broker.budget.take_one(FILE_COST):
+                    return
                 scan.check = scan.take_file()
             elif scan.is_in_pass:
                 scan.is_in_pass = False

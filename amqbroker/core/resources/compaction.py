@@ -14,20 +14,21 @@ from typing import TYPE_CHECKING, Final, final
 from amqbroker.message import WRITTEN, Entry
 from amqbroker.queues.paging.memory import SEGMENT_MESSAGES_MIN, SPILL_WRITES_MAX
 from amqbroker.queues.replication.replica import Replica, sole_owner
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
     from amqbroker.queues.line import Line
 
-# The number of entries that a search visits in one turn.
-VISITS_PER_TURN: Final = 65_536
-# Visiting a queue or a holder costs as much as visiting this many entries.
-OWNER_VISITS: Final = 16
+# Visiting this many entries, or a queue or a holder, costs one unit of work.
+VISITS_PER_UNIT: Final = 32
 # A file that has outlasted this many searches gets one that takes a single turn, and so misses
 # nothing.
 PACED_SEARCHES_MAX: Final = 3
-UNLIMITED_VISITS: Final = 1 << 60
+UNLIMITED_WORK: Final = 1 << 60
 
 
 @final
@@ -36,7 +37,6 @@ class Compaction:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self.visits_per_turn = VISITS_PER_TURN
         self.search: EntrySearch | None = None
         # The oldest file at the last search of excess files, and how often it has been searched.
         self._oldest_file = 0
@@ -62,7 +62,7 @@ class Compaction:
             journal.rewrite(list(search.found))
 
     def _start_search(self) -> None:
-        broker, visits = self._broker, self.visits_per_turn
+        broker, work = self._broker, self._broker.budget.share()
         last = broker.journal.excess_file(broker.memory_bytes)
         is_sparse = last == 0
         if is_sparse:
@@ -72,10 +72,10 @@ class Compaction:
             self._search_count = self._search_count + 1 if oldest == self._oldest_file else 1
             self._oldest_file = oldest
             if self._search_count > PACED_SEARCHES_MAX:
-                visits = UNLIMITED_VISITS
+                work = UNLIMITED_WORK
         if last != 0:
-            self.search = EntrySearch(broker, last, visits, is_sparse=is_sparse)
-            self.search.resume()
+            self.search = EntrySearch(broker, last, is_sparse=is_sparse)
+            self.search.run(work)
 
     def release(self) -> None:
         """Drop all references to entries, because the node will not run again."""
@@ -85,18 +85,16 @@ class Compaction:
 
 
 @final
-class EntrySearch(Work):
+class EntrySearch(Job):
     """Collects the in-memory entries that are stored in the journal files up to `last_file`.
 
     Long queues and streams are moved to segments, so that they need not be rewritten again.
     """
 
-    def __init__(
-        self, broker: Broker, last_file: int, visits_per_turn: int, *, is_sparse: bool
-    ) -> None:
+    def __init__(self, broker: Broker, last_file: int, *, is_sparse: bool) -> None:
+        super().__init__(broker.scheduler.background)
         self._broker = broker
         self._last_file = last_file
-        self._visits_per_turn = visits_per_turn
         # Whether the file is compacted early, which is worthwhile only if little must be rewritten.
         self.is_sparse = is_sparse
         self.is_finished = False
@@ -107,18 +105,16 @@ class EntrySearch(Work):
         self._stream_writes = 0
         self._steps: Iterator[int] = self._visit_all()
 
-    def resume(self) -> None:
-        """Perform one turn's share of the visits."""
+    def step(self, budget: Budget) -> bool:
         self.turn_count += 1
         self._stream_writes = 0
-        visits = 0
-        while visits < self._visits_per_turn:
+        while budget.take_one():
             count = next(self._steps, None)
             if count is None:
                 self.finish()
-                return
-            visits += count
-        self._broker.deferred_jobs.append(self)
+                return False
+            budget.charge(count // VISITS_PER_UNIT)
+        return True
 
     def finish(self) -> None:
         """End the search."""
@@ -126,10 +122,10 @@ class EntrySearch(Work):
         self._steps = iter(())
 
     def _visit_all(self) -> Iterator[int]:
-        """Visit all owners of entries, and yield the number of visits after each step."""
+        """Visit all owners of entries, and yield the number of entries in each part."""
         broker = self._broker
         for queue in broker.all_queues():
-            visits = OWNER_VISITS
+            visits = 0
             for line in queue.lines():
                 visits += self._visit_line(line)
             if queue.deduplication is not None:
@@ -140,7 +136,7 @@ class EntrySearch(Work):
                     yield self._collect(letters)
         yield self._collect(broker.dead_letters.entries())
         for holder in broker.holders():
-            yield OWNER_VISITS
+            yield 0
             for entries in holder.held_slices():
                 yield self._collect(entries)
 
@@ -155,7 +151,7 @@ class EntrySearch(Work):
             line.memory.spill(line, 0)
             if self.is_sparse:
                 return 0
-        visits = OWNER_VISITS + self._collect(line.ready.entries())
+        visits = self._collect(line.ready.entries())
         if isinstance(log.observer, Replica):
             # On a mirror, these entries are in neither the ready list nor any channel.
             visits += self._collect(list(log.observer.entries.values()))

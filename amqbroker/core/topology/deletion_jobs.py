@@ -11,22 +11,23 @@ from typing import TYPE_CHECKING, Final, final
 from amqbroker.core.events.audit import BROKER, DELETE_QUEUE
 from amqbroker.core.names import exchange_resource, queue_resource
 from amqbroker.core.topology.partitions import partitions_of
-from amqbroker.core.vhost import UNBINDS_PER_TURN, VirtualHost
+from amqbroker.core.vhost import UNBIND_COST, VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange
 from amqbroker.queues.queue import Queue
 from amqbroker.releases import DELETION_INTENTS_RELEASE
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-# The work units charged to the turn for removing a binding.
-UNBIND_COST: Final = 2
 # The work of deleting an empty partition, and the number of its messages that cost one more unit.
 PARTITION_COST: Final = 16
 MESSAGES_PER_UNIT: Final = 16
-# The number of consumers that are cancelled in one turn.
-CANCELS_PER_TURN: Final = 1024
+# The work of cancelling a consumer.
+CANCEL_COST: Final = 2
 
 
 def may_delete(broker: Broker) -> bool:
@@ -40,31 +41,36 @@ def may_record_intent(broker: Broker) -> bool:
     )
 
 
-class Deletion(Work):
+class Deletion(Job):
     """A job that runs until its object is gone, or this node is no longer the controller."""
 
     def __init__(self, broker: Broker, vhost: VirtualHost) -> None:
+        super().__init__(broker.scheduler.background)
         self.broker = broker
         self.vhost = vhost
         self.is_running = True
 
-    def schedule(self) -> None:
+    def begin(self) -> None:
         """Run the job in the background."""
-        self.broker.deferred_jobs.append(self)
+        self.schedule()
 
-    def resume(self) -> None:
+    def step(self, budget: Budget) -> bool:
         if may_delete(self.broker) and self.exists():
-            self.step(self.broker.context.connection_work_limit())
+            self.delete_some(budget)
         self.is_running = may_delete(self.broker) and self.exists()
-        if self.is_running:
-            self.broker.deferred_jobs.append(self)
+        if not self.is_running:
+            self.broker.cleanup.progressed.notify()
+        return self.is_running
+
+    def has_ended(self) -> bool:
+        return not self.is_running
 
     def exists(self) -> bool:
         """Return whether the object still exists. A new object with its name does not count."""
         raise NotImplementedError
 
-    def step(self, work_max: int) -> None:
-        """Perform part of the deletion: one batch of bindings, or other work until `work_max`."""
+    def delete_some(self, budget: Budget) -> None:
+        """Perform part of the deletion."""
         raise NotImplementedError
 
     def describe(self) -> str:
@@ -87,14 +93,14 @@ class DestinationDeletion(Deletion):
         # Why the broker itself deletes the queue, for the event log. Empty if it was asked to.
         self._reason = reason
 
-    def schedule(self) -> None:
+    def begin(self) -> None:
         self.broker.cleanup.running_deletions[id(self.target)] = self
-        super().schedule()
+        super().begin()
 
-    def resume(self) -> None:
-        super().resume()
-        if not self.is_running:
+    def step(self, budget: Budget) -> bool:
+        if not super().step(budget):
             self.broker.cleanup.running_deletions.pop(id(self.target), None)
+        return self.is_running
 
     def record_intent(self) -> None:
         intended = self.vhost.deletion_intents.targets
@@ -105,31 +111,32 @@ class DestinationDeletion(Deletion):
     def exists(self) -> bool:
         return find_target(self.vhost, self._destination) is self.target
 
-    def step(self, work_max: int) -> None:
+    def delete_some(self, budget: Budget) -> None:
         broker, vhost, target = self.broker, self.vhost, self.target
         self.record_intent()
         if isinstance(target, Queue):
             if _has_many_consumers(broker, target):
-                target.consumers.cancel_newest(CANCELS_PER_TURN)
-            elif not vhost.unbind_queue_batch(target):
+                target.consumers.cancel_newest(budget.take(len(target.consumers.all), CANCEL_COST))
+            elif not vhost.unbind_queue_batch(target, budget):
                 self.message_count, _ = broker.delete_queue(vhost, target)
                 if self._reason:
                     broker.events.record_removal(
                         DELETE_QUEUE, BROKER, vhost.name, target, self.message_count, self._reason
                     )
-        elif not vhost.unbind_exchange_batch(target) and self._delete_partitions(target):
+        elif not vhost.unbind_exchange_batch(target, budget) and self._delete_partitions(
+            target, budget
+        ):
+            budget.charge(UNBIND_COST * target.binding_count())
             vhost.remove_exchange(target)
-        broker.context.add_work(UNBIND_COST * UNBINDS_PER_TURN)
 
-    def _delete_partitions(self, exchange: Exchange) -> bool:
+    def _delete_partitions(self, exchange: Exchange, budget: Budget) -> bool:
         """Delete one batch of partitions, and return whether the exchange fits into it too."""
         # Without an intent the exchange still routes, and would move keys to other partitions.
         is_paced = self.vhost.is_deleting(exchange)
-        work = 0
         for queue in partitions_of(self.vhost, exchange):
-            if is_paced and (work >= UNBINDS_PER_TURN or self.vhost.unbind_queue_batch(queue)):
+            if is_paced and (budget.is_spent() or self.vhost.unbind_queue_batch(queue, budget)):
                 return False
-            work += _partition_work(self.vhost, queue)
+            budget.charge(UNBIND_COST * _partition_work(self.vhost, queue))
             self.broker.delete_queue(self.vhost, queue)
         return True
 
@@ -144,11 +151,11 @@ def start_deletion(
 ) -> DestinationDeletion:
     """Record the intent to delete `target` and schedule its job, or return the running job."""
     job = broker.cleanup.running_deletions.get(id(target))
-    if isinstance(job, DestinationDeletion):
+    if job is not None:
         return job
     started = DestinationDeletion(broker, vhost, target, reason)
     started.record_intent()
-    started.schedule()
+    started.begin()
     return started
 
 
@@ -162,7 +169,7 @@ def pace_queue_deletion(
     if not may_delete(broker):
         return None
     if not is_being_deleted(broker, vhost, queue):
-        has_many_bindings = vhost.binding_count_of(queue) > UNBINDS_PER_TURN
+        has_many_bindings = vhost.binding_count_of(queue) > broker.budget.share(UNBIND_COST)
         is_large = has_many_bindings or _has_many_consumers(broker, queue)
         if not is_large or not may_record_intent(broker):
             return None
@@ -187,12 +194,14 @@ def pace_exchange_deletion(
     if may_record_intent(broker):
         work += vhost.binding_count_to(destination_of(exchange))
         work += sum([_partition_work(vhost, queue) for queue in partitions_of(vhost, exchange)])
-    return start_deletion(broker, vhost, exchange) if work > UNBINDS_PER_TURN else None
+    return (
+        start_deletion(broker, vhost, exchange) if work > broker.budget.share(UNBIND_COST) else None
+    )
 
 
 def _has_many_consumers(broker: Broker, queue: Queue) -> bool:
     """Return whether to cancel consumers in batches. A cluster's controller may not have them."""
-    return broker.cluster is None and len(queue.consumers.all) > CANCELS_PER_TURN
+    return broker.cluster is None and len(queue.consumers.all) > broker.budget.share(CANCEL_COST)
 
 
 def _partition_work(vhost: VirtualHost, queue: Queue) -> int:

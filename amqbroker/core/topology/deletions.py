@@ -25,6 +25,9 @@ from amqbroker.core.topology.deletion_jobs import (
 )
 from amqbroker.exchanges.base import Exchange
 from amqbroker.runtime import log
+from amqbroker.runtime.scheduler import (
+    Budget,
+)
 
 # The kinds of journal records (policies and parameters) that are deleted with their virtual host.
 RULE_RECORD_KINDS: Final = (
@@ -43,40 +46,40 @@ class VhostDeletion(Deletion):
     def exists(self) -> bool:
         return self.broker.vhosts.get(self.vhost.name) is self.vhost
 
-    def step(self, work_max: int) -> None:
+    def delete_some(self, budget: Budget) -> None:
         intents = self.vhost.deletion_intents
         if not intents.includes_vhost and may_record_intent(self.broker):
             intents.includes_vhost = True
             self.vhost.store_definition()
-        if self._close_connections(work_max) and self._delete_topology(work_max):
+        if self._close_connections(budget) and self._delete_topology(budget):
             self._delete_definitions()
 
     def describe(self) -> str:
         return f"vhost '{self.vhost.name}'"
 
-    def _close_connections(self, work_max: int) -> bool:
-        """Close connections until `work_max`, and return whether none remain."""
+    def _close_connections(self, budget: Budget) -> bool:
+        """Close connections within the budget, and return whether none remain."""
         for client in list(self.broker.clients.values()):
             if client.vhost is self.vhost:
                 client.force_close(f"{self.describe()} is deleted")
-                if self.broker.context.work >= work_max:
+                if budget.is_spent():
                     return False
         return True
 
-    def _delete_topology(self, work_max: int) -> bool:
-        """Delete queues and exchanges until `work_max`, and return whether none remain."""
-        context, vhost = self.broker.context, self.vhost
+    def _delete_topology(self, budget: Budget) -> bool:
+        """Delete queues and exchanges within the budget, and return whether none remain."""
+        vhost = self.vhost
         # Each deletion costs at least one unit, so the budget ends before these lists do.
-        count_max = max(0, work_max - int(context.work)) + 1
+        count_max = max(0, int(budget.limit - budget.used)) + 1
         for queue in list(islice(vhost.queues.values(), count_max)):
-            if context.work >= work_max or vhost.unbind_queue_batch(queue):
+            if budget.is_spent() or vhost.unbind_queue_batch(queue, budget):
                 return False
             self.broker.delete_queue(vhost, queue)
         # The predeclared exchanges go last and together, because other nodes still have clients.
         for exchange in list(islice(filter(_is_declared, vhost.exchanges.values()), count_max)):
-            if context.work >= work_max or vhost.unbind_exchange_batch(exchange):
+            if budget.is_spent() or vhost.unbind_exchange_batch(exchange, budget):
                 return False
-            context.add_work(EXCHANGE_DELETION_COST + exchange.binding_count())
+            budget.charge(EXCHANGE_DELETION_COST + exchange.binding_count())
             vhost.remove_exchange(exchange)
         for exchange in list(vhost.exchanges.values()):
             vhost.remove_exchange(exchange)
@@ -104,7 +107,7 @@ def resume_deletions(broker: Broker) -> None:
     """Continue the deletions of the previous controller in the following turns."""
     for job in _interrupted_deletions(broker):
         _log_resumption(job)
-        job.schedule()
+        job.begin()
 
 
 def finish_deletions(broker: Broker, *, was_clean: bool) -> None:
@@ -122,7 +125,8 @@ def finish_deletions(broker: Broker, *, was_clean: bool) -> None:
             continue
         _log_resumption(job)
         while job.exists():
-            job.step(broker.context.work + broker.context.work_max)
+            broker.budget.renew()
+            job.delete_some(broker.budget)
 
 
 def _interrupted_deletions(broker: Broker) -> list[Deletion]:

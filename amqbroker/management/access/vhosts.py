@@ -117,7 +117,7 @@ def delete_vhost(broker: Broker, name: str) -> int:
     A large deletion continues in later turns. The returned position then covers only its start.
     """
     vhost = find_vhost(broker, name)
-    VhostDeletion(broker, vhost).resume()
+    VhostDeletion(broker, vhost).start()
     _log_change(broker, name, "is being deleted" if name in broker.vhosts else "was deleted")
     return int(broker.journal.position)
 

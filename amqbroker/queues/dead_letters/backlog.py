@@ -77,7 +77,7 @@ class DeadLetterBacklog:
             entry.line.add_dead_letter(entry)
             if entry.line.traced is not None:
                 entry.line.traced.dead_lettering(entry, reason)
-        self.queue.context.dead_letter_counts[reason] += len(entries)
+        self.queue.context.dead_letters.totals[reason] += len(entries)
         self.queue.traffic.dead_lettered += len(entries)
         self.route(entries, reason)
 
@@ -97,7 +97,7 @@ class DeadLetterBacklog:
         queue = self.queue
         batch = DiscardBatch(queue, entries, reason)
         if self.is_draining and reason in (EXPIRED, MAXLEN):
-            queue.context.postponed_discards.setdefault(queue.id, []).append(batch)
+            queue.context.dead_letters.postponed.setdefault(queue.id, []).append(batch)
             self.postponed_count += len(entries)
         else:
             self._submit(batch)
@@ -106,20 +106,20 @@ class DeadLetterBacklog:
             self.unrouted_bytes += entry.message.cost
 
     def _submit(self, batch: DiscardBatch) -> None:
-        context = self.queue.context
-        context.discards.append(batch)
-        context.discarded_count += len(batch.entries)
+        inbox = self.queue.context.dead_letters
+        inbox.batches.append(batch)
+        inbox.count += len(batch.entries)
 
     def schedule_postponed(self) -> None:
         """Schedule the postponed dead letters for routing on this node."""
-        for batch in self.queue.context.postponed_discards.pop(self.queue.id, []):
+        for batch in self.queue.context.dead_letters.postponed.pop(self.queue.id, []):
             self._submit(batch)
         self.postponed_count = 0
 
     def take_refused(self) -> list[QueueEntry]:
         """Remove and return the refused publishes among the postponed dead letters."""
         refused: list[QueueEntry] = []
-        batches = self.queue.context.postponed_discards.get(self.queue.id, [])
+        batches = self.queue.context.dead_letters.postponed.get(self.queue.id, [])
         for batch in batches:
             refused.extend([each for each in batch.entries if each.delivery_tag == NEVER_ENQUEUED])
             batch.entries = [each for each in batch.entries if each.delivery_tag != NEVER_ENQUEUED]
@@ -144,10 +144,10 @@ class DeadLetterBacklog:
 
     def is_full(self) -> bool:
         """Return whether the unrouted dead letters have reached their count or size limit."""
-        context = self.queue.context
+        inbox = self.queue.context.dead_letters
         return (
-            self.unrouted_count >= context.unrouted_max
-            or self.unrouted_bytes >= context.unrouted_bytes_max
+            self.unrouted_count >= inbox.unrouted_max
+            or self.unrouted_bytes >= inbox.unrouted_bytes_max
         )
 
     def mark_routed(self, entry: QueueEntry) -> None:
@@ -162,17 +162,21 @@ class DeadLetterBacklog:
         """Count a dead letter that its target queue cannot accept yet."""
         self.blocked_dead_letters += 1
         self.blocked_dead_letter_bytes += letter.cost
+        self.queue.update_suspension()
 
     def unblock(self, letter: Message) -> None:
         """Stop counting a dead letter as blocked."""
         self.blocked_dead_letters -= 1
         self.blocked_dead_letter_bytes -= letter.cost
+        self.queue.update_suspension()
 
-    def is_blocked_limit_reached(self, count: i64, size: i64) -> bool:
-        """Return whether the blocked dead letters number at least `count` or occupy at least `size`
-        bytes.
-        """
-        return self.blocked_dead_letters >= count or self.blocked_dead_letter_bytes >= size
+    def is_blocked_limit_reached(self) -> bool:
+        """Return whether the blocked dead letters have reached their count or size limit."""
+        inbox = self.queue.context.dead_letters
+        return (
+            self.blocked_dead_letters >= inbox.blocked_max
+            or self.blocked_dead_letter_bytes >= inbox.blocked_bytes_max
+        )
 
     def restore(self, checkpoint: DeadLetterCheckpoint) -> None:
         """Continue from the checkpoint of an earlier run or leader."""

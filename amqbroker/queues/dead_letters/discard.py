@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
+from mypy_extensions import i64
+
 from amqbroker.queues.state_names import DEATH_REASONS
 from amqbroker.queues.statistics import reasons
 
@@ -23,8 +25,8 @@ REASONS: Final = DEATH_REASONS
 # The corresponding reasons in the ledger of a queue that has no dead-letter exchange.
 DROP_REASONS: Final = [reasons.EXPIRED, reasons.OVERFLOW, reasons.REJECTED, reasons.DELIVERY_LIMIT]
 
-# The maximum number of dead letters routed in one turn. A dead letter counts once per target queue.
-DEAD_LETTERS_PER_TURN: Final = 1024
+# The work of routing a dead letter to one queue.
+DEAD_LETTER_COST: Final = 8
 # Once a node has this many unrouted dead letters, its queues postpone expiry and overflow drops.
 NODE_UNROUTED_MAX: Final = 2048
 # A queue suspends deliveries when its blocked or unrouted dead letters reach this count or size.
@@ -45,3 +47,24 @@ class DiscardBatch:
         self.entries = entries
         self.reason = reason
         self.position = 0
+
+
+@final
+class DeadLetterInbox:
+    """The messages that a node's queues have discarded, and that remain to be routed."""
+
+    def __init__(self) -> None:
+        self.batches: list[DiscardBatch] = []
+        # The number of unrouted entries in `batches`.
+        self.count: i64 = 0
+        # The number of all dead letters so far, for each of REASONS.
+        self.totals = [0] * len(REASONS)
+        # The dead letters that are left to a queue's next leader, by queue id.
+        self.postponed: dict[int, list[DiscardBatch]] = {}
+        # Queues, by id, whose drops are postponed until routing catches up.
+        self.stalled_queues: dict[int, Queue] = {}
+        # The count and size of unrouted or of blocked dead letters that stop a queue's deliveries.
+        self.unrouted_max: i64 = PENDING_DEAD_LETTERS_MAX
+        self.unrouted_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX
+        self.blocked_max: i64 = PENDING_DEAD_LETTERS_MAX
+        self.blocked_bytes_max: i64 = PENDING_DEAD_LETTER_BYTES_MAX

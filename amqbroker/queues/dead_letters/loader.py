@@ -19,7 +19,6 @@ from mypy_extensions import i64
 
 from amqbroker.message import VOLATILE
 from amqbroker.queues.dead_letters.discard import (
-    DEAD_LETTERS_PER_TURN,
     NODE_UNROUTED_MAX,
     DiscardBatch,
 )
@@ -84,8 +83,8 @@ class DeadLetterLoader(ReadHandler):
         while self._discards and not self._is_reading:
             if queue.is_suspended or self._backlog.is_full():
                 return
-            if queue.context.discarded_count >= NODE_UNROUTED_MAX:
-                queue.context.stalled_queues[queue.id] = queue
+            if queue.context.dead_letters.count >= NODE_UNROUTED_MAX:
+                queue.context.dead_letters.stalled_queues[queue.id] = queue
                 return
             first = self._discards[0]
             loaded = self._take_loaded(first)
@@ -130,7 +129,8 @@ class DeadLetterLoader(ReadHandler):
 
     def _take_loaded(self, discard: DiscardBatch) -> list[QueueEntry]:
         loaded: list[QueueEntry] = []
-        while discard.position < len(discard.entries) and len(loaded) < DEAD_LETTERS_PER_TURN:
+        count_max = NODE_UNROUTED_MAX - self._queue.context.dead_letters.count
+        while discard.position < len(discard.entries) and len(loaded) < count_max:
             entry = discard.entries[discard.position]
             if entry.message.is_evicted():
                 break

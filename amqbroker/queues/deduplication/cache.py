@@ -58,8 +58,11 @@ from amqbroker.queues.deduplication.until_finished import UnfinishedIds, reserve
 from amqbroker.queues.limits.admission import SUCCESSOR
 from amqbroker.queues.statistics import ledger, reasons
 from amqbroker.runtime import log
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.runtime.throttles import LogThrottle
-from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.store.ranges import Ranges, difference, ranges_of
 
 if TYPE_CHECKING:
@@ -69,10 +72,6 @@ if TYPE_CHECKING:
 
 # The number of small log entries that are merged at a time.
 MERGE_COUNT: Final = 256
-# The maximum number of ids evicted in one pass.
-EVICTION_BATCH_SIZE: Final = 4096
-# The delay before the next eviction pass if more ids are already due.
-EVICTION_PAUSE_S: Final = 0.01
 # The minimum delay before the next eviction pass if no ids are due yet.
 EVICTION_INTERVAL_S: Final = 1.0
 # The interval between eviction passes while most records belong to unfinished messages.
@@ -106,7 +105,7 @@ def close_deduplication_log(queue: Queue, journal: Journal) -> None:
 
 
 @final
-class DeduplicationCache(TimerTarget):
+class DeduplicationCache(Job):
     """The deduplication cache of one queue: its recent message ids and their log."""
 
     __slots__ = (
@@ -132,7 +131,6 @@ class DeduplicationCache(TimerTarget):
         "_pending_transient",
         "_queue",
         "_record_count",
-        "_timer",
         "_unknown_types_until",
         "_unmerged_count",
         "dropped_count",
@@ -142,6 +140,7 @@ class DeduplicationCache(TimerTarget):
 
     def __init__(self, queue: Queue, header_names: list[str]) -> None:
         """Create an empty cache for ids formed from the given headers."""
+        super().__init__(queue.context.scheduler.background)
         self._queue = queue
         self._header_names = header_names
         self._log: QueueLog | None = None
@@ -178,7 +177,6 @@ class DeduplicationCache(TimerTarget):
         self.unfinished = UnfinishedIds(queue) if queue.rules.holds_ids_until_finished else None
         # The number of records in all log entries.
         self._record_count: i64 = 0
-        self._timer: Timer | None = None
         self._has_warned_full = False
         self._duplicate_log_throttle = LogThrottle(LOG_INTERVAL_S)
         self.dropped_count = 0
@@ -414,7 +412,7 @@ class DeduplicationCache(TimerTarget):
         self._write_pending()
         if self._unmerged_count >= MERGE_COUNT and len(self._entries) > MERGE_COUNT:
             self._merge()
-        self._evict_batch()
+        self._start_eviction()
 
     def _write_pending(self) -> None:
         if len(self._pending_persistent) > 0:
@@ -498,7 +496,7 @@ class DeduplicationCache(TimerTarget):
         # The node may have stopped between a change of mode and the conversion of the records.
         if self.unfinished is not None or not all(self._contains(each, 0) for each in held):
             self._adopt_mode()
-        self._evict_batch()
+        self._start_eviction()
 
     def _trust_loaded_deadlines(self, *, is_from_peer: bool) -> None:
         queue = self._queue
@@ -519,7 +517,7 @@ class DeduplicationCache(TimerTarget):
         """Remove all ids."""
         self._leader_entries = set()
         self.abort_sync()
-        self._cancel_timer()
+        self.cancel()
         for entry in self._entries:
             self._settle(entry)
         self._entries = deque()
@@ -547,13 +545,13 @@ class DeduplicationCache(TimerTarget):
 
     # Eviction.
 
-    def on_timer(self, kind: int, now: float) -> None:
+    def step(self, budget: Budget) -> bool:
         """Evict expired ids and shrink sparse shards."""
-        self._timer = None
-        self._evict_batch()
+        has_more = self._evict(budget)
         shrink(self._deadlines)
         if self.unfinished is not None:
             self.unfinished.shrink()
+        return has_more
 
     def rules_changed(self, header_names: list[str]) -> None:
         """Adopt the headers that now form an id, and schedule an eviction if the cache exceeds the
@@ -574,38 +572,38 @@ class DeduplicationCache(TimerTarget):
             if header_names:
                 self._adopt_mode()
         if self.count() > self._queue.rules.cache_size or (is_new_mode and self._entries):
-            self._set_timer(EVICTION_PAUSE_S)
+            self._reschedule()
 
     def clock_changed(self) -> None:
         """Schedule an eviction pass, because the timer no longer matches the wall clock."""
-        if self._timer is not None:
-            self._set_timer(EVICTION_PAUSE_S)
+        if self.has_deadline():
+            self._reschedule()
 
-    def _set_timer(self, wait_s: float) -> None:
-        context = self._queue.context
-        self._cancel_timer()
-        self._timer = context.timers.set(context.now + wait_s, self, 0)
+    def _reschedule(self) -> None:
+        self.cancel()
+        self.schedule()
 
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._queue.context.timers.cancel(self._timer)
-            self._timer = None
+    def _start_eviction(self) -> None:
+        if self._evict(self._queue.context.budget):
+            self.schedule()
 
-    def _evict_batch(self) -> None:
-        """Evict a batch of the oldest ids that have expired or exceed the size limit."""
+    def _evict(self, budget: Budget) -> bool:
+        """Evict the oldest ids that have expired or exceed the size limit. Return whether the
+        budget has left some of them.
+        """
+        now = self._queue.context.now
         if self._leader_entries or (self.unfinished is not None and self._old_deadlines):
             # The mirror is about to reorder its records, or to discard one of two sets.
-            self._set_timer(UNFINISHED_EVICTION_INTERVAL_S)
-            return
+            self.schedule_at(now + UNFINISHED_EVICTION_INTERVAL_S)
+            return False
         wall_ms = self._queue.context.wall_ms()
         # Evicting the record of an unfinished message only moves it to the end of the log. That is
         # worthwhile when most records are not needed.
         needed: i64 = 0 if self.unfinished is None else self.unfinished.message_count()
         count = self.count() if self.unfinished is None else self._remaining_records() - needed
         excess = count - self._queue.rules.cache_size
-        budget = EVICTION_BATCH_SIZE
         wait_s = UNFINISHED_EVICTION_INTERVAL_S
-        while self._entries and budget > 0 and self._remaining_records() > 2 * needed:
+        while self._entries and self._remaining_records() > 2 * needed:
             deadline = read_i64_be(self._entries[0].message.body, self._oldest_record_offset)
             wait_ms = 0 if deadline == UNTIL_FINISHED else self._due_ms(deadline, wall_ms) - wall_ms
             if wait_ms > 0:
@@ -613,16 +611,16 @@ class DeduplicationCache(TimerTarget):
                     wait_s = max(float(wait_ms) / 1000, EVICTION_INTERVAL_S)
                     break
                 self._warn_full()
+            if not budget.take_one():
+                return True
             is_forgotten = self._evict_oldest(deadline)
             if self.unfinished is not None:
                 excess = self._remaining_records() - needed - self._queue.rules.cache_size
             elif is_forgotten:
                 excess -= 1
-            budget -= 1
-        if self._entries and budget == 0:
-            self._set_timer(EVICTION_PAUSE_S)
-        elif self._entries and self._timer is None:
-            self._set_timer(wait_s)
+        if self._entries and not self.has_deadline():
+            self.schedule_at(now + wait_s)
+        return False
 
     def _remaining_records(self) -> i64:
         return self._record_count - self._oldest_record_offset // RECORD_BYTES

@@ -365,7 +365,7 @@ def _entries_not_ready(queue: Queue) -> list[QueueEntry]:
         for entry in waiting.entries()
         if state != DEAD_LETTERING or entry.delivery_tag != NEVER_ENQUEUED
     ]
-    for holder in queue.context.holders() if queue.unacked_count > 0 else []:
+    for holder in queue.context.holders.all() if queue.unacked_count > 0 else []:
         held = [] if isinstance(holder, WaitingMessages) else holder.held_entries()
         entries.extend([e for e in held if e.line.queue is queue and e.file != ON_REMOTE_NODE])
     return entries

@@ -16,9 +16,8 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.dead_letters.discard import EXPIRED
 from amqbroker.queues.delayed_exchange.delay_headers import deadline_ms
-from amqbroker.queues.waiting.retries import REQUEUE_BATCH_SIZE, REQUEUE_PAUSE_S, Retries
+from amqbroker.queues.waiting.retries import Retries
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -93,22 +92,16 @@ class FinalWaits(Retries):
     def make_all_due(self) -> None:
         """Do nothing, because a message is never routed before its deadline."""
 
-    def update_suspension(self) -> None:
+    def check_quota(self) -> None:
         """Do nothing, because messages move on to other queues if too many are waiting."""
 
-    def requeue_due(self, now: float) -> None:
-        """Have a batch of due messages routed."""
-        wall_ms = self._queue.context.wall_ms()
-        due: list[QueueEntry] = []
-        while len(due) < REQUEUE_BATCH_SIZE:
-            entry = self._by_due_time.first()
-            if entry is None or _remaining_ms(entry, wall_ms) > 0:
-                break
-            self._remove(entry)
-            due.append(entry)
-        if due:
-            self._queue.discard(due, EXPIRED)
-        self.update_timer(now + REQUEUE_PAUSE_S)
+    def _first_due(self, now: float, wall_ms: i64) -> QueueEntry | None:
+        entry = self._by_due_time.first()
+        return None if entry is None or _remaining_ms(entry, wall_ms) > 0 else entry
+
+    def _has_expired(self, entry: QueueEntry, wall_ms: i64) -> bool:
+        """Return True, because a message leaves a delay queue by expiring."""
+        return True
 
 
 def _remaining_ms(entry: QueueEntry, wall_ms: i64) -> i64:

@@ -24,7 +24,10 @@ from mypy_extensions import i64
 
 from amqbroker.queue_options import per_second
 from amqbroker.runtime.log import WARNING
-from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -34,8 +37,8 @@ WHOLE_QUEUE: Final = b""
 LATENESS_MAX_S: Final = 0.05
 # At high rates, each wake-up delivers several messages.
 TIMER_DELAY_MIN_S: Final = 0.001
-# The maximum number of groups that one timer wakes.
-WAKE_BATCH_SIZE: Final = 1024
+# The work of waking a group whose token has arrived.
+WAKE_COST: Final = 2
 # The memory of one bucket without its key, and of all buckets of a queue.
 BUCKET_BYTES: Final = 300
 BUCKETS_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -86,10 +89,11 @@ class Bucket:
 
 
 @final
-class RateLimit(TimerTarget):
+class RateLimit(Job):
     """The buckets of one rate limit. A key without a bucket has all its tokens."""
 
     def __init__(self, queue: Queue, rate: Rate) -> None:
+        super().__init__(queue.context.scheduler.background)
         self._queue = queue
         self.rate = rate
         # The clock read `_clock_base` at the monotonic time `_clock_since`.
@@ -100,7 +104,6 @@ class RateLimit(TimerTarget):
         self._bytes: i64 = 0
         # A min-heap with the next token's clock reading and the key of each awaited bucket.
         self._arrivals: list[tuple[float, bytes]] = []
-        self._timer: Timer | None = None
         self._holds_back_until = -1.0
         self._has_warned = False
 
@@ -123,7 +126,7 @@ class RateLimit(TimerTarget):
     def advance_clock(self, seconds: float) -> None:
         """Add the tokens of this time, because the wall clock has jumped forward."""
         self._clock_since -= seconds
-        self._wake_due()
+        self.start()
 
     def tokens(self, key: bytes) -> i64:
         """Return how many messages with this key may be delivered now."""
@@ -183,17 +186,15 @@ class RateLimit(TimerTarget):
         self._arrivals = []
         self._set_timer()
 
-    def on_timer(self, kind: int, now: float) -> None:
-        self._timer = None
-        self._wake_due()
-
-    def _wake_due(self) -> None:
+    def step(self, budget: Budget) -> bool:
+        """Wake the queue and the groups whose tokens have arrived."""
         clock = self._clock()
-        for _ in range(WAKE_BATCH_SIZE):
-            if not self._arrivals or self._arrivals[0][0] > clock + ROUNDING:
-                break
+        while self._arrivals and self._arrivals[0][0] <= clock + ROUNDING:
+            if not budget.take_one(WAKE_COST):
+                return True
             self._wake_next(clock)
         self._set_timer()
+        return False
 
     def _clock(self) -> float:
         return (
@@ -223,17 +224,11 @@ class RateLimit(TimerTarget):
 
     def _set_timer(self) -> None:
         """Set the timer for the next awaited token. Keep a timer that fires earlier."""
-        context, timer = self._queue.context, self._timer
         if self._arrivals:
             delay_s = (self._arrivals[0][0] - self._clock()) / self.rate.per_second
-            deadline = context.now + max(delay_s, TIMER_DELAY_MIN_S)
-            if timer is not None and timer.deadline <= deadline:
-                return
-            self._timer = context.timers.set(deadline, self, 0)
+            self.schedule_at(self._queue.context.now + max(delay_s, TIMER_DELAY_MIN_S))
         else:
-            self._timer = None
-        if timer is not None:
-            context.timers.cancel(timer)
+            self.cancel()
 
     def _make_room(self, clock: float) -> None:
         """Forget up to two full buckets, and others if the memory limit requires it.

@@ -50,7 +50,7 @@ class Pruner(TimerTarget):
         if queue.rules.dead_letter_exchange is None:
             return DROPS_PER_TURN
         postponed: i64 = 0 if queue.dead_letters is None else queue.dead_letters.postponed_count
-        unrouted = queue.context.discarded_count + postponed
+        unrouted = queue.context.dead_letters.count + postponed
         return max(0, min(DROPS_PER_TURN, NODE_UNROUTED_MAX - unrouted))
 
     def is_stalled(self) -> bool:

@@ -21,6 +21,11 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.rules.policies import ASYNC, REPLICATION, effective_definition
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+    JobQueue,
+)
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import WaitingGet
@@ -31,8 +36,8 @@ if TYPE_CHECKING:
 
 # The value of `Line.first_uncommitted_index` when all messages of the line are committed.
 ALL_COMMITTED: Final = 1 << 62
-# The number of watermarks that are examined at a time.
-VISITS_PER_STEP: Final = 512
+# The work of examining a watermark.
+VISIT_COST: Final = 4
 
 
 def is_async(queue: Queue) -> bool:
@@ -61,19 +66,19 @@ def update_watermark(queue: Queue) -> None:
 
 
 @final
-class PendingWatermarks:
+class PendingWatermarks(Job):
     """A node's watermarks that have uncommitted messages.
 
     Every turn starts a pass over them, unless one is running. A pass may take several turns,
     because thousands of queues can wait for a failed mirror.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, phase: JobQueue) -> None:
+        super().__init__(phase)
         self._watermarks: deque[Watermark] = deque()
         self.count: i64 = 0
         # The number of watermarks that the current pass has yet to visit.
         self.unvisited_count: i64 = 0
-        self.visits_max: i64 = VISITS_PER_STEP
 
     def add(self, watermark: Watermark) -> None:
         self._watermarks.append(watermark)
@@ -81,17 +86,22 @@ class PendingWatermarks:
 
     def restart(self) -> None:
         """Begin a new pass, because more has been committed."""
-        self.unvisited_count = 0
-        self.advance()
+        self.unvisited_count = self.count
+        if self.count > 0:
+            self.run(self.phase.budget.share())
 
-    def advance(self) -> None:
-        """Make the committed messages of the next watermarks available for delivery."""
+    def poll(self) -> None:
+        """Begin a new pass, unless one is running."""
         if self.unvisited_count == 0:
-            self.unvisited_count = self.count
-        for _ in range(min(self.unvisited_count, self.visits_max)):
+            self.restart()
+
+    def step(self, budget: Budget) -> bool:
+        """Make the committed messages of the next watermarks available for delivery."""
+        for _ in range(budget.take(self.unvisited_count, VISIT_COST)):
             self.unvisited_count -= 1
             self.count -= 1
             self._watermarks.popleft().advance()
+        return self.unvisited_count > 0
 
 
 @final

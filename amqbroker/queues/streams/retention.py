@@ -19,8 +19,8 @@ from amqbroker.queues.streams.sizes import Sizes
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.queues.streams.storage import Storage, offset_in
 
-# The maximum number of segments removed in one pass, which takes a few milliseconds.
-SEGMENTS_PER_PASS: Final = 1024
+# The work of removing a segment.
+SEGMENT_COST: Final = 2
 NEVER: Final = 1 << 62
 
 
@@ -36,7 +36,7 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
     published, or NEVER.
     """
     queue = storage.line.queue
-    rules = queue.rules
+    rules, budget = queue.rules, queue.context.budget
     now_ms = queue.context.wall_ms()
     lifetime_ms: i64 = NEVER // 2 if rules.max_age_ms == NO_LIMIT else rules.max_age_ms
     excess: i64 = 0
@@ -75,9 +75,10 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
             checkpoint.set_back_from_ms = 0
         excess -= size
         removed_index = max(removed_index, index)
-        if segment_count == SEGMENTS_PER_PASS:
+        if segment_count == budget.share(SEGMENT_COST):
             due_ms = now_ms
             break
+    budget.charge(entry_count + SEGMENT_COST * segment_count)
     if removed_index >= 0:
         storage.settle(0, removed_index, reasons.RETENTION)
     return due_ms

@@ -44,7 +44,10 @@ from amqbroker.queues.streams.subscription import (
     is_valid_name,
 )
 from amqbroker.runtime import log
-from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.store.format.features import STREAMS
 from amqbroker.store.journal.journal import Journal
 from amqbroker.store.journal.queue_log import QueueLog
@@ -92,10 +95,11 @@ class NamedOffset:
 
 
 @final
-class Stream(TimerTarget):
+class Stream(Job):
     """The messages and consumer positions of one stream."""
 
     def __init__(self, queue: Queue) -> None:
+        super().__init__(queue.context.scheduler.background)
         self._queue = queue
         self.storage = Storage(queue.line)
         self.direct_writes = DirectWrites(self.storage)
@@ -107,7 +111,6 @@ class Stream(TimerTarget):
         self._newest_ms: i64 = 0
         self._reissue: Reissue | None = None
         self._peeks: list[Peek] = []
-        self._timer: Timer | None = None
         self._has_warned_of_no_limits = False
 
     def watermark(self) -> Watermark:
@@ -217,7 +220,7 @@ class Stream(TimerTarget):
         peeks, self._peeks = self._peeks, []
         for peek in peeks:
             peek.finish()
-        self._cancel_timer()
+        self.cancel()
 
     def _continue_numbering(self) -> None:
         self._next_offset = max(
@@ -416,7 +419,7 @@ class Stream(TimerTarget):
         if recent.messages:
             recent.drop_before(self.cursors.lowest_offset(recent.first_offset, end))
         self._share_buffers(count < MESSAGES_PER_TURN)
-        queue.context.add_work(1 + count + self.cursors.count() // CURSORS_PER_WORK_UNIT)
+        queue.context.budget.charge(1 + count + self.cursors.count() // CURSORS_PER_WORK_UNIT)
         queue.is_delivering = False
         self._schedule_upkeep()
         return count >= MESSAGES_PER_TURN
@@ -534,22 +537,13 @@ class Stream(TimerTarget):
 
         Using whole seconds lets the checkpoints of all streams share one disk write.
         """
-        context = self._queue.context
-        deadline = float(int(context.now + delay_s) + 1)
-        if self._timer is None or self._timer.deadline > deadline:
-            self._cancel_timer()
-            self._timer = context.timers.set(deadline, self, 0)
+        self.schedule_at(float(int(self._queue.context.now + delay_s) + 1))
 
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._queue.context.timers.cancel(self._timer)
-            self._timer = None
-
-    def on_timer(self, kind: int, now: float) -> None:
-        self._timer = None
+    def step(self, budget: Budget) -> bool:
+        """Perform the upkeep: save the checkpoint, apply the retention limits and free buffers."""
         queue = self._queue
         if queue.role == REMOTE_LEADER:
-            return
+            return False
         # The checkpoint comes first, because the numbering continues from it if retention removes
         # all messages.
         self._save_checkpoint()
@@ -566,6 +560,7 @@ class Stream(TimerTarget):
         if self.cursors.finishing:
             # The delivery pass checks the time limit of the cancelled consumers.
             queue.wake()
+        return False
 
     def _save_checkpoint(self) -> None:
         checkpoint = self.checkpoint

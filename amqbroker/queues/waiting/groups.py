@@ -53,11 +53,6 @@ if TYPE_CHECKING:
 # The key of a message whose group header is missing, null or empty. Such messages need neither a
 # slot nor a token of a group. They are blocked only by a round, in which they count as one group.
 NO_KEY: Final = b""
-# The maximum number of messages that one get request may block in a turn while it searches for a
-# deliverable message.
-BLOCK_BATCH_SIZE: Final = 4096
-# The maximum number of groups whose messages are unblocked in one step.
-SWEEP_BATCH_SIZE: Final = 4096
 # Freeing a group, or its list of blocked messages, costs as much as dropping this many references.
 REFERENCES_PER_GROUP: Final = 8
 
@@ -326,12 +321,14 @@ class MessageGroups(WaitingMessages):
         """Bring the next deliverable message to the head for a get request. If that needs another
         turn, wake the queue and return False.
         """
-        budget: i64 = BLOCK_BATCH_SIZE
-        while budget > 0 and self._queue.catch_up():
-            work = self.block_busy_heads(budget)
+        budget = self._queue.context.budget
+        left = budget.share()
+        while left > 0 and self._queue.catch_up():
+            work = self.block_busy_heads(left)
             if work == 0:
                 return True
-            budget -= work
+            budget.charge(work)
+            left -= work
         self._queue.wake()
         return False
 
@@ -445,8 +442,9 @@ class MessageGroups(WaitingMessages):
                 vacated.append(group)
         if not vacated:
             return self._end_round_if_over()
-        batch = vacated[-SWEEP_BATCH_SIZE:]
-        del vacated[-SWEEP_BATCH_SIZE:]
+        count = self._queue.context.budget.take_share(len(vacated))
+        batch = vacated[-count:]
+        del vacated[-count:]
         if vacated:
             self._queue.wake()
         for each in batch:
@@ -456,9 +454,10 @@ class MessageGroups(WaitingMessages):
     def limit_changed(self) -> None:
         """Unblock more messages of each group if one of its limits has been raised."""
         groups = list(self._groups_by_number.values())
-        for group in groups[:SWEEP_BATCH_SIZE]:
+        count = self._queue.context.budget.take_share(len(groups))
+        for group in groups[:count]:
             self._fill_slots(group, self._queue.rules.group_limit)
-        self._vacated_groups.extend(groups[SWEEP_BATCH_SIZE:])
+        self._vacated_groups.extend(groups[count:])
 
     def claim_slot(self, message: Message, claimed: dict[bytes, int]) -> bool:
         """Return whether a new message would get a slot, and if so count it in `claimed`.
@@ -539,7 +538,7 @@ class MessageGroups(WaitingMessages):
     def _room(self, key: bytes, in_flight: i64) -> i64:
         """Return for how many messages a group has both a slot and a token."""
         if key == NO_KEY:
-            return SWEEP_BATCH_SIZE
+            return self._queue.context.budget.share()
         slots = self._queue.rules.group_limit - in_flight
         rate_limit = self.rate_limit
         return slots if rate_limit is None else min(slots, rate_limit.tokens(key))
@@ -661,7 +660,7 @@ class MessageGroups(WaitingMessages):
             self._groups_by_number[group.number] = group
         context = self._queue.context
         if self.entries.count == 0:
-            context.blocked_groups[self._queue.id] = self
+            context.holders.add(self)
         context.blocked_quota.count += 1
         entry.delivery_tag = group.number
         blocked.add(entry)
@@ -683,7 +682,7 @@ class MessageGroups(WaitingMessages):
             self.expiring_entries.remove(entry)
         context = self._queue.context
         if self.entries.count == 0:
-            del context.blocked_groups[self._queue.id]
+            context.holders.remove(self)
         context.blocked_quota.release(1)
         return group
 
@@ -700,7 +699,7 @@ class MessageGroups(WaitingMessages):
     def dispose(self) -> None:
         """Have the groups freed gradually, because the queue is about to drop this object."""
         context, groups = self._queue.context, self._groups_by_key
-        context.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP, context.now)
+        context.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP)
 
     def detach_entries(self) -> SortedEntries:
         context, expiring = self._queue.context, self.expiring_entries
@@ -709,14 +708,12 @@ class MessageGroups(WaitingMessages):
             lists.append(group.blocked_entries)
             group.blocked_entries = None
             self._remove_if_idle(group)
-        context.disposal.add(
-            lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP, context.now
-        )
-        context.disposal.add(expiring.chunks(), expiring.count, context.now)
+        context.disposal.add(lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP)
+        context.disposal.add(expiring.chunks(), expiring.count)
         self._groups_by_number = {}
         self.is_stalled = False
         self.expiring_entries = SortedEntries(BY_EXPIRY)
-        context.blocked_groups.pop(self._queue.id, None)
+        context.holders.remove(self)
         context.blocked_quota.release(self.entries.count)
         return super().detach_entries()
 

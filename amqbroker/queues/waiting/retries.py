@@ -18,8 +18,6 @@ from mypy_extensions import i64
 from amqbroker.queues.dead_letters.discard import (
     DELIVERY_LIMIT,
     EXPIRED,
-    PENDING_DEAD_LETTER_BYTES_MAX,
-    PENDING_DEAD_LETTERS_MAX,
     REJECTED,
 )
 from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS
@@ -27,18 +25,19 @@ from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.runtime.log import WARNING
-from amqbroker.runtime.timers import TimerTarget
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+    JobQueue,
+)
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.waiting.backoff import Backoff
-    from amqbroker.runtime.timers import Timer
 
-# The maximum number of delayed messages that are made ready in one batch.
-REQUEUE_BATCH_SIZE: Final = 2048
-# The pause between two such batches.
-REQUEUE_PAUSE_S: Final = 0.001
+# Delays that end within this time of each other share a turn.
+RESOLUTION_S: Final = 0.001
 MICROSECONDS_PER_SECOND: Final = 1_000_000
 # Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
 # its maximum delay within 64 requeues, and a linear one within 2**40.
@@ -159,8 +158,8 @@ class Retries(WaitingMessages):
         "_has_warned",
         "_hastened",
         "_hastened_at",
+        "_job",
         "_queue",
-        "_timer",
         "is_full",
     )
 
@@ -175,7 +174,7 @@ class Retries(WaitingMessages):
         # in delivery order, and are not in `_by_due_time`.
         self._hastened = SortedEntries()
         self._hastened_at = 0.0
-        self._timer: Timer | None = None
+        self._job: RetryJob | None = None
         # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
         self._has_warned = False
@@ -202,25 +201,21 @@ class Retries(WaitingMessages):
         from its queue.
         """
         queue = self._queue
-        timer = self._timer
-        self.update_suspension()
         first = self._next_due()
+        queue.retries = None if first is None else self
+        self.check_quota()
         if first is None:
-            queue.retries = None
-            queue.context.retries.pop(queue.id, None)
-            if timer is not None:
-                queue.context.timers.cancel(timer)
-                self._timer = None
+            if self._job is not None:
+                queue.context.holders.remove(self)
+                self._job.cancel()
+                self._job = None
             return
-        queue.retries = self
-        queue.context.retries[queue.id] = self
-        deadline = max(self.due_at(first), not_before)
-        if timer is None or timer.deadline > deadline:
-            if timer is not None:
-                queue.context.timers.cancel(timer)
-            self._timer = queue.context.timers.set(deadline, RetryTimer(self), 0)
+        if self._job is None:
+            queue.context.holders.add(self)
+            self._job = RetryJob(queue.context.scheduler.background, self)
+        self._job.schedule_at(max(self.due_at(first), not_before))
 
-    def update_suspension(self) -> None:
+    def check_quota(self) -> None:
         """Stop deliveries while the queue or the node has too many delayed messages."""
         queue = self._queue
         count = self.entries.count
@@ -228,13 +223,7 @@ class Retries(WaitingMessages):
         if is_full == self.is_full:
             return
         self.is_full = is_full
-        backlog = queue.dead_letters
-        queue.is_suspended = is_full or (
-            backlog is not None
-            and backlog.is_blocked_limit_reached(
-                PENDING_DEAD_LETTERS_MAX, PENDING_DEAD_LETTER_BYTES_MAX
-            )
-        )
+        queue.update_suspension()
         queue.wake()
         if is_full and not self._has_warned:
             self._has_warned = True
@@ -246,32 +235,40 @@ class Retries(WaitingMessages):
                 queue=queue.name,
             )
 
-    def timer_fired(self, now: float) -> None:
-        """Requeue the due messages when the timer fires."""
-        self._timer = None
-        self.requeue_due(now)
+    def requeue_now(self) -> None:
+        """Begin to make the due messages ready, without waiting for the timer."""
+        if self._job is not None:
+            self._job.start()
 
-    def requeue_due(self, now: float) -> None:
-        """Make a batch of due messages ready, and discard those that have expired."""
+    def requeue_due(self, budget: Budget) -> bool:
+        """Make due messages ready, and discard those that have expired. Return whether more are
+        due.
+        """
         queue = self._queue
-        wall_ms = queue.context.wall_ms()
+        now, wall_ms = queue.context.now, queue.context.wall_ms()
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
-        for _ in range(REQUEUE_BATCH_SIZE):
-            entry = self._next_due()
-            if entry is None or self.due_at(entry) > now + 1 / MICROSECONDS_PER_SECOND:
-                break
+        while (entry := self._first_due(now, wall_ms)) is not None and budget.take_one():
             self._remove(entry)
-            (expired if 0 < entry.expires_at <= wall_ms else due).append(entry)
-        self.update_timer(now + REQUEUE_PAUSE_S)
+            (expired if self._has_expired(entry, wall_ms) else due).append(entry)
+        self.update_timer(now + RESOLUTION_S)
         if expired:
             queue.discard(expired, EXPIRED)
         queue.make_ready(due)
+        return entry is not None
+
+    def _first_due(self, now: float, wall_ms: i64) -> QueueEntry | None:
+        entry = self._next_due()
+        is_due = entry is not None and self.due_at(entry) <= now + 1 / MICROSECONDS_PER_SECOND
+        return entry if is_due else None
+
+    def _has_expired(self, entry: QueueEntry, wall_ms: i64) -> bool:
+        return 0 < entry.expires_at <= wall_ms
 
     def advance_clock(self, seconds: float) -> None:
         """Shorten all delays, because the wall clock has jumped forward."""
         self._clock_offset_s += seconds
-        self.requeue_due(self._queue.context.now)
+        self.requeue_now()
 
     def make_all_due(self) -> None:
         """Make all messages due now. They become ready when the timer fires."""
@@ -316,18 +313,19 @@ class Retries(WaitingMessages):
     def _clear_indexes(self) -> None:
         context = self._queue.context
         chunks = self._by_due_time.chunks() + self._hastened.chunks()
-        context.disposal.add(chunks, self.entries.count, context.now)
+        context.disposal.add(chunks, self.entries.count)
         self._by_due_time = SortedEntries(BY_TAG)
         self._hastened = SortedEntries()
         context.delayed_quota.release(self.entries.count)
 
 
 @final
-class RetryTimer(TimerTarget):
-    """The timer that ends retry delays."""
+class RetryJob(Job):
+    """Ends the retry delays of one queue."""
 
-    def __init__(self, retries: Retries) -> None:
+    def __init__(self, phase: JobQueue, retries: Retries) -> None:
+        super().__init__(phase)
         self._retries = retries
 
-    def on_timer(self, kind: int, now: float) -> None:
-        self._retries.timer_fired(now)
+    def step(self, budget: Budget) -> bool:
+        return self._retries.requeue_due(budget)

@@ -14,7 +14,11 @@ from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.queues.sorted_entries import SortedEntries, precedes
 from amqbroker.queues.waiting.base import WaitingMessages
-from amqbroker.runtime.timers import TimerTarget
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+    JobQueue,
+)
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -22,9 +26,6 @@ if TYPE_CHECKING:
 
 # The number of messages restored at a time, so that paged-out ones share a disk read.
 RESTORE_BATCH_SIZE: Final = 64
-# The number of returning messages in one batch, and the pause between two batches.
-RETURN_BATCH_SIZE: Final = 4096
-RETURN_PAUSE_S: Final = 0.001
 
 
 def skip(queue: Queue, entry: QueueEntry) -> None:
@@ -40,17 +41,21 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
 
 def return_gradually(queue: Queue, waiting: WaitingMessages) -> bool:
     """Make all the waiting messages ready without visiting them, and return True. Return False if
-    they are few, or if the queue has skipped messages already.
+    they fit the turn's budget, or if the queue has skipped messages already.
 
     The caller must ensure that the queue has `needs_message_checks`.
     """
-    if waiting.entries.count <= RETURN_BATCH_SIZE or queue.skipped is not None:
+    budget, count = queue.context.budget, waiting.entries.count
+    if queue.skipped is not None:
+        budget.charge(count)
+        return False
+    if budget.take_all(count):
         return False
     skipped = SkippedMessages(queue)
     skipped.is_returning = True
     skipped.body_bytes = waiting.body_bytes
     skipped.entries = waiting.detach_entries()
-    queue.context.timers.set(queue.context.now, ReturnTimer(skipped), 0)
+    ReturnJob(queue.context.scheduler.background, skipped).schedule()
     return True
 
 
@@ -66,7 +71,8 @@ class SkippedMessages(WaitingMessages):
         super().__init__()
         self._queue = queue
         self.is_returning = False
-        queue.skipped = queue.context.skipped[queue.id] = self
+        queue.skipped = self
+        queue.context.holders.add(self)
 
     def restore_head(self) -> bool:
         """Move a batch of skipped messages back to the ready list if they are next in delivery
@@ -81,12 +87,12 @@ class SkippedMessages(WaitingMessages):
         self.restore_some()
         return True
 
-    def return_batch(self, timer: ReturnTimer) -> None:
-        """Move a batch of returning messages to the ready list, and set the timer for the next."""
+    def return_batch(self, budget: Budget) -> bool:
+        """Move returning messages to the ready list, and return whether any remain."""
         if self.entries.count > 0:
-            self._restore(RETURN_BATCH_SIZE)
+            self._restore(budget.take(self.entries.count))
             self._queue.wake()
-            self._queue.context.timers.set(self._queue.context.now + RETURN_PAUSE_S, timer, 0)
+        return self.entries.count > 0
 
     def restore_some(self) -> None:
         """Move the first few messages to the ready list."""
@@ -113,15 +119,16 @@ class SkippedMessages(WaitingMessages):
 
     def _close(self) -> None:
         self._queue.skipped = None
-        del self._queue.context.skipped[self._queue.id]
+        self._queue.context.holders.remove(self)
 
 
 @final
-class ReturnTimer(TimerTarget):
-    """The timer for the next batch of returning messages."""
+class ReturnJob(Job):
+    """Moves a queue's returning messages to its ready list."""
 
-    def __init__(self, skipped: SkippedMessages) -> None:
+    def __init__(self, phase: JobQueue, skipped: SkippedMessages) -> None:
+        super().__init__(phase)
         self._skipped = skipped
 
-    def on_timer(self, kind: int, now: float) -> None:
-        self._skipped.return_batch(self)
+    def step(self, budget: Budget) -> bool:
+        return self._skipped.return_batch(budget)

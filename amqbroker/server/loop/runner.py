@@ -37,7 +37,11 @@ from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.paging.memory import FileRead
 from amqbroker.runtime.log import LogLine
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    Continuation,
+    MustWait,
+    Signal,
+)
 from amqbroker.server.auth.checks import repeat_until_authorized, run_check
 from amqbroker.server.logs import write_line
 from amqbroker.server.loop.batch_timing import AckWait, Bursts
@@ -365,10 +369,9 @@ class Runner:
             self.end_turn()
 
     async def administer_across_turns(self, action: Callable[[Broker], T]) -> T:
-        """Run an action on the broker, repeating it in each turn until it finishes.
+        """Run an action on the broker, repeating it until it finishes.
 
-        The action raises TurnExhausted to indicate that it has more work to do. It is also
-        repeated after it has raised AuthorizationPending.
+        The action is repeated after it has raised MustWait or AuthorizationPending.
         """
         return await repeat_until_authorized(lambda: self._repeat_across_turns(action))
 
@@ -376,8 +379,17 @@ class Runner:
         while True:
             try:
                 return self.administer(action)
-            except TurnExhausted:
-                await self.wait_turn()
+            except MustWait as wait:
+                signal = wait.signal
+            assert signal is not None
+            await self.wait_signal(signal)
+
+    async def wait_signal(self, signal: Signal) -> None:
+        """Wait until the node notifies a signal."""
+        event = anyio.Event()
+        job = Continuation(self.node.broker.scheduler.commands, signal, lambda: True, event.set)
+        job.wait_for(signal)
+        await event.wait()
 
     def start(self, work: Callable[[Work], Coroutine[object, object, None]], subject: Work) -> None:
         """Run `work(subject)` as a background task, which must handle its own errors.

@@ -11,22 +11,23 @@ without delay.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, final
+from typing import TYPE_CHECKING, final
 
 from pamqp.base import Frame
 
 from amqbroker.auth.decisions import Decision
 from amqbroker.auth.http_grants import HttpGrants
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.error_source import channel_of
+from amqbroker.sessions.waits import Wait
 
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
-
-# The value of `Channel.waiting_position` while a proxy's channel waits for a decision.
-WAITING_FOR_DECISION: Final = -3
 
 
 @final
@@ -72,9 +73,9 @@ class Authorization(TimerTarget):
     def suspend_channel(self, command: object, decision: Decision) -> None:
         """Make a command wait for `decision`, together with the later commands on its channel."""
         channel = self._client.channels[channel_of(command)]
-        decision.waiters.append(ResumeChannelJob(self, channel).schedule)
-        channel.waiting_position = WAITING_FOR_DECISION
-        channel.defer(command)
+        wait = Wait()
+        decision.waiters.append(ResumeChannelJob(self, channel, wait).schedule)
+        channel.suspend(wait, command)
         self._record(command, decision)
 
     def _record(self, command: object, decision: Decision) -> None:
@@ -140,24 +141,19 @@ class Authorization(TimerTarget):
 
 
 @final
-class ResumeChannelJob(Work):
+class ResumeChannelJob(Job):
     """A job that executes the commands of a proxy's channel once their decision has arrived."""
 
-    def __init__(self, authorization: Authorization, channel: Channel) -> None:
+    def __init__(self, authorization: Authorization, channel: Channel, wait: Wait) -> None:
+        super().__init__(channel.client.broker.scheduler.commands)
         self._authorization = authorization
         self._channel = channel
+        self._wait = wait
 
-    def schedule(self) -> None:
-        """Run the job at the end of this turn."""
-        self._channel.client.broker.deferred_jobs.append(self)
-
-    def resume(self) -> None:
-        channel = self._channel
-        # Closing a channel resets its waiting position.
-        if channel.waiting_position == WAITING_FOR_DECISION:
-            channel.waiting_position = 0
-            channel.client.run(channel.take_deferred())
-            self._authorization.release_finished()
+    def step(self, budget: Budget) -> bool:
+        self._channel.resume(self._wait)
+        self._authorization.release_finished()
+        return False
 
 
 def authorization_of(client: Client) -> Authorization | None:

@@ -50,7 +50,7 @@ class CancelNotifier:
             self._deferred_cancels.append((channel, tag))
         elif supports_cancel(channel.client):
             data = encode_cancel(channel.number, tag)
-            if channel.waiting_position > 0:
-                channel.waiting_reply += data
+            if channel.wait is not None and channel.wait.position > 0:
+                channel.wait.reply += data
             else:
                 channel.client.send_bytes(data)

@@ -31,7 +31,6 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.streams.stream import Stream, StreamError
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT, Subscription, check_subscription
 from amqbroker.sessions.access import permissions
-from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.sessions.consume import consuming
 from amqbroker.sessions.consume.ack_timeouts import (
     TIMEOUT_ARGUMENT,
@@ -43,8 +42,9 @@ from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.monitoring.celery_names import note_consumed_queue
 from amqbroker.sessions.monitoring.firehose import trace_delivery
 from amqbroker.sessions.queue_waits import defer_until_committed, defer_until_requeued
-from amqbroker.sessions.remote import leader_changes, remote_sessions
+from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.topology.deletions import wait_if_being_deleted
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 from amqbroker.wire.writer import deliver_prefix, write_get_ok, write_position, write_stream_start
@@ -240,8 +240,7 @@ def get(channel: Channel, frame: Frame) -> None:
     client.broker.mark_queue_used(vhost, queue)
     if not is_head_known(queue, client.id == 0):
         request = PendingGet(channel, queue, method.no_ack)
-        channel.waiting_get = request
-        channel.waiting_position = WAITING_FOR_DISK
+        channel.suspend(request.wait)
         queue.consumers.waiting_gets.append(request)
         queue.wake()
         return
@@ -256,27 +255,24 @@ class PendingGet(WaitingGet):
         self.channel = channel
         self.queue = queue
         self.no_ack = no_ack
+        self.wait = Wait(is_for_messages=True)
 
     def is_active(self) -> bool:
         """Return whether the channel is still waiting on this request."""
-        return self.channel.waiting_get is self
+        return self.channel.wait is self.wait
 
     def can_complete(self, queue: Queue) -> bool:
         return is_head_known(queue, self.channel.client.id == 0)
 
     def complete(self) -> None:
         """Reply with get-ok or get-empty, then run the channel's deferred commands."""
-        channel = self.channel
-        channel.waiting_get = None
-        channel.waiting_position = 0
-        _reply_to_get(channel, self.queue, self.no_ack)
-        channel.client.run(channel.take_deferred())
+        _reply_to_get(self.channel, self.queue, self.no_ack)
+        self.channel.resume(self.wait)
 
     def abandon(self) -> None:
         """Retry the request on the queue's new leader."""
-        self.channel.waiting_get = None
-        self.channel.waiting_position = 0
-        leader_changes.retry_get(self.channel, self.queue, self.no_ack)
+        frame = m.BasicGet(0, self.queue.name, self.no_ack)
+        self.channel.resume(self.wait, Method(self.channel.number, frame))
 
 
 def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
@@ -359,7 +355,7 @@ def qos(channel: Channel, frame: Frame) -> None:
 
 def _pass_barrier(channel: Channel) -> None:
     """Resume delivery to the reattached consumers that are waiting for their rejoin barrier."""
-    channel.client.broker.context.add_work(len(channel.consumers) // CONSUMERS_PER_WORK)
+    channel.client.broker.budget.charge(len(channel.consumers) // CONSUMERS_PER_WORK)
     for consumer in channel.consumers.values():
         if consumer.awaits_barrier:
             consumer.awaits_barrier = False
@@ -412,8 +408,7 @@ def position(stream: Stream, consumer: ChannelConsumer, method: m.BasicConsume) 
     if not broker.is_durable(created_position):
         if broker.journal.broken:
             raise journal_failed_error()
-        channel.wait(created_position)
-        channel.defer(Method(channel.number, method))
+        channel.suspend(Wait(created_position), Method(channel.number, method))
         return False
     progress = consumer.progress = stream.starting_point(subscription)
     if channel.client.proxy_for:

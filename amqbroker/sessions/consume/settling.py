@@ -106,13 +106,13 @@ def _settle_in_batches(
 
     Raises TurnExhausted if the turn's budget runs out.
     """
-    context = channel.client.broker.context
-    work_max = context.connection_work_limit()
+    budget = channel.client.broker.budget
+    work_max = budget.command_limit()
     while entries := channel.unacked.take_batch_before(delivery_tag, SETTLE_BATCH_SIZE):
         if transaction is not None:
-            context.add_work(len(entries))
+            budget.charge(len(entries))
         _settle(channel, entries, outcome, transaction)
-        if context.work >= work_max:
+        if budget.used >= work_max:
             raise TurnExhausted
 
 
@@ -139,7 +139,7 @@ def apply_outcome(channel: Channel, entries: list[QueueEntry], outcome: int) -> 
     if outcome in (REQUEUE, FAIL):
         channel.requeue(entries, outcome == FAIL)
         return
-    channel.client.broker.context.add_work(len(entries))
+    channel.client.broker.budget.charge(len(entries))
     if outcome == ACK and not _have_one_consumer(entries):
         _ack_by_consumer(channel, entries)
         return

@@ -12,9 +12,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.runtime import log
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+)
 from amqbroker.runtime.timers import Timer, TimerTarget
-from amqbroker.sessions.channel import WAITING_FOR_DISK
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -25,8 +27,8 @@ if TYPE_CHECKING:
 # The interval between checks for overdue replies. A reply is overdue if it is still pending at two
 # consecutive checks.
 CHECK_INTERVAL_S: Final = 1.0
-# The number of clients that are notified in one turn. Each notice is also a log line.
-NOTICES_PER_TURN: Final = 64
+# The work of notifying a client. Each notice is also a log line.
+NOTICE_COST: Final = 32
 
 
 def block_publisher(client: Client) -> None:
@@ -61,12 +63,12 @@ def _log(client: Client, level: int, text: str) -> None:
 
 
 @final
-class Notices(Work):
+class Notices(Job):
     """The notices that the latest check has found to be due, and that remain to be sent."""
 
     def __init__(self, broker: Broker) -> None:
+        super().__init__(broker.scheduler.commands)
         self._broker = broker
-        self._is_scheduled = False
         # In both lists, the last client is notified first.
         self._blocked: list[Client] = []
         self._unblocked: list[Client] = []
@@ -75,16 +77,12 @@ class Notices(Work):
         """Replace the remaining notices, and send the first ones."""
         self._blocked = blocked[::-1]
         self._unblocked = unblocked[::-1]
-        self._send_some()
+        self.run(self._broker.budget.share())
 
-    def resume(self) -> None:
-        self._is_scheduled = False
-        self._send_some()
-
-    def _send_some(self) -> None:
+    def step(self, budget: Budget) -> bool:
         broker = self._broker
         reason = broker.alarms.reply_delay_reason()
-        for _ in range(min(len(self._blocked) + len(self._unblocked), NOTICES_PER_TURN)):
+        for _ in range(budget.take(len(self._blocked) + len(self._unblocked), NOTICE_COST)):
             is_blocked = bool(self._blocked)
             client = self._blocked.pop() if is_blocked else self._unblocked.pop()
             if client.vhost is None:
@@ -93,14 +91,12 @@ class Notices(Work):
                 _notify_blocked(client, "it is waiting for a reply", reason)
             elif not is_blocked and not broker.alarm_reason:
                 _notify_unblocked(client)
-        if (self._blocked or self._unblocked) and not self._is_scheduled:
-            self._is_scheduled = True
-            broker.deferred_jobs.append(self)
+        return bool(self._blocked) or bool(self._unblocked)
 
 
 def _is_waiting(channel: Channel) -> bool:
     """Return whether a channel is waiting for a reply or a confirm."""
-    if channel.waiting_position != 0 and channel.waiting_position != WAITING_FOR_DISK:
+    if channel.wait is not None and not channel.wait.is_for_messages:
         return True
     return channel.confirms is not None and channel.confirms.has_pending()
 
@@ -111,10 +107,8 @@ class PendingReplies:
 
     def __init__(self, channel: Channel) -> None:
         confirms = channel.confirms
-        self._awaited_position = (
-            channel.waiting_position if channel.waiting_position != WAITING_FOR_DISK else 0
-        )
-        self._remote_command = channel.remote_command
+        wait = channel.wait
+        self._wait = None if wait is None or wait.is_for_messages else wait
         self._completed_confirms = -1
         if confirms is not None and confirms.has_pending():
             self._completed_confirms = int(confirms.completed_count())
@@ -123,8 +117,10 @@ class PendingReplies:
         """Return whether a reply or confirm has been pending since the earlier snapshot
         `before`.
         """
-        if self._awaited_position != 0 and self._awaited_position == before._awaited_position:
-            return self._remote_command is before._remote_command
+        wait, earlier = self._wait, before._wait
+        if wait is not None and earlier is not None and wait.position == earlier.position:
+            # A commit begins a new wait whenever it asks the other nodes again.
+            return wait is earlier or (wait.is_commit and earlier.is_commit)
         return (
             self._completed_confirms >= 0 and self._completed_confirms == before._completed_confirms
         )

@@ -81,7 +81,7 @@ class ThrottleTimer(TimerTarget):
             if _can_resume(client, now):
                 client.is_throttled = False
                 # If the client is throttled again, it is appended to `broker.throttled_clients`.
-                client.pending_commands.resume()
+                client.pending_commands.start()
             else:
                 waiting.append(client)
         broker.throttled_clients = waiting + broker.throttled_clients[len(throttled) :]

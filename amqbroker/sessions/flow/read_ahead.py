@@ -28,10 +28,13 @@ from mypy_extensions import i64
 
 from amqbroker.core.names import REPLY_QUEUE
 from amqbroker.message import Message
-from amqbroker.queues.context import METHOD_WORK
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.runtime import log
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    METHOD_WORK,
+    Budget,
+    Job,
+)
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.consume.settling import apply_outcome
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
@@ -54,8 +57,6 @@ OVERHEAD_BYTES: Final = 200
 COMMANDS_PER_CHUNK_MAX: Final = 256
 # The input of a closed connection is parsed in pieces of this size.
 PARSE_BYTES: Final = 8192
-# The work units spent on parsing as soon as a connection closes. Later turns parse the rest.
-INITIAL_PARSE_WORK: Final = 2048
 # The work of parsing a piece, in addition to that of its commands.
 PIECE_PARSE_WORK: Final = 8
 CHECK_INTERVAL_S: Final = 0.05
@@ -93,7 +94,7 @@ class ReadAhead(TimerTarget):
         # After the peer has stopped sending, the chunks that `drain` has not filtered yet. They
         # follow those in `_chunks`.
         self._unfiltered: deque[Chunk] = deque()
-        self._is_scheduled = False
+        self.job = ReadAheadJob(client)
         self.size: i64 = 0
         # The time from which input may have been waiting unread in the socket; 0 if none is
         # waiting.
@@ -112,7 +113,7 @@ class ReadAhead(TimerTarget):
         self._append(Chunk(data, [], self._unread_since or client.broker.now))
         if self.is_full():
             self._record_pause()
-        self.resume()
+        self.job.start()
 
     def _append(self, chunk: Chunk) -> None:
         self._chunks.append(chunk)
@@ -140,32 +141,21 @@ class ReadAhead(TimerTarget):
     def _has_commands(self) -> bool:
         return self._has_chunks() or bool(self._client.pending_commands.commands)
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            self._client.broker.deferred_jobs.append(ReadAheadJob(self._client))
-
-    def resume_scheduled(self) -> None:
-        """Continue the work that an earlier turn had to leave."""
-        self._is_scheduled = False
-        self.resume()
-
-    def resume(self) -> None:
-        """Execute buffered input as far as the publish limits and the turn's budget allow."""
+    def execute(self, budget: Budget) -> bool:
+        """Execute buffered input as far as the publish limits allow. Return whether the budget has
+        ended first.
+        """
         client = self._client
-        broker = client.broker
-        work_max = broker.context.connection_work_limit()
         while self._delays_requeue() or self._can_run_chunk():
-            if broker.context.work >= work_max:
-                self._schedule()
-                return
-            broker.context.add_work(1)
+            if not budget.take_one():
+                return True
             if self._delays_requeue():
                 self._filter_next_chunk()
             else:
                 self._run_next_chunk()
         if self.drain is not None and not self._has_commands() and client.deferred_bytes == 0:
             self.drain.end()
+        return False
 
     def _has_deliveries(self) -> bool:
         return any(channel.unacked.count > 0 for channel in self._client.channels.values())
@@ -204,9 +194,9 @@ class ReadAhead(TimerTarget):
         attempts = 0
         while self._has_commands() and client.can_resume() and attempts < FLUSH_ATTEMPTS_MAX:
             before = (self.size, len(client.pending_commands.commands))
-            broker.context.work = 0
+            broker.budget.renew()
             if client.pending_commands.commands:
-                client.pending_commands.run()
+                client.pending_commands.execute()
             else:
                 self._run_next_chunk()
             attempts = (
@@ -230,7 +220,7 @@ class ReadAhead(TimerTarget):
                 max(1, int((now - client.pending_commands.next_command_arrived_at) * 1000))
             )
         if self.drain is not None or self._has_commands():
-            self.resume()
+            self.job.start()
         elif not self._unread_since and not client.is_throttled:
             self.close()
 
@@ -283,12 +273,12 @@ class ReadAhead(TimerTarget):
         self._chunks = deque()
         self._add_unfiltered(Chunk(b"", pending.commands, pending.next_command_arrived_at))
         pending.commands = []
-        context = client.broker.context
-        work_max = context.work + INITIAL_PARSE_WORK
-        while self._unfiltered and context.work < work_max:
+        budget = client.broker.budget
+        work_max = budget.used + budget.share()
+        while self._unfiltered and budget.used < work_max:
             self._filter_next_chunk()
         drain.begin()
-        self._schedule()
+        self.job.schedule()
         return drain
 
     def _add_unfiltered(self, chunk: Chunk) -> None:
@@ -308,10 +298,10 @@ class ReadAhead(TimerTarget):
                 )
             return
         received = client.parse(chunk.data) if chunk.data else chunk.commands
-        context = client.broker.context
-        context.add_work(PIECE_PARSE_WORK)
+        budget = client.broker.budget
+        budget.charge(PIECE_PARSE_WORK)
         for command in received:
-            context.add_work(METHOD_WORK if isinstance(command, Method) else 1)
+            budget.charge(METHOD_WORK if isinstance(command, Method) else 1)
         commands = drain.filter_commands(received)
         for start in range(0, len(commands), COMMANDS_PER_CHUNK_MAX):
             self._append(
@@ -322,15 +312,15 @@ class ReadAhead(TimerTarget):
 
 
 @final
-class ReadAheadJob(Work):
-    """A job that continues executing a client's buffered input in the next turn."""
+class ReadAheadJob(Job):
+    """Executes a client's buffered input."""
 
     def __init__(self, client: Client) -> None:
+        super().__init__(client.broker.scheduler.commands)
         self._client = client
 
-    def resume(self) -> None:
-        if self._client.read_ahead is not None:
-            self._client.read_ahead.resume_scheduled()
+    def step(self, budget: Budget) -> bool:
+        return self._client.read_ahead is not None and self._client.read_ahead.execute(budget)
 
 
 @final
@@ -413,7 +403,7 @@ class InputDrain:
         self._has_begun = True
         self.release()
         assert client.vhost is not None, client.name
-        ExclusiveQueueCleanup(client.broker, client.vhost, client.id).resume()
+        ExclusiveQueueCleanup(client.broker, client.vhost, client.id).start()
 
     def on_input_filtered(self) -> None:
         """Record that all settlements are known, so that the other deliveries can be requeued."""

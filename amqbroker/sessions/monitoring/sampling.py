@@ -172,7 +172,7 @@ class SamplingPass:
             node_totals.unacked += totals.unacked
         values = node_totals.values()
         values.extend(self._broker.churn.counters())
-        values.extend(self._broker.context.dead_letter_counts)
+        values.extend(self._broker.context.dead_letters.totals)
         self._broker.history.add(self._sample_number, values, SAMPLES_PER_HOUR)
         context = self._broker.context
         minute = self._sample_number // SAMPLES_PER_MINUTE

@@ -12,7 +12,11 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 
 from amqbroker.queues.limits.length_limits import REFUSED
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Budget,
+    Job,
+    Signal,
+)
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -20,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @final
-class FanOut(Work):
+class FanOut(Job):
     """A job that enqueues one message and then confirms it, even if its connection closes.
 
     The job also takes the place of the publish among the connection's pending commands.
@@ -29,7 +33,9 @@ class FanOut(Work):
     def __init__(
         self, channel: Channel, queues: list[Queue], enqueue: Callable[[list[Queue]], int]
     ) -> None:
-        """`enqueue` returns the journal position to wait for, or REFUSED."""
+        """`enqueue` charges its work, and returns the journal position to wait for, or REFUSED."""
+        super().__init__(channel.client.broker.scheduler.commands)
+        self.finished = Signal()
         self._channel = channel
         self._queues = queues
         self._enqueue = enqueue
@@ -42,7 +48,7 @@ class FanOut(Work):
     def is_refused(self) -> bool:
         return self._position == REFUSED
 
-    def resume(self) -> None:
+    def step(self, budget: Budget) -> bool:
         """Enqueue the message in the next queues."""
         broker = self._channel.client.broker
         start = self._done_count
@@ -52,8 +58,8 @@ class FanOut(Work):
             self._position = position
         if self.is_finished():
             self._channel.confirm(self._position)
-        else:
-            broker.deferred_jobs.append(self)
+            self.finished.notify()
+        return not self.is_finished()
 
 
 class FanOutStarted(Exception):

@@ -99,7 +99,7 @@ def publish(channel: Channel, message: Message) -> None:
         channel.transaction.publish(message, queues)
     elif len(queues) > channel.client.broker.context.fan_out_max:
         job = FanOut(channel, queues, partial(_deliver_to_some, channel, message))
-        job.resume()
+        job.start()
         raise FanOutStarted(job)
     else:
         channel.confirm(_deliver_in_order(channel, message, queues))
@@ -128,13 +128,13 @@ def deliver(channel: Channel, message: Message, queues: list[Queue], flags: i64)
     position: i64 = 0
     refused = False
     client = channel.client
-    client.broker.context.add_work(len(queues))
+    client.broker.budget.charge(len(queues))
     for queue in queues:
         if queue.deleted:
             continue
         cache = queue.deduplication
         if cache is not None:
-            client.broker.context.add_work(DEDUPLICATION_WORK)
+            client.broker.budget.charge(DEDUPLICATION_WORK)
         if queue.role != SOLE_REPLICA:
             queue_position = remote_sessions.publish(channel, queue, message, flags)
         elif cache is None:
@@ -178,7 +178,7 @@ def _find_route(channel: Channel, address: bytes) -> Route:
         name = decode_name(address[1 : 1 + address[0]])
         permissions.check(channel.client, permissions.WRITE, permissions.EXCHANGE, name)
     route = channel.vhost.route(address, exchange)
-    channel.client.broker.context.add_work(channel.vhost.take_routing_work())
+    channel.client.broker.budget.charge(channel.vhost.take_routing_work())
     if not route.queues and channel.vhost.is_deleting(route.exchange):
         raise not_found(f"no {exchange_resource(route.exchange.name, channel.vhost.name)}")
     if route.exchange.internal:
@@ -295,7 +295,7 @@ def _route_by_headers(
         permissions.check_topic(channel.client, permissions.WRITE, route.exchange, key)
     header = without_bcc(message.header)
     result = channel.vhost.find_queues(route.exchange, keys, headers, header)
-    channel.client.broker.context.add_work(channel.vhost.take_routing_work())
+    channel.client.broker.budget.charge(channel.vhost.take_routing_work())
     queues = channel.client.broker.target_queues(channel.vhost, result)
     if "BCC" in headers:
         if not queues:

@@ -41,7 +41,7 @@ class ChannelPublisher(Publisher):
             if channel.confirms is not None:
                 channel.confirms.refuse(sequence)
                 channel.confirms_changed()
-        elif channel.committing and channel.client.channels.get(int(channel.number)) is channel:
+        elif channel.is_committing():
             channel.client.close_channel(channel, partial_commit_error())
         elif channel.transaction is not None and channel.transaction.commit_started:
             channel.transaction.has_refused_publish = True

@@ -18,8 +18,6 @@ from amqbroker.queues.waiting.groups import key_placeholder
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consume.consumer import ChannelConsumer
-from amqbroker.wire import methods as m
-from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -68,7 +66,7 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
     consumers and their deliveries.
     """
     entries: list[QueueEntry] = []
-    for holder in broker.external_holders:
+    for holder in broker.context.holders.external:
         entries.extend(holder.surrender(queue))
     delivery_count = 0
     consuming = _consuming_channels(queue)
@@ -97,15 +95,10 @@ def holders_of(broker: Broker, queue: Queue) -> list[Holder]:
     held = [entry for channel in channels for entry in channel.held_entries()]
     if sum([entry.line.queue is queue for entry in held]) < queue.unacked_count:
         return broker.holders()
-    context = broker.context
-    waiting: list[Holder | None] = [
-        context.retries.get(queue.id),
-        context.blocked_groups.get(queue.id),
-        context.skipped.get(queue.id),
-        broker.dead_letters.unroutable.by_queue.get(queue.id),
-    ]
-    waiting.extend(broker.cleanup.dropped)
-    return [*channels, *broker.external_holders, *[each for each in waiting if each is not None]]
+    holders: list[Holder] = [*channels, *broker.context.holders.external, *queue.waiting_lists()]
+    holders.extend(broker.cleanup.dropped)
+    letters = broker.dead_letters.unroutable.by_queue.get(queue.id)
+    return holders if letters is None else [*holders, letters]
 
 
 def _consuming_channels(queue: Queue) -> dict[int, Channel]:
@@ -129,7 +122,7 @@ def _channels_with_deliveries(broker: Broker) -> dict[int, Channel]:
     channels = {id(channel): channel for channel in broker.internal_channels}
     channels.update(broker.closing_channels)
     for client in broker.clients.values():
-        broker.context.add_work(len(client.channels))
+        broker.budget.charge(len(client.channels))
         for channel in client.channels.values():
             if channel.unacked.count > 0 or channel.transaction is not None:
                 channels[id(channel)] = channel
@@ -157,7 +150,7 @@ def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry
     if queue.unacked_count == 0:
         return 0
     held = channel.held_entries()
-    queue.context.add_work(len(held))
+    queue.context.budget.charge(len(held))
     deliveries = [each for each in held if each.line.queue is queue and each.file != ON_REMOTE_NODE]
     entries.extend(deliveries)
     if not _is_proxy(channel):
@@ -280,12 +273,6 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
         consumer.unacked += len(restored)
     channel.replace(restored)
     watch_restored_deliveries(channel, claim.queue, consumer)
-
-
-def retry_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
-    """Retry a basic.get after its queue's leader changed while it was waiting for a disk read."""
-    command = Method(channel.number, m.BasicGet(0, queue.name, no_ack))
-    channel.client.run([command, *channel.take_deferred()])
 
 
 def detach(claim: Claim) -> None:

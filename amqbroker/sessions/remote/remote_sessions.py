@@ -29,17 +29,20 @@ from amqbroker.core.names import queue_resource
 from amqbroker.errors import ChannelException, ConnectionException, not_found
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
-from amqbroker.queues.context import METHOD_WORK
 from amqbroker.queues.entry import QueueEntry, delivery_count_in
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.groups import key_of, key_placeholder
+from amqbroker.runtime.scheduler import (
+    METHOD_WORK,
+)
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.celery_names import share_name
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, string_field
@@ -51,15 +54,13 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
 
-# The value of `Channel.waiting_position` while the channel waits for another node.
-WAITING_FOR_OTHER_NODE: Final = -2
 # The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
 # in the meantime, because its window is much larger (1 MiB, see proxies.py).
 CREDIT_STEP_BYTES: Final = 64 * 1024
 
 
 @final
-class RemoteCommand:
+class RemoteCommand(Wait):
     """A command forwarded to another node.
 
     If the command was forwarded to the leader of a queue, `queue` is that queue.
@@ -68,6 +69,7 @@ class RemoteCommand:
     __slots__ = ("is_in_flight", "method", "node", "queue", "term")
 
     def __init__(self, node: str, method: Method, queue: Queue | None) -> None:
+        super().__init__()
         self.node = node
         self.method = method
         self.queue = queue
@@ -266,7 +268,7 @@ class RemoteSession:
     def _relay_get_ok(self, channel: Channel, remote: RemoteChannel, content: Content) -> None:
         """Relay a basic.get-ok to the client."""
         command = remote.awaiting_reply.popleft()
-        if command is None or command.queue is None or channel.remote_command is not command:
+        if command is None or command.queue is None or channel.wait is not command:
             # The basic.get has since been retried on another leader.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
@@ -294,7 +296,7 @@ class RemoteSession:
         else:
             channel.traffic.gets += 1
             _track_delivery(channel, command.queue, content, tag, None)
-        _resume_channel(channel)
+        channel.resume(command)
 
     def _handle_method(self, reply: Method) -> None:
         client = self.client
@@ -326,7 +328,7 @@ class RemoteSession:
             for tag, barrier in list(remote.rejoin_barriers.items()):
                 if barrier is command:
                     del remote.rejoin_barriers[tag]
-            if command is None or channel.remote_command is not command:
+            if command is None or channel.wait is not command:
                 return
             command.is_in_flight = False
             if isinstance(frame, m.ChannelFlow):
@@ -389,7 +391,7 @@ class RemoteSession:
             channel.traffic.gets_empty += 1
         if not getattr(request, "nowait", False):
             channel.send(frame)
-        _resume_channel(channel)
+        channel.resume(command)
 
     def settle(self, number: int, tag: i64, outcome: int) -> None:
         """Settle a delivery on the other node. After an ACK, the caller must call `send_acks`."""
@@ -451,15 +453,9 @@ def _track_delivery(
 
 def _retry_get(channel: Channel, command: RemoteCommand | None) -> None:
     """Retry a basic.get whose reply had to be discarded, if the channel is still waiting for it."""
-    if command is not None and channel.remote_command is command:
+    if command is not None and channel.wait is command:
         command.is_in_flight = False
         _retry_command(channel)
-
-
-def _resume_channel(channel: Channel) -> None:
-    channel.waiting_position = 0
-    channel.remote_command = None
-    channel.client.run(channel.take_deferred())
 
 
 def _close_reason(close: Frame) -> tuple[int, str, int, int]:
@@ -496,8 +492,7 @@ def _dispatch(channel: Channel, command: RemoteCommand) -> None:
     cluster = client.broker.cluster
     assert cluster is not None
     node = command.node
-    channel.waiting_position = WAITING_FOR_OTHER_NODE
-    channel.remote_command = command
+    channel.suspend(command)
     if not node or node == cluster.node_id or not cluster.is_up(node):
         client.broker.channels_awaiting_remote.append(channel)
         return
@@ -543,12 +538,9 @@ def retry_bounced_commands(broker: Broker) -> None:
 
 def _retry_command(channel: Channel) -> None:
     """Retry the channel's remote command, unless it is already in flight."""
-    command = channel.remote_command
-    if command is None or command.is_in_flight:
-        return
-    channel.waiting_position = 0
-    channel.remote_command = None
-    channel.client.run([command.method, *channel.take_deferred()])
+    command = channel.wait
+    if isinstance(command, RemoteCommand) and not command.is_in_flight:
+        channel.resume(command, command.method)
 
 
 def on_proxy_output(client: Client, node: str, data: bytes) -> None:
@@ -580,8 +572,8 @@ def on_session_lost(client: Client, node: str) -> None:
                 channel.detached_consumers[tag] = consumer
             else:
                 client.cancel_notifier.notify(channel, tag)
-        command = channel.remote_command
-        if command is not None and command.is_in_flight and command.node == node:
+        command = channel.wait
+        if isinstance(command, RemoteCommand) and command.is_in_flight and command.node == node:
             command.is_in_flight = False
             client.broker.channels_awaiting_remote.append(channel)
 
@@ -684,9 +676,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     remote_count = len(entries) - len(local_entries)
     if remote_count > 0:
         # This also bounds the leader's turns, which apply the settlements of a whole packet.
-        channel.client.broker.context.add_work(
-            remote_count * (1 if outcome == ACK else METHOD_WORK)
-        )
+        channel.client.broker.budget.charge(remote_count * (1 if outcome == ACK else METHOD_WORK))
         for session in channel.client.remote_sessions.values():
             session.send_acks()
     if released > 0:

@@ -5,6 +5,7 @@ Source: RabbitMQ's `rabbit_channel` (queue methods), `rabbit_amqqueue`.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from pamqp.base import Frame
@@ -44,7 +45,9 @@ from amqbroker.queues.rules.policies import RELAXED_CHECKS, effective_definition
 from amqbroker.queues.states import is_empty
 from amqbroker.queues.types import is_registered, type_named
 from amqbroker.runtime import log
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    MustWait,
+)
 from amqbroker.sessions.access import permissions
 from amqbroker.sessions.access.authorization import authorization_of
 from amqbroker.sessions.consume.reply_to import requester_node
@@ -56,6 +59,7 @@ from amqbroker.sessions.topology.deletions import (
     wait_if_being_deleted,
 )
 from amqbroker.sessions.topology.exchange_methods import RESERVED_PREFIX, check_not_default
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
@@ -79,7 +83,7 @@ def declare_for_node(channel: Channel, method: m.QueueDeclare, client_node: str)
     client.broker.churn.queues_declared += count
     try:
         _declare(channel, method, name, client_node)
-    except (AuthorizationPending, TurnExhausted):
+    except (AuthorizationPending, MustWait):
         # The declaration is counted when it is repeated.
         client.broker.churn.queues_declared -= count
         raise
@@ -303,7 +307,9 @@ def purge(channel: Channel, frame: Frame) -> None:
     reply = b"" if method.nowait else client.encode(channel.number, m.QueuePurgeOk(count))
     if len(cleanup.dropped) > dropped_before:
         # A later confirm or reply must imply that the journal has the whole purge.
-        channel.reply_after_cleanup(reply)
+        wait = Wait(reply=reply, is_for_messages=True)
+        channel.suspend(wait)
+        cleanup.call_when(cleanup.is_idle, partial(channel.resume, wait))
     elif reply:
         client.send_bytes(reply)
 

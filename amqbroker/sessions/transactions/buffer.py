@@ -229,9 +229,7 @@ class Transaction:
 
     def discard_publishes(self, context: QueueContext) -> None:
         """Drop the unapplied publishes. Many of them are freed over several turns."""
-        context.disposal.add(
-            self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH, context.now
-        )
+        context.disposal.add(self.publishes, len(self.publishes) * REFERENCES_PER_PUBLISH)
         self.publishes = []
 
 

@@ -28,7 +28,7 @@ from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.consume.ack_timeouts import timeout_ms
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.publish.republished_jobs import successor_flag
-from amqbroker.sessions.remote.remote_sessions import WAITING_FOR_OTHER_NODE, supports_claims
+from amqbroker.sessions.remote.remote_sessions import supports_claims
 from amqbroker.sessions.transactions.buffer import (
     ACCEPTED,
     ACK,
@@ -37,6 +37,7 @@ from amqbroker.sessions.transactions.buffer import (
     REJECT,
     UNDECIDED,
 )
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
@@ -77,10 +78,9 @@ def check(channel: Channel, transaction: Transaction, frame: Frame) -> bool:
         if not checks:
             transaction.verdict = ACCEPTED
             return True
-    channel.committing = True
-    channel.waiting_position = WAITING_FOR_OTHER_NODE
-    channel.defer(Method(channel.number, frame))
-    cluster.check_commit(WaitingCommit(channel, transaction), checks)
+    commit = WaitingCommit(channel, transaction)
+    channel.suspend(commit.wait, Method(channel.number, frame))
+    cluster.check_commit(commit, checks)
     return False
 
 
@@ -240,6 +240,7 @@ class WaitingCommit(Committer):
         super().__init__(channel.client.id, int(channel.number))
         self._channel = channel
         self._transaction = transaction
+        self.wait = Wait(is_commit=True)
 
     def on_verdict(self, verdict: int) -> None:
         """Record the verdict and execute the commit again, unless the channel has closed."""
@@ -250,6 +251,4 @@ class WaitingCommit(Committer):
         # wait.
         if self._transaction.verdict == UNDECIDED:
             self._transaction.verdict = verdict
-        channel.committing = False
-        channel.waiting_position = 0
-        channel.client.run(channel.take_deferred())
+        channel.resume(self.wait)

@@ -32,13 +32,15 @@ from amqbroker.queues.limits.admission import CAPACITY_CHECKED
 from amqbroker.queues.limits.length_limits import REFUSED
 from amqbroker.queues.limits.ttl import expect_expiry
 from amqbroker.runtime import log
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    TurnExhausted,
+)
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE, apply_outcome
 from amqbroker.sessions.publish.publishing import deliver
-from amqbroker.sessions.remote.remote_sessions import WAITING_FOR_OTHER_NODE
 from amqbroker.sessions.remote.settlement_waits import LeaderWait, SettledJobs
 from amqbroker.sessions.transactions.buffer import BufferedPublish, Transaction
 from amqbroker.sessions.transactions.commit_checks import check, current_targets
+from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 
@@ -78,20 +80,15 @@ def commit(channel: Channel, frame: Frame) -> None:
             raise partial_commit_error()
         if channel.client.broker.journal.broken:
             raise journal_failed_error()
-        channel.committing = True
-        channel.defer(Method(channel.number, frame))
-        channel.wait(transaction.position)
+        channel.suspend(Wait(transaction.position, is_commit=True), Method(channel.number, frame))
         return
     jobs = channel.client.settled_jobs
-    if jobs is not None and SettlingCommit(channel, jobs).ask_leaders():
-        channel.committing = True
-        channel.waiting_position = WAITING_FOR_OTHER_NODE
-        channel.defer(Method(channel.number, frame))
+    settling = None if jobs is None else SettlingCommit(channel, jobs)
+    if settling is not None and settling.ask_leaders():
+        channel.suspend(settling.wait, Method(channel.number, frame))
         return
     channel.transaction = Transaction()
-    position = transaction.position
-    channel.committing = not channel.client.broker.is_durable(position)
-    channel.reply_when_durable(position, m.TxCommitOk())
+    channel.reply_when_durable(transaction.position, m.TxCommitOk(), is_commit=True)
 
 
 @final
@@ -103,20 +100,17 @@ class SettlingCommit(LeaderWait):
         super().__init__(channel.client, number, jobs.queue_ids(number))
         self._channel = channel
         self._jobs = jobs
+        self.wait = Wait(is_commit=True)
 
     def has_given_up(self) -> bool:
         """Return whether the channel has closed."""
-        return self._channel.waiting_position != WAITING_FOR_OTHER_NODE
+        return self._channel.wait is not self.wait
 
     def finish(self) -> None:
         """Execute tx.commit again, which now has nothing left to apply."""
-        if self.has_given_up():
-            return
-        channel = self._channel
-        self._jobs.forget(self.channel_number)
-        channel.committing = False
-        channel.waiting_position = 0
-        channel.client.run(channel.take_deferred())
+        if not self.has_given_up():
+            self._jobs.forget(self.channel_number)
+            self._channel.resume(self.wait)
 
 
 def _begin_commit(channel: Channel, transaction: Transaction) -> None:
@@ -150,17 +144,13 @@ def apply_commit(channel: Channel, transaction: Transaction) -> bool:
     yet reached all required nodes. Raises TurnExhausted if the turn's work budget runs out.
     """
     broker = channel.client.broker
-    context = broker.context
+    budget = broker.budget
     # An atomic commit gets a whole turn's budget, because it stalls the journal for all clients.
-    work_max = (
-        context.work + context.work_max
-        if transaction.is_atomic
-        else context.connection_work_limit()
-    )
+    work_max = budget.used + budget.size if transaction.is_atomic else budget.command_limit()
     while transaction.publishes:
-        if context.work >= work_max:
-            raise TurnExhausted
         _apply_publish(channel, transaction, transaction.publishes.pop())
+        if budget.used >= work_max and transaction.publishes:
+            raise TurnExhausted
     if transaction.has_refused_publish:
         return False
     if transaction.settlements and broker.cluster is not None:
@@ -190,7 +180,7 @@ def _apply_settlements(channel: Channel, transaction: Transaction, work_max: i64
     while transaction.settlements:
         batch = transaction.take_settlement(SETTLE_BATCH_SIZE)
         apply_outcome(channel, batch.entries, batch.outcome)
-        if channel.client.broker.context.work >= work_max and transaction.settlements:
+        if channel.client.broker.budget.used >= work_max and transaction.settlements:
             return False
     return True
 

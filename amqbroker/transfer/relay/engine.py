@@ -42,10 +42,10 @@ CUT_OFF_PATIENCE_S: Final = 1.0
 SCAN_PAUSE_S: Final = 0.02
 SCAN_PAUSE_PER_OBJECT_S: Final = 50e-6
 SCAN_PAUSE_PER_LINK_S: Final = 500e-6
-# The number of links that one turn derives, creates, ticks or runs.
-LINKS_PER_TURN: Final = 128
-# With more links than that, changes of parameters and policies share a scan as well. Otherwise,
-# adding links one by one would cost the square of their number.
+# The work of deriving, creating, ticking or running a link.
+LINK_COST: Final = 16
+# With more links than one turn can derive, changes of parameters and policies share a scan as well.
+# Otherwise, adding links one by one would cost the square of their number.
 CHANGE_PAUSE_PER_LINK_S: Final = 100e-6
 
 
@@ -75,7 +75,7 @@ class Relay:
         self._parameter_count = 0
         self._needs_scan = False
         self._scan: DefinitionScan | None = None
-        self._scan_slice = LINKS_PER_TURN
+        self._scan_slice = 0
         # The earliest times for a scan after a change of the topology, and of the definitions.
         self._next_scan_at = self._next_change_scan_at = 0.0
         self._has_unstarted_links = False
@@ -175,7 +175,7 @@ class Relay:
         self.is_active = self._needs_scan = True
         before = self._parameter_count
         self._parameter_count = sum(len(vhost.parameters) for vhost in self._broker.vhosts.values())
-        if self._parameter_count <= before and len(self._specs) > LINKS_PER_TURN:
+        if self._parameter_count <= before and self._has_many_links():
             self._stop_deleted_links()
 
     def on_client_output(self, clients: list[Client]) -> None:
@@ -252,13 +252,21 @@ class Relay:
             else:
                 self.deadline = min(self.deadline, link.deadline)
 
+    def _take(self, link_count: int) -> int:
+        """Return how many links one activity may handle. Each has a share, so none can starve."""
+        return self._broker.budget.take_share(link_count, LINK_COST)
+
+    def _has_many_links(self) -> bool:
+        return len(self._specs) > self._broker.budget.share(LINK_COST)
+
     def _tick_links(self) -> None:
-        links, self._unticked = self._unticked[:LINKS_PER_TURN], self._unticked[LINKS_PER_TURN:]
+        count = self._take(len(self._unticked))
+        links, self._unticked = self._unticked[:count], self._unticked[count:]
         for link in links:
             link.tick(TICK_S)
 
     def _step_links(self) -> None:
-        links = list(islice(self._awake, LINKS_PER_TURN))
+        links = list(islice(self._awake, self._take(len(self._awake))))
         for link in links:
             del self._awake[link]
         has_finished_links = False
@@ -292,7 +300,7 @@ class Relay:
         """Derive more links from the definitions, and apply the result once it is complete."""
         scan, self._scan = self._scan, None
         if scan is None:
-            self._scan_slice = LINKS_PER_TURN
+            self._scan_slice = self._broker.budget.share(LINK_COST)
         elif scan.is_outdated():
             # Start again with larger steps, so that constant changes cannot starve the scan.
             scan, self._scan_slice = None, 2 * self._scan_slice
@@ -315,7 +323,7 @@ class Relay:
         object_count = sum(len(vhost.queues) + len(vhost.exchanges) for vhost in scan.vhosts)
         pause_s = object_count * SCAN_PAUSE_PER_OBJECT_S + len(self._specs) * SCAN_PAUSE_PER_LINK_S
         self._next_scan_at = now + SCAN_PAUSE_S + pause_s
-        if len(self._specs) > LINKS_PER_TURN:
+        if self._has_many_links():
             self._next_change_scan_at = now + len(self._specs) * CHANGE_PAUSE_PER_LINK_S
         self._place_links()
         for link_id, link in self._links.items():
@@ -360,8 +368,9 @@ class Relay:
             for link_id, spec in self._specs.items()
             if link_id not in self._links and self._runs_on_this_node(spec)
         ]
-        self._has_unstarted_links = len(unstarted) > LINKS_PER_TURN
-        for spec in unstarted[:LINKS_PER_TURN]:
+        count = self._take(len(unstarted))
+        self._has_unstarted_links = len(unstarted) > count
+        for spec in unstarted[:count]:
             self._links[spec.id] = Link(self._transports, spec, self._wake)
             self._links[spec.id].wake()
         for link in self._links.values():

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from pamqp import commands as amqp
 
-from amqbroker.core.topology.cleanup import CLOSES_PER_TURN
 from tests.support.admin.control import ask, error_of, publish, rows
+from tests.support.budgets import CLOSES_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.process import BrokerProcess, broker_process
 

@@ -18,7 +18,6 @@ from amqbroker.exchanges.consistent_hash import SCORES_PER_WORK
 from amqbroker.management import actions
 from amqbroker.message import SETTLED, WRITTEN
 from amqbroker.queues.dead_letters.discard import (
-    DEAD_LETTERS_PER_TURN,
     NODE_UNROUTED_MAX,
     PENDING_DEAD_LETTER_BYTES_MAX,
     PENDING_DEAD_LETTERS_MAX,
@@ -26,6 +25,7 @@ from amqbroker.queues.dead_letters.discard import (
 from amqbroker.queues.dead_letters.headers import DeathHistory
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
+from tests.support.budgets import DEAD_LETTERS_PER_TURN
 from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
@@ -152,8 +152,8 @@ def test_dead_lettering_is_throttled_by_a_slow_disk(
     sent = node.queue("dead").ready_count()
     assert 1000 <= sent < count // 2
     assert broker.dead_letters.must_wait_for_disk()
-    assert broker.context.discarded_count <= NODE_UNROUTED_MAX
-    assert node.queue("q").ready_count() == count - sent - broker.context.discarded_count
+    assert broker.context.dead_letters.count <= NODE_UNROUTED_MAX
+    assert node.queue("q").ready_count() == count - sent - broker.context.dead_letters.count
     node.paused = False
     node.run()
     assert ch.get_bodies("dead") == [b"%0*d" % (size, number) for number in range(count)]
@@ -169,7 +169,7 @@ def test_deliveries_pause_while_the_dead_letter_backlog_is_full(
     ch.fill("q", *[b"%d" % number for number in range(100)], properties=PERSISTENT)
     broker = node.broker
     broker.dead_letters.unsynced_max = 0
-    broker.context.unrouted_max = 10
+    broker.context.dead_letters.unrouted_max = 10
     consumer = node.channel()
     consumer.qos(1)
     consumer.consume("q")
@@ -204,7 +204,7 @@ def test_overflow_drops_immediately_and_then_throttles_the_publisher(
     ch.declare_queue("dead")
     ch.declare_queue("q", arguments={**to("dead"), "x-max-length": 1})
     count = NODE_UNROUTED_MAX + DEAD_LETTERS_PER_TURN + 1
-    node.broker.context.work_max = 100 * count
+    node.broker.budget.size = 100 * count
     node.paused = True
     for number in range(count):
         ch.publish(b"%d" % number, key="q")
@@ -374,8 +374,8 @@ def is_suspended(node: MemoryNode) -> bool:
 def test_a_queue_with_too_many_refused_dead_letters_is_suspended(
     node: MemoryNode, ch: Channel, count: int, size: int
 ) -> None:
-    dead_letters = node.broker.dead_letters
-    dead_letters.blocked_max, dead_letters.blocked_bytes_max = count, size
+    inbox = node.broker.context.dead_letters
+    inbox.blocked_max, inbox.blocked_bytes_max = count, size
     declare_with_full_target(node, ch, message_ttl=5_000)
     ch.fill("q", *[bytes(1000)] * 3, b"4", b"5", properties=PERSISTENT)
     reject_all(ch, "q", 3)
@@ -394,7 +394,7 @@ def test_a_queue_with_too_many_refused_dead_letters_is_suspended(
     assert queue.ready_count() == 0
     assert len(ch.get_bodies("dead")) == 5
     assert not is_suspended(node)
-    assert not queue.ensure_dead_letters().is_blocked_limit_reached(1, 1)
+    assert (queue.blocked_dead_letters(), queue.dead_letters.blocked_dead_letter_bytes) == (0, 0)
     assert node.broker.memory_bytes == 0
 
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 import pytest
 from pamqp import commands
 
-from amqbroker.core.dead_letters.unroutable import SLICE_SIZE
 from amqbroker.exchanges.base import Table
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings.kinds import HELD_DEAD_LETTERS
 from amqbroker.management.findings.report import COLUMNS, Findings
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.dead_letters.discard import DEAD_LETTER_COST
 from amqbroker.queues.states import has_waiting_dead_letters, held_count
 from amqbroker.queues.statistics import reasons
+from tests.support.budgets import SHARE
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 from tests.support.queues.dead_letters import (
@@ -83,7 +84,7 @@ def test_held_dead_letters_survive_the_deletion_of_their_full_target(
 def test_unroutable_dead_letters_block_neither_deliveries_nor_routable_ones(
     node: MemoryNode, ch: Channel
 ) -> None:
-    node.broker.dead_letters.blocked_max = 2
+    node.broker.context.dead_letters.blocked_max = 2
     ch.declare_exchange("dlx", "direct")
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     ch.declare_queue("dead")
@@ -185,7 +186,7 @@ def test_held_dead_letters_are_reported_as_a_health_finding(
 def test_held_dead_letters_are_paged_out_and_later_routed_in_order(
     node: MemoryNode, ch: Channel, durable: bool
 ) -> None:
-    bodies = [b"%1000d" % number for number in range(SLICE_SIZE + 50)]
+    bodies = [b"%1000d" % number for number in range(SHARE // DEAD_LETTER_COST + 50)]
     set_strategy_by_policy(node)
     ch.declare_queue("q", durable=durable)
     reject(ch, bodies)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.core.definitions.policy_changes import QUEUES_PER_TURN, clear_policy, set_policy
+from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.exchanges.base import Table
 from amqbroker.exchanges.registry import make_exchange
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.rules.policies import ALL, Policy
+from tests.support.budgets import QUEUES_PER_TURN
 from tests.support.factories import Restartable
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel

@@ -7,7 +7,7 @@ from amqbroker.core.broker import PENDING_COUNT_MAX
 from amqbroker.core.events.backlog import BACKLOG_BYTES_MAX
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.exchanges.registry import EVENT_EXCHANGE, TRACE_EXCHANGE
-from amqbroker.queues.context import OVERRUN_FACTOR, WORK_PER_TURN
+from amqbroker.runtime.scheduler import OVERRUN_FACTOR, WORK_PER_TURN
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 
@@ -28,7 +28,7 @@ def add_listeners(node, source, key):
 
 
 def pause_with_small_budget(node):
-    node.broker.context.work_max = WORK_MAX
+    node.broker.budget.size = WORK_MAX
     node.paused = True
 
 
@@ -107,7 +107,7 @@ def test_waiting_events_are_routed_by_the_bindings_at_their_creation(node, ch, s
         ch.declare_queue(name)
     ch.bind("early", source, key)
     vhost, context = node.vhost(), node.broker.context
-    context.add_work(OVERRUN_FACTOR * context.work_max)
+    context.budget.charge(OVERRUN_FACTOR * context.budget.size)
     for name in "abc":
         node.broker.events.emit(key, {"name": name})
     vhost.bind(vhost.exchange(source), Binding(Destination(QUEUE, "late"), key, {}))
@@ -122,7 +122,7 @@ def test_waiting_events_are_routed_by_the_bindings_at_their_creation(node, ch, s
 def test_waiting_events_share_their_route(node):
     add_listeners(node, EVENT_EXCHANGE, "test")
     context = node.broker.context
-    context.add_work(OVERRUN_FACTOR * context.work_max)
+    context.budget.charge(OVERRUN_FACTOR * context.budget.size)
     for _ in range(COUNT):
         node.broker.events.emit("test", {})
     assert len({id(each._queues) for each in node.broker.notifications._backlog}) == 2
@@ -137,7 +137,7 @@ def test_traces_of_delivered_events_do_not_reorder_the_events(node, ch):
     node.channel().consume("l0", no_ack=True)
     node.vhost().trace(True)
     context = node.broker.context
-    context.add_work(OVERRUN_FACTOR * context.work_max)
+    context.budget.charge(OVERRUN_FACTOR * context.budget.size)
     for name in "abc":
         node.broker.events.emit("test", {"name": name})
     node.run()
@@ -178,7 +178,7 @@ def test_backlog_waits_for_a_slow_disk_and_survives_a_clean_shutdown(node, is_st
 def test_backlog_above_its_size_limit_is_enqueued_at_once(node):
     add_listeners(node, EVENT_EXCHANGE, "large")
     context = node.broker.context
-    context.add_work(OVERRUN_FACTOR * context.work_max)
+    context.budget.charge(OVERRUN_FACTOR * context.budget.size)
     waiting = []
     for number in range(1, 6):
         node.broker.events.emit("large", {"text": "x" * (BACKLOG_BYTES_MAX * 2 // 7)})
@@ -192,11 +192,11 @@ def test_backlog_reaches_a_replicated_listener_on_another_node_in_order():
     listener.declare_queue("l", durable=True, arguments={"x-queue-type": "quorum"})
     listener.bind("l", EVENT_EXCHANGE, "test")
     source = broker(cluster, "c")
-    source.context.add_work(OVERRUN_FACTOR * source.context.work_max)
+    source.context.budget.charge(OVERRUN_FACTOR * source.context.budget.size)
     names = [str(number) for number in range(COUNT)]
     for name in names:
         source.events.emit("test", {"name": name})
-    assert source.notifications in source.deferred_jobs
+    assert source.notifications.is_due
     source.notifications.flush()
     assert not source.is_durable(source.notifications.position)
     cluster.advance(1.0)

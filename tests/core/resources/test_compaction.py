@@ -7,9 +7,14 @@ from pamqp.base import Frame
 from pamqp.commands import Basic, Queue
 from pamqp.common import FieldTable
 
-from amqbroker.core.resources.compaction import OWNER_VISITS, PACED_SEARCHES_MAX, EntrySearch
+from amqbroker.core.resources.compaction import (
+    PACED_SEARCHES_MAX,
+    VISITS_PER_UNIT,
+    EntrySearch,
+)
 from amqbroker.queues.dead_letters.loader import LOOKUP_BATCH_SIZE, DeadLetterLoader
 from amqbroker.queues.sorted_entries import CHUNK_MAX
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.store.journal.compaction import FILES_MAX
 from tests.support.cluster import replicas
 from tests.support.cluster.access import broker
@@ -172,7 +177,7 @@ def test_a_dead_letter_queued_behind_evicted_dead_letters_does_not_block_compact
     press(node)
     broker = node.broker
     broker.memory.bytes_max = 1 << 30
-    broker.dead_letters.blocked_max = 5
+    broker.context.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     tags.append(ch.must_get("q").tag)
     node.paused = True
@@ -213,10 +218,10 @@ def test_an_idle_message_does_not_block_compaction_on_mirrors(
     assert [replicas.bodies(cluster, node, "idle") for node in "abc"] == [[b"waits"]] * 3
 
 
-def start_search(node: MemoryNode, visits_per_turn: int) -> EntrySearch:
+def start_search(node: MemoryNode, work_per_turn: int) -> EntrySearch:
     """Retire the current journal file, and run the node until the search for its entries begins."""
     journal, compaction = node.broker.journal, node.node.compaction
-    compaction.visits_per_turn = visits_per_turn
+    node.broker.budget.size = SHARE_COUNT * work_per_turn
     node.advance(0.1)
     node.paused = True
     journal.replace_files()
@@ -246,7 +251,7 @@ def test_a_search_visits_a_few_queues_per_turn(node: MemoryNode, ch: Channel) ->
     names = [f"q{number}" for number in range(30)]
     for name in names:
         fill(ch, b"waits", queue=name)
-    search = start_search(node, 4 * OWNER_VISITS)
+    search = start_search(node, 2)
     assert (finish_search(node, search), len(search.found)) == (2, len(names))
     assert_old_files_are_freed(node)
     assert all(node.queue(name).ready_count() == 1 for name in names)
@@ -310,7 +315,7 @@ def test_a_search_visits_the_dead_letters_that_wait_for_a_read_over_several_turn
     queue.is_suspended = True
     for _ in range(3):
         loader.add([make_entry(queue, 0)] * LOOKUP_BATCH_SIZE, 0)
-    search = EntrySearch(node.broker, 1, LOOKUP_BATCH_SIZE, is_sparse=False)
+    search = EntrySearch(node.broker, 1, is_sparse=False)
     while not search.is_finished:
-        search.resume()
+        search.run(LOOKUP_BATCH_SIZE // VISITS_PER_UNIT)
     assert search.turn_count == 4

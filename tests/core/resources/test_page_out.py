@@ -498,7 +498,7 @@ def broker_with_holders():
     """Return a broker, a channel's list of deliveries and a list of waiting messages."""
     broker, waiting = make_broker(), SortedEntries()
     channel = broker.closing_channels[0] = make_channel(broker)
-    broker.cleanup.dropped.append(DroppedMessages(waiting, reasons.PURGED))
+    broker.context.holders.add(DroppedMessages(waiting, reasons.PURGED))
     return broker, channel.unacked, waiting
 
 

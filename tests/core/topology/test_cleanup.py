@@ -3,18 +3,19 @@
 import pytest
 from pamqp.commands import Basic, Connection, Queue
 
-from amqbroker.core.topology.cleanup import CLOSES_PER_TURN, RELEASES_PER_TURN
 from amqbroker.management import actions
 from amqbroker.management.access import users
 from amqbroker.queues import states
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED
+from amqbroker.runtime.scheduler import WORK_PER_TURN
+from tests.support.budgets import CLOSES_PER_TURN, SHARE
 from tests.support.end_checks import check_accounts
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 from tests.support.queues.paging import press
 from tests.support.traces import TracingNode, sampled, take_stages
 
-COUNT = RELEASES_PER_TURN + 100
+COUNT = WORK_PER_TURN + 100
 ARGUMENTS = {
     BLOCKED: {"x-group-header": "g"},
     DELAYED: {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000},
@@ -69,7 +70,7 @@ def test_a_large_purge_replies_after_releasing_its_messages_in_several_turns(
     node.hand_over()
     assert (states.count_in(node.queue("q"), state), unreleased(node)) == (0, COUNT)
     node.node.end_turn(node.now)
-    assert unreleased(node) == COUNT - RELEASES_PER_TURN
+    assert unreleased(node) == COUNT - SHARE
     assert node.take_output(ch.peer) == 0
     check_accounts(node.broker)
     node.paused = False
@@ -111,6 +112,8 @@ def test_a_clean_stop_finishes_a_purge(node, ch):
 
 def test_the_connections_of_a_deleted_user_are_closed_in_several_turns(node):
     peers = [node.connect("alice") for _ in range(CLOSES_PER_TURN + 5)]
+    for peer in peers:
+        peer.open_channel()
     users.delete_user(node.broker, "alice")
     assert node.broker.open_connections == 5
     node.run()
@@ -159,7 +162,7 @@ def test_ending_all_delays_keeps_the_delivery_order_and_visits_one_batch(node, c
 def test_fewer_connections_are_closed_per_turn_if_they_have_many_channels(node):
     for _ in range(3):
         peer = node.connect()
-        for _ in range(CLOSES_PER_TURN // 2):
+        for _ in range(CLOSES_PER_TURN + 10):
             peer.open_channel()
     node.broker.cleanup.close_connections(list(node.broker.clients), "maintenance")
     assert node.broker.open_connections == 1

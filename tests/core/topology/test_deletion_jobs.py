@@ -3,13 +3,9 @@
 import pytest
 from pamqp.commands import Basic, Exchange, Queue
 
-from amqbroker.core.topology.deletion_jobs import (
-    CANCELS_PER_TURN,
-    MESSAGES_PER_UNIT,
-    PARTITION_COST,
-)
-from amqbroker.core.vhost import UNBINDS_PER_TURN
+from amqbroker.core.topology.deletion_jobs import MESSAGES_PER_UNIT, PARTITION_COST
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
+from tests.support.budgets import CANCELS_PER_TURN, UNBINDS_PER_TURN
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.versions import run_version
@@ -31,7 +27,7 @@ def largest_batch(core, turn):
 
 def finish(node):
     node.hand_over()
-    largest = largest_batch(node.broker, node.node._run_deferred)
+    largest = largest_batch(node.broker, node.broker.scheduler.run)
     node.paused = False
     node.run()
     assert largest == UNBINDS_PER_TURN

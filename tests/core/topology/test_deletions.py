@@ -17,7 +17,7 @@ def store_first_step(node, kind, name="v", *, durable=True):
     populate(node.broker, name, durable=durable)
     node.run()
     start_deletion(node.broker, kind, name)
-    node.node._run_deferred()
+    node.broker.scheduler.run()
     assert node._write_journal()
     assert state_of(node.broker, kind, name) == "partial"
 
@@ -74,7 +74,7 @@ def test_an_intent_does_not_apply_to_a_new_object_of_the_same_name(node, kind, d
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_intent_that_an_older_release_has_kept_is_dropped(node, kind):
     store_first_step(node, kind)
-    node.broker.deferred_jobs.clear()
+    node.broker.scheduler.discard_jobs()
     node.restart(clean=True)
     node.run()
     node.restart(clean=False)

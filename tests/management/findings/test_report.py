@@ -79,7 +79,7 @@ def test_dead_lettering_is_reported_for_an_hour(node, ch):
     sample(node)
     queues, _ = findings(node)
     assert queues["dying", "q"]["count"] == 2
-    assert node.broker.context.dead_letter_counts == [0, 0, 2, 0]
+    assert node.broker.context.dead_letters.totals == [0, 0, 2, 0]
     node.advance(3600.0)
     sample(node)
     assert findings(node) == ({}, {})

@@ -115,7 +115,7 @@ def delete_while_the_target_is_full(node: MemoryNode, ch: Channel) -> None:
     tags = rejected(node, ch)
     limit: FieldTable = {"x-max-length": 5, "x-overflow": "reject-publish"}
     change_queue(node.broker, "/", "dead", limit)
-    node.broker.dead_letters.blocked_max = 10
+    node.broker.context.dead_letters.blocked_max = 10
     reject_all_and_delete(node, ch, tags)
     assert node.broker.memory.evicted_unacked_count > 0
 
@@ -226,7 +226,7 @@ def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
     tags = rejected(node, ch, {"x-dead-letter-routing-key": "full"})
     broker = node.broker
     broker.memory.bytes_max = 1 << 30
-    broker.dead_letters.blocked_max = 5
+    broker.context.dead_letters.blocked_max = 5
     ch.publish(b"in memory", key="q", properties=PERSISTENT)
     in_memory = ch.must_get("q").tag
     node.paused = True

@@ -9,6 +9,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.deduplication.records import RECORD_BYTES
 from amqbroker.queues.statistics.reasons import PURGED
+from amqbroker.runtime.scheduler import WORK_PER_TURN
 from tests.queues.deduplication.deduplicated import HEADER, ids_of, publish
 from tests.support.node import MemoryNode
 from tests.support.queues.paging import PagingNode, damage
@@ -138,10 +139,10 @@ def test_a_purge_frees_ids_before_it_has_released_their_messages():
         ch.reject(ch.must_get("q").tag)
     ch.sync("q")
     message = node.queue("q").retries.held_entries()[0].message
-    node.broker.cleanup.releases_per_turn = 1
+    node.broker.budget.charge(WORK_PER_TURN)
     assert ids_of(node).is_duplicate(message)
     assert node.broker.purge_queue(node.queue("q")) == 5
-    assert node.broker.cleanup.is_busy()
+    assert not node.broker.cleanup.is_idle()
     assert not ids_of(node).is_duplicate(message)
 
 

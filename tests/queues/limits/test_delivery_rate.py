@@ -10,7 +10,7 @@ from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
 from amqbroker.queues.limits import delivery_rate
 from amqbroker.queues.limits.ttl import handle_clock_jump
-from amqbroker.queues.waiting import groups
+from amqbroker.runtime.scheduler import SHARE_COUNT
 from amqbroker.transfer.leases import Leases
 from tests.queues.limits.expiry import ready, timers
 from tests.queues.waiting.groups import GROUPS, bodies, declare, publish, taken
@@ -231,20 +231,20 @@ def test_the_memory_of_buckets_is_bounded_and_no_message_is_stranded(node, ch, m
 
 @needs_interpreted
 @pytest.mark.parametrize("is_lifted", [False, True])
-def test_many_groups_are_woken_in_batches(node, ch, monkeypatch, is_lifted):
-    monkeypatch.setattr(delivery_rate, "WAKE_BATCH_SIZE", 4)
-    monkeypatch.setattr(groups, "SWEEP_BATCH_SIZE", 4)
+def test_many_groups_are_woken_in_batches(node, ch, is_lifted):
     declare(ch, group_delivery_rate="1/s")
     publish(ch, *keys(30), *keys(30))
     tag = ch.consume("q", no_ack=True)
     assert len(taken(ch)) == 30
     ch.cancel(tag)
+    node.broker.budget.size = 4 * SHARE_COUNT
     if is_lifted:
         change_queue(node.broker, "/", "q", {"x-group-delivery-rate": None})
     else:
         node.now += 1.0
         node.pass_deadline()
-    assert node.queue("q").groups.blocked_count >= 26
+        node.node.end_turn(node.now)
+    assert 26 <= node.queue("q").groups.blocked_count < 30
     node.advance(0.1)
     assert node.queue("q").groups.blocked_count == 0
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.queues.dead_letters.discard import DEAD_LETTERS_PER_TURN, NODE_UNROUTED_MAX
+from amqbroker.queues.dead_letters.discard import NODE_UNROUTED_MAX
 from amqbroker.queues.limits.pruner import DROPS_PER_TURN
 from amqbroker.queues.rules.effective import Rules
 from tests.queues.limits.expiry import lives, ready, timers
+from tests.support.budgets import DEAD_LETTERS_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
@@ -105,14 +106,14 @@ def test_expiry_is_throttled_by_the_dead_letter_backlog(node: MemoryNode, ch: Ch
     most = 0
     while node.queue("q").ready_count() > 0:
         node.node.end_turn(node.now)
-        most = max(most, context.discarded_count)
+        most = max(most, context.dead_letters.count)
         turns += 1
-        if context.discarded_count >= NODE_UNROUTED_MAX - DEAD_LETTERS_PER_TURN:
+        if context.dead_letters.count >= NODE_UNROUTED_MAX - DEAD_LETTERS_PER_TURN:
             assert node.queue("alive").catch_up()
     assert most <= NODE_UNROUTED_MAX
     assert turns >= count // DROPS_PER_TURN
     node.run()
-    assert context.discarded_count == 0
+    assert context.dead_letters.count == 0
     assert ready(ch, "dead") == count
 
 

@@ -239,4 +239,4 @@ def test_deleting_a_stream_deletes_its_checkpoint_and_frees_its_memory(node, str
 
 def test_an_idle_stream_has_no_timer(node, stream):
     node.advance(2.0)
-    assert stream._timer is None
+    assert not stream.has_deadline()

@@ -280,9 +280,9 @@ def test_starting_and_cancelling_a_consumer_does_not_visit_the_other_consumers(n
     def work_of(method):
         node.paused = True
         ch.send(method)
-        node.broker.context.work = 0
+        node.broker.budget.used = 0
         node.hand_over()
-        work, node.paused = node.broker.context.work, False
+        work, node.paused = node.broker.budget.used, False
         node.run()
         return work
 

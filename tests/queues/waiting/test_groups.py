@@ -16,17 +16,19 @@ from amqbroker.queues.limits.length_limits import has_capacity_for
 from amqbroker.queues.queue import DELIVERIES_PER_TURN
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import ALL, Policy
-from amqbroker.queues.waiting.groups import BLOCK_BATCH_SIZE, NO_KEY, key_of
+from amqbroker.queues.waiting.groups import NO_KEY, key_of
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.properties import encode_header
 from tests.queues.limits.expiry import timers
 from tests.queues.waiting.groups import GROUPS, bodies, declare, publish, taken
+from tests.support.budgets import SHARE
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 from tests.support.factories import make_message
 from tests.support.node import MemoryNode
+from tests.support.queues.holders import waiting_lists
 from tests.support.queues.paging import LateDiskNode, PagingNode
 
 
@@ -150,7 +152,7 @@ def test_blocked_messages_count_towards_the_length_limit_and_are_purged(node, ch
     publish(ch, b"a4")
     ch.expect(Basic.Nack)
     assert ch.purge("q") == 3
-    assert (queue.ready_count(), queue.ready_bytes(), queue.context.blocked_groups) == (0, 0, {})
+    assert (queue.ready_count(), queue.ready_bytes(), waiting_lists(node)) == (0, 0, [])
     publish(ch, b"a5")
     ch.expect(Basic.Ack)
     ch.expect_nothing()
@@ -265,7 +267,7 @@ def test_deleting_a_queue_frees_its_blocked_messages(node, ch):
     ch.delete_queue("q")
     ch.ack(1)
     node.run()
-    assert (node.broker.memory_bytes, node.broker.context.blocked_groups) == (before, {})
+    assert (node.broker.memory_bytes, waiting_lists(node)) == (before, [])
 
 
 def test_group_keys_are_compared_by_type_and_value():
@@ -431,7 +433,7 @@ def test_groups_can_be_turned_on_and_off_while_a_queue_is_in_use(node, ch):
     queue.set_rules(Rules({}))
     node.run()
     assert list(bodies(ch)) == [b"a2", b"a3"]
-    assert (queue.groups, queue.context.blocked_groups) == (None, {})
+    assert (queue.groups, waiting_lists(node)) == (None, [])
     ch.ack(0, multiple=True)
     ch.expect_nothing()
 
@@ -630,10 +632,10 @@ def test_a_get_blocks_a_bounded_number_of_messages_in_one_turn(node, ch):
     queue = node.queue("q")
     message = queue.line.ready.head().message
     ch.must_get("q")
-    for _ in range(BLOCK_BATCH_SIZE + 10):
+    for _ in range(SHARE + 10):
         queue.enqueue(message)
     assert not queue.groups.find_next()
-    assert len(blocked(node)) == BLOCK_BATCH_SIZE
+    assert len(blocked(node)) == SHARE
 
 
 @pytest.mark.parametrize("batches", range(1, 5))
@@ -643,7 +645,7 @@ def test_a_get_is_answered_after_blocking_messages_for_several_turns(node, ch, b
     queue = node.queue("q")
     message = queue.line.ready.head().message
     ch.must_get("q")
-    for _ in range(batches * BLOCK_BATCH_SIZE + 10):
+    for _ in range(batches * SHARE + 10):
         queue.enqueue(message)
     publish(ch, b"b1")
     assert ch.must_get("q").body == b"b1"

@@ -105,9 +105,9 @@ def test_a_move_of_a_few_blocked_messages_does_bounded_work(node, ch):
     ch.consume("q")
     context = node.broker.context
     move = begin(node, "q", "other", headers={"customer": "b"})
-    before = context.work
+    before = context.budget.used
     assert move.send_batch(1, 1000) == 21
-    assert context.work - before < 30
+    assert context.budget.used - before < 30
     assert counts(node) == [0, 520, 0]
     node.run()
     move.end()

@@ -11,9 +11,10 @@ from amqbroker.management.listings.listing import QUEUES
 from amqbroker.management.search.results import describe
 from amqbroker.queues.limits.ttl import handle_clock_jump
 from amqbroker.queues.state_names import DELAYED
-from amqbroker.queues.waiting.retries import REQUEUE_BATCH_SIZE
 from tests.queues.waiting.retries import WAITING, policy
+from tests.support.budgets import SHARE
 from tests.support.messages import PERSISTENT
+from tests.support.queues.holders import waiting_lists
 from tests.support.queues.paging import PagingNode
 from tests.support.queues.peeking import look
 
@@ -35,20 +36,21 @@ def fail(node, ch, count, arguments=WAITING):
 def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     fail(node, ch, 3)
     queue = node.queue("q")
-    assert list(queue.context.retries) == [queue.id]
+    assert waiting_lists(node) == [queue.retries]
     node.advance(1.1)
     assert (queue.ready_count(), queue.retrying_count()) == (3, 0)
-    assert (queue.retries, queue.context.retries) == (None, {})
+    assert (queue.retries, waiting_lists(node)) == (None, [])
     assert node.broker.timers.next_deadline() is None
 
 
 def test_due_retries_are_requeued_in_batches(node, ch):
-    count = 3 * REQUEUE_BATCH_SIZE
+    count = 3 * SHARE
     fail(node, ch, count)
     queue = node.queue("q")
     queue.retries.make_all_due()
-    node.advance(0.0005)
-    assert queue.ready_count() == REQUEUE_BATCH_SIZE
+    node.pass_deadline()
+    node.node.end_turn(node.now)
+    assert queue.ready_count() == SHARE
     node.advance(0.1)
     assert queue.ready_count() == count
 
@@ -133,7 +135,7 @@ def test_deleting_a_queue_frees_its_delayed_messages(node, ch):
     ch.delete_queue("q")
     node.advance(0.1)
     broker = node.broker
-    assert (broker.memory_bytes, broker.context.retries) == (before, {})
+    assert (broker.memory_bytes, waiting_lists(node)) == (before, [])
     assert broker.timers.next_deadline() is None
 
 

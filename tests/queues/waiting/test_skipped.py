@@ -7,8 +7,10 @@ from amqbroker.management.queue_settings import change_queue
 from amqbroker.queues.state_names import READY, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.waiting.move_scan import FOUND, QueueScan
-from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE, RETURN_BATCH_SIZE
+from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE
+from amqbroker.runtime.scheduler import WORK_PER_TURN
 from tests.queues.waiting.groups import bodies
+from tests.support.budgets import SHARE
 from tests.support.client import publish
 from tests.support.node import MemoryNode
 from tests.support.queues.moves import begin
@@ -88,7 +90,7 @@ def test_skipped_messages_expire(node):
     move.end()
 
 
-MANY = [b"%d" % number for number in range(RETURN_BATCH_SIZE + 100)]
+MANY = [b"%d" % number for number in range(SHARE + 100)]
 
 
 def regroup(node, state, header):
@@ -107,6 +109,7 @@ def regroup(node, state, header):
         worker.nack(0, multiple=True)
     worker.peer.transport.output = b""
     ch.publish(b"later", key="q")
+    node.broker.budget.charge(WORK_PER_TURN - SHARE)
     change_queue(node.broker, "/", "q", {"x-group-header": header})
     assert node.queue("q").line.ready.count == 1
     assert count_in(node.queue("q"), READY) == len(MANY) + 1
@@ -118,8 +121,8 @@ def regroup(node, state, header):
 )
 def test_a_new_group_header_returns_the_waiting_messages_in_batches(node, state, header):
     ch = regroup(node, state, header)
-    node.node.fire_timers(node.now)
-    assert node.queue("q").line.ready.count == RETURN_BATCH_SIZE + 1
+    node.broker.scheduler.run()
+    assert node.queue("q").line.ready.count == SHARE + 1
     assert ch.must_get("q", no_ack=True).body == MANY[0]
     node.advance(0.1)
     assert node.queue("q").skipped is None

@@ -22,7 +22,10 @@ from pika.exceptions import ProbableAuthenticationError
 from amqbroker.auth.passwords import verify
 from amqbroker.cli.client import ControlClient
 from amqbroker.errors import DiskError
-from amqbroker.runtime.scheduler import Work
+from amqbroker.runtime.scheduler import (
+    Continuation,
+    Signal,
+)
 from amqbroker.runtime.timers import TimerTarget
 from amqbroker.server.auth import checks as authentication
 from amqbroker.server.loop import runner
@@ -201,10 +204,13 @@ def test_a_turn_scheduled_from_a_threads_context_can_start_tasks(
     assert peer.expect(commands.Connection.Close).reply_code == 403
 
 
-class BusyJob(Work):
+class BusyJob:
     """Keeps every turn busy. Once a client's basic.qos has run, it waits for `answered`."""
 
     def __init__(self, channel):
+        self.job = Continuation(
+            channel.client.broker.scheduler.commands, Signal(), lambda: True, self.resume
+        )
         self._channel = channel
         self.answered, self.ended = threading.Event(), threading.Event()
         self.was_answered = False
@@ -217,7 +223,7 @@ class BusyJob(Work):
         end = time.monotonic() + 2 * SLOW_TURN_S
         while time.monotonic() < end:
             pass
-        self._channel.client.broker.deferred_jobs.append(self)
+        self.job.schedule()
 
 
 @needs_interpreted
@@ -226,7 +232,7 @@ def test_a_reply_does_not_wait_for_the_deferred_work_of_a_busy_node(peers, monke
 
     def start_job(channel, _frame):
         jobs.append(BusyJob(channel))
-        channel.client.broker.deferred_jobs.append(jobs[0])
+        jobs[0].job.schedule()
         channel.send(methods.TxSelectOk())
 
     monkeypatch.setitem(HANDLERS, methods.TxSelect, start_job)

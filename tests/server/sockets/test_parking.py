@@ -19,7 +19,7 @@ from pamqp import commands
 from pamqp.commands import Basic
 
 from amqbroker.auth.certificates import TlsPeer
-from amqbroker.queues.context import WORK_PER_TURN
+from amqbroker.runtime.scheduler import WORK_PER_TURN
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets import parking
 from amqbroker.server.sockets.connection import READ_BYTES, Connection
@@ -303,7 +303,7 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_ma
     channels[0].fill("q", b"m")
     for ch in channels:
         ch.send(Basic.Consume(queue="q", no_ack=ch is not channels[0], nowait=True))
-    node.broker.context.work_max = work_max
+    node.broker.budget.size = work_max
 
     async def test():
         async with parked(node, channels) as sockets:

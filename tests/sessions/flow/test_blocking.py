@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from pamqp.commands import Connection, Queue
 
-from amqbroker.sessions.flow.blocking import NOTICES_PER_TURN
 from amqbroker.sessions.flow.pending_commands import RESUME_WORK
+from tests.support.budgets import NOTICES_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
@@ -153,7 +153,7 @@ def test_many_clients_are_unblocked_in_several_turns(node: MemoryNode) -> None:
 
 
 def test_many_blocked_publishers_resume_in_several_turns(node: MemoryNode) -> None:
-    per_turn = node.broker.context.work_max // RESUME_WORK
+    per_turn = node.broker.budget.size // RESUME_WORK
     channels = [node.channel() for _ in range(per_turn + 5)]
     channels[0].declare_queue("q")
     node.measured(memory_is_low=True)

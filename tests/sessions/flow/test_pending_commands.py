@@ -8,7 +8,7 @@ from pamqp.commands import Connection, Queue
 
 from amqbroker.core.broker import QUEUE_CREATION_COST
 from amqbroker.exchanges.consistent_hash import SCORES_PER_WORK
-from amqbroker.queues.context import CONNECTION_SHARE_DIVISOR, METHOD_WORK, WORK_PER_TURN
+from amqbroker.runtime.scheduler import METHOD_WORK, SHARE_COUNT, WORK_PER_TURN
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
@@ -22,7 +22,7 @@ def _fanout(node: MemoryNode, ch: Channel) -> None:
     for number in range(QUEUES):
         ch.declare_queue(f"q{number}")
         ch.bind(f"q{number}", "x")
-    node.broker.context.work_max = 8 * QUEUES
+    node.broker.budget.size = 8 * QUEUES
 
 
 def test_a_large_read_is_executed_over_several_turns(node: MemoryNode, ch: Channel) -> None:
@@ -88,7 +88,7 @@ def test_queues_beyond_a_turns_work_budget_are_served_in_later_turns(
 ) -> None:
     _fanout(node, ch)
     context = node.broker.context
-    context.work_max = QUEUES // 2
+    context.budget.size = QUEUES // 2
     node.paused = True
     ch.publish(exchange="x")
     node.hand_over()
@@ -137,13 +137,13 @@ def test_disk_backpressure_pauses_a_publisher_in_the_middle_of_a_read(
         node.node.end_turn(node.now)
     taken = node.queue("durable").ready_count()
     assert taken < 70
-    assert broker.deferred_publishers
+    assert broker.backpressure_ended.waiters
     assert not node.node.has_work()
     node.paused = False
     node.disk_is_slow = False
     node.run()
     assert node.queue("durable").ready_count() == 100
-    assert not broker.deferred_publishers
+    assert not broker.backpressure_ended.waiters
 
 
 def test_a_flood_of_methods_is_executed_in_small_steps():
@@ -152,7 +152,7 @@ def test_a_flood_of_methods_is_executed_in_small_steps():
     queues = node.broker.vhosts["/"].queues
     data = b"".join(frame.marshal(Queue.Declare(queue=f"q{n}"), 1) for n in range(2000))
     node.node.client_received(node.core_client(ch.peer).id, data, node.now)
-    assert 0 < len(queues) <= WORK_PER_TURN // CONNECTION_SHARE_DIVISOR // METHOD_WORK
+    assert 0 < len(queues) <= WORK_PER_TURN // SHARE_COUNT // METHOD_WORK
     node.run()
     assert len(queues) == 2000
 
@@ -163,7 +163,7 @@ def test_a_connection_whose_close_is_pending_gets_no_requeued_messages(node, ch)
     workers = [node.channel() for _ in range(10)]
     for worker in workers:
         worker.consume("q")
-    node.broker.context.work_max = 2 * METHOD_WORK
+    node.broker.budget.size = 2 * METHOD_WORK
     node.paused = True
     for worker in workers:
         worker.peer.send(0, Connection.Close(200, "", 0, 0))
@@ -182,9 +182,9 @@ def test_hashing_new_keys_over_many_queues_counts_as_work(node, ch, header):
         node.paused = True
         for number in range(10):
             ch.publish(b"m", exchange="x", key=str(number), headers={"key": str(number)})
-        before = node.broker.context.work
+        before = node.broker.budget.used
         node.hand_over()
-        work = node.broker.context.work - before
+        work = node.broker.budget.used - before
         node.paused = False
         node.run()
         return work
@@ -201,7 +201,7 @@ def test_copies_of_traces_and_events_count_as_work(node, ch, source):
     node.paused = True
     ch.publish(b"m", key="nowhere")
     ch.send(Queue.Declare(queue="new"))
-    before, copies = node.broker.context.work, node.queue("q0").ready_count()
+    before, copies = node.broker.budget.used, node.queue("q0").ready_count()
     node.hand_over()
     assert node.queue("q0").ready_count() == copies + 1
-    assert node.broker.context.work - before > QUEUES + QUEUE_CREATION_COST
+    assert node.broker.budget.used - before > QUEUES + QUEUE_CREATION_COST

@@ -292,7 +292,7 @@ def test_pending_commands_are_executed_after_a_disconnect():
     node = MemoryNode()
     ch = node.channel()
     ch.declare_queue("out")
-    node.broker.context.work_max = 16
+    node.broker.budget.size = 16
     node.paused = True
     bodies = burst(ch, 100)
     node.hand_over()
@@ -353,7 +353,7 @@ def test_a_long_buffer_is_drained_in_consecutive_turns_without_a_timer():
     ch.declare_queue("out")
     set_vhost_limits(node.broker, "/", {"max-publish-rate": 0})
     burst(ch, 100)
-    node.broker.context.work_max = 16
+    node.broker.budget.size = 16
     set_vhost_limits(node.broker, "/", {"max-publish-rate": -1})
     node.advance(2 * CHECK_INTERVAL_S)
     assert node.queue("out").ready_count() == 100

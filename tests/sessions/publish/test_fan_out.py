@@ -106,7 +106,7 @@ def test_a_commit_enqueues_a_message_over_several_turns(node, ch, deletes_last):
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(b"first", exchange="amq.fanout", properties=PERSISTENT, mandatory=True)
     ch.publish(b"second", key="q0", properties=PERSISTENT)
-    node.broker.context.work_max = FAN_OUT_MAX
+    node.broker.budget.size = FAN_OUT_MAX
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()

@@ -64,7 +64,7 @@ def test_the_message_in_a_stale_remote_get_ok_is_requeued() -> None:
     [client] = [each for each in core.clients.values() if not each.proxy_for]
     waiting = client.channels[ch.number]
     # Pretend that `b` bounced the command. It is retried although no definition changes.
-    waiting.remote_command.is_in_flight = False
+    waiting.wait.is_in_flight = False
     core.channels_awaiting_retry.append(waiting)
     cluster.advance(0.2)
     assert core.channels_awaiting_retry == []
@@ -195,7 +195,7 @@ def test_a_consume_delayed_across_a_handover_delivers_once() -> None:
     ch.fill("other", *[b"m"] * 50)
     ch.consume("other", "other")
     tags = [ch.expect_delivery().tag for _ in range(50)]
-    broker(cluster, "b").context.work_max = 8
+    broker(cluster, "b").context.budget.size = 8
     cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for tag in tags:
         ch.ack(tag)
@@ -233,7 +233,7 @@ def test_forwarded_commands_are_queued_on_a_busy_leader() -> None:
     first = channel(cluster, "c")
     first.fill("q", *[b"m"] * 100)
     channels = [first.peer.open_channel() for _ in range(100)]
-    broker(cluster, "b").context.work_max = 8
+    broker(cluster, "b").context.budget.size = 8
     cluster.is_busy = True  # only explicit `cluster.turn()` calls run turns
     for ch in channels:
         ch.send(Basic.Get(queue="q", no_ack=True))

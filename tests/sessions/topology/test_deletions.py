@@ -13,11 +13,14 @@ from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.registry import Commands
-from amqbroker.core.vhost import UNBINDS_PER_TURN
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.access.users import set_permissions
-from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.runtime.scheduler import (
+    MustWait,
+)
 from amqbroker.server.loop.runner import wait_until_durable
+from tests.support import signals
+from tests.support.budgets import UNBINDS_PER_TURN
 from tests.support.large_deletions import populate, state_of
 
 COUNT = 5 * UNBINDS_PER_TURN
@@ -36,7 +39,7 @@ def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_f
     node.paused = True
     ch.send(DELETIONS[name])
     node.hand_over()
-    node.node._run_deferred()
+    node.broker.scheduler.run()
     assert UNBINDS_PER_TURN < exchange.binding_count() < COUNT
     if is_forced:
         node.broker.cleanup.close_connections(list(node.broker.clients), "closed by an operator")
@@ -113,7 +116,7 @@ def test_an_exchange_routes_nothing_during_its_deletion(node, ch, exchange):
     node.paused = True
     ch.send(DELETIONS["x"])
     node.hand_over()
-    node.node._run_deferred()
+    node.broker.scheduler.run()
     (remaining,) = node.vhost().exchanges["x"].some_bindings(1)
     publisher.publish(exchange=exchange, key=remaining.key, mandatory=True)
     node.hand_over()
@@ -156,13 +159,16 @@ class TurnByTurn:
 
     async def administer_across_turns(self, action):
         while True:
-            with suppress(TurnExhausted):
+            try:
                 return self.administer(action)
-            await self.wait_turn()
+            except MustWait as wait:
+                await self.wait_signal(wait.signal)
 
     @types.coroutine
     def wait_turn(self):
         yield
+
+    wait_signal = signals.wait_signal
 
     async def wait_durable(self, position):
         await wait_until_durable(self.node, self.wait_turn, position)

@@ -156,7 +156,7 @@ def _begin_long_commit(node: MemoryNode, ch: Channel, *, size: int = 1, queue: s
     _select(ch)
     for number in range(20):
         ch.publish(b"%02d" % number + bytes(size), key=queue, properties=PERSISTENT)
-    node.broker.context.work_max = 8
+    node.broker.budget.size = 8
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()
@@ -256,7 +256,7 @@ def test_a_settlement_of_many_deliveries_is_buffered_over_several_turns(node, ch
     ch.fill("q", *[b"m"] * count)
     _select(ch)
     ch.consume("q")
-    node.broker.context.work_max = 8
+    node.broker.budget.size = 8
     node.paused = True
     ch.send(settlement)
     node.hand_over()
@@ -276,7 +276,7 @@ def test_deduplication_counts_against_the_turn_budget_of_a_commit(node, ch):
     _select(ch)
     for number in range(count):
         ch.publish(key="q", headers={"x-deduplication-header": number})
-    node.broker.context.work_max = 8 * count
+    node.broker.budget.size = 8 * count
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()
@@ -309,7 +309,7 @@ def test_settlements_of_a_commit_wait_for_a_slow_disk_unless_it_is_atomic(
     ch.ack(count, multiple=True)
     ch.publish(key="results", properties=PERSISTENT)
     node.disk_is_slow = True
-    node.broker.context.work_max = SETTLE_BATCH_SIZE
+    node.broker.budget.size = SETTLE_BATCH_SIZE
     ch.send(Tx.Commit())
     node.run()
     assert (queue.unacked_count == 0) == is_atomic
@@ -338,7 +338,7 @@ def _settled_slices(node, ch, count):
 def test_a_visit_of_settled_deliveries_follows_a_commit_in_progress(node, ch):
     slices = _settled_slices(node, ch, 4 * SLICE_SIZE)
     assert [entry.index for entry in next(slices)] == list(range(SLICE_SIZE))
-    node.broker.context.work_max = 8
+    node.broker.budget.size = 8
     node.paused = True
     ch.send(Tx.Commit())
     node.hand_over()

@@ -3,7 +3,7 @@
 from collections import defaultdict
 
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
-from amqbroker.queues.context import OVERRUN_FACTOR
+from amqbroker.runtime.scheduler import OVERRUN_FACTOR
 from tests.support.peer import Peer
 
 KEY = "announcement"
@@ -31,7 +31,7 @@ class Announcements:
 
     def _announce(self, node):
         broker = node.node.broker
-        broker.context.add_work(OVERRUN_FACTOR * broker.context.work_max)
+        broker.budget.charge(OVERRUN_FACTOR * broker.budget.size)
         numbers = range(self._count, self._count + BURST_SIZE)
         self._count += BURST_SIZE
         for number in numbers:

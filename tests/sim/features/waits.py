@@ -15,7 +15,7 @@ def check_waits(cluster, ledger):
     """Check the due time of every message that waits on a running node."""
     for node in cluster.up():
         broker = node.node.broker
-        for queue in broker.vhosts["/"].queues.values() if broker.context.retries else ():
+        for queue in broker.vhosts["/"].queues.values():
             if queue.retries is not None and queue.rules.backoff is not None:
                 _check_retries(queue, broker.context.now)
         for queue in broker.vhosts["/"].delay_queues.values():

@@ -19,6 +19,7 @@ from amqbroker.sessions.remote.leader_changes import Claim
 from amqbroker.sessions.remote.remote_sessions import RemoteCommand
 from amqbroker.store.ranges import merged
 from amqbroker.wire.properties import IS_PERSISTENT, check_properties
+from tests.support.signals import check_nothing_waits
 
 OPAQUE = (type, ModuleType, FunctionType, BuiltinFunctionType, str, bytes, int, float)
 # Each of these types represents an operation in progress.
@@ -138,6 +139,7 @@ def check_nothing_is_under_way(cluster):
             if isinstance(thing, PublishBuffer):
                 assert (thing.bytes, thing._detached_count) == (0, 0), f"{node.name}: {path}"
         broker = node.node.broker
+        check_nothing_waits(broker)
         channels = [
             *broker.channels_awaiting_journal,
             *broker.channels_awaiting_remote,

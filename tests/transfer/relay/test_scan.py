@@ -3,10 +3,11 @@
 import pytest
 
 from amqbroker.management.parameters import clear_parameter, import_parameter
-from amqbroker.transfer.relay.engine import LINKS_PER_TURN, TICK_S
+from amqbroker.transfer.relay.engine import TICK_S
 from amqbroker.transfer.relay.intake import CHECK_INTERVAL_S
 from amqbroker.transfer.relay.link import Link
 from amqbroker.transfer.shovels import provider
+from tests.support.budgets import LINKS_PER_TURN
 from tests.support.node import MemoryNode
 
 COUNT = 2 * LINKS_PER_TURN + 10

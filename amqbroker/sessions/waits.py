@@ -1,0 +1,35 @@
+"""The reasons for which a channel defers its commands.
+
+`Channel.suspend` begins a wait, and `Channel.resume` ends it. Whoever ends a wait presents the same
+object, so a late answer cannot resume a channel that has closed or now waits for something else.
+
+A command that must hold up its whole connection raises `MustWait` instead (runtime/scheduler.py).
+"""
+
+from __future__ import annotations
+
+from mypy_extensions import i64
+
+
+class Wait:
+    """One wait of a channel.
+
+    `reply` is sent when the wait ends. If `position` is not 0, that happens once the journal is
+    durable up to it. During a wait that `is_commit`, further commands are an error. One that
+    `is_for_messages`, which are being read, committed or released, causes no connection.blocked.
+    """
+
+    __slots__ = ("is_commit", "is_for_messages", "position", "reply")
+
+    def __init__(
+        self,
+        position: i64 = 0,
+        reply: bytes = b"",
+        *,
+        is_commit: bool = False,
+        is_for_messages: bool = False,
+    ) -> None:
+        self.position: i64 = position
+        self.reply = reply
+        self.is_commit = is_commit
+        self.is_for_messages = is_for_messages
