@@ -202,9 +202,13 @@ clean:
 	rm -rf build dist *.egg-info *__mypyc*.so $(DEV) $(RUN) $(DEMO) $(REFERENCE)
 	find amqbroker -name '*.so' -delete
 
+# The pinned pip is faster than the one bundled with Python. If $(PYTHON) has a pip of its own, that
+# installs it, and the bundled one is not needed.
 $(DEV)/.ready: pyproject.toml setup.py constraints.txt | python
+	@test -d $(DEV) || { $(PYTHON) -m venv --without-pip $(DEV) && \
+		$(PYTHON) -m pip --python $(DEV) install --no-compile -c constraints.txt pip; } >/dev/null 2>&1 || true
 	$(call environment,$(DEV))
-	$(INSTALL) pytest setuptools
+	$(INSTALL) pip pytest setuptools
 	$(DEV)/bin/python tools/cache_bytecode.py & \
 		AMQBROKER_PURE=1 $(INSTALL) $(EDITABLE) '.[dev,fast]' && wait
 	touch $@

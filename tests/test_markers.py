@@ -76,14 +76,16 @@ def listed(run, root, rows, expression):
 
 
 def test_the_cases_of_a_test_are_long_beyond_a_time_budget(run, tmp_path):
-    rows = ["test_busy 0.060 -", "test_quick 0.100 -", "test_marked 9.000 io"]
+    rows = ["test_busy 0.060 -", "test_quick 0.080 -", "test_marked 9.000 io"]
     assert listed(run, tmp_path, rows, "long") == ["test_busy[c]", "test_marked"]
 
 
 def test_essential_tests_and_the_quickest_test_of_a_file_keep_one_case(run, tmp_path):
     names = re.findall(r"def (test_\w+)", SAMPLE)
-    rows = [f"{name} {8 if name == 'test_quick' else 9} -" for name in names]
+    rows = [f"{name} {2 if name == 'test_quick' else 9} -" for name in names]
     assert listed(run, tmp_path, rows, "not long") == ["test_quick", "test_busy[a [b]]"]
+    rows = [f"{name} 9 -" for name in names]
+    assert listed(run, tmp_path, rows, "not long") == ["test_busy[a [b]]"]
 
 
 def test_only_failures_of_io_tests_allow_a_retry(run, tmp_path):

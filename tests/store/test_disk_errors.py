@@ -138,8 +138,6 @@ class Run:
         assert self.confirmed - self.settled <= set(found)
 
 
-# Each case takes many seconds. core/recovery/test_broken_disks.py has quicker disk failures.
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "for_good"),
     [(errno.EIO, False), (errno.ENOSPC, False), (errno.EROFS, True)],

@@ -5,8 +5,8 @@ itself or through a fixture. Its result may depend on the machine's load, wherea
 are deterministic. The plugin observes this while the test runs.
 
 Each test gets `SAMPLE_S` in `make test`. Its cases beyond that are `long`, and left to
-`make test-long`. Two kinds of test run their first case however long it takes: the quickest test
-of each file, and those marked `essential`.
+`make test-long`. Two kinds of test keep their first case: those marked `essential`, and the
+quickest test of each file, unless it takes more than `QUICKEST_S`.
 
 Selecting tests needs the markers before the run, so they also come from tests/durations.txt.
 `make durations` regenerates that file. A test that is not listed there counts as quick.
@@ -33,7 +33,8 @@ DURATIONS_HEADER = (
 )
 # A test is slow if its cases take this long on average.
 SLOW_S = 0.05
-SAMPLE_S = 0.1
+SAMPLE_S = 0.08
+QUICKEST_S = 2.0
 # Audit events. An event loop counts too, because it opens a socket pair.
 IO_EVENTS = frozenset(
     ["socket.__new__", "os.fork", "os.posix_spawn", "os.system", "subprocess.Popen"]
@@ -196,7 +197,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item, (seconds, is_io) in recorded.items():
         name = function_id(item.nodeid)
         case_counts[name] += 1
-        is_kept = item is quickest[item.path] or (
+        is_kept = (item is quickest[item.path] and seconds <= QUICKEST_S) or (
             case_counts[name] == 1 and item.get_closest_marker("essential")
         )
         if case_counts[name] * seconds > SAMPLE_S and not is_kept:
