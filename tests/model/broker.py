@@ -194,8 +194,16 @@ class Broker:
             # Each consumer has its own timer, and so have a channel's gets from each queue.
             late = {}
             for delivery in channel.unacked.values():
-                if self._times_out(delivery, delivery.tag in view.open_tags[channel]):
-                    late.setdefault((delivery.consumer, delivery.queue), []).append(delivery)
+                key, is_open = (
+                    (delivery.consumer, delivery.queue),
+                    delivery.tag in view.open_tags[channel],
+                )
+                is_subscribed = delivery.consumer in channel.consumers.values()
+                if key in late and is_subscribed and delivery.queue.rules.single_consumer:
+                    assert not is_open, f"the next consumer overtakes {delivery.message.content}"
+                    late[key].append(delivery)
+                elif self._times_out(delivery, is_open):
+                    late.setdefault(key, []).append(delivery)
             timers += [partial(self._take_back, channel, each, view) for each in late.values()]
         for timer in self.order.arrange(timers):
             timer()

@@ -3,9 +3,14 @@
 `python -m tests.model` plays other seeds, and `--replay SEED` shrinks a run that fails here.
 """
 
+from random import Random
+
 import pytest
 
+from tests.model import clients, operators
 from tests.model.machine import play
+from tests.model.rules import QUEUES
+from tests.model.run import Run
 
 RUNS = 36
 # One ack for two consumers: the first receives a message while an older one is still blocked.
@@ -84,3 +89,20 @@ def test_the_node_matches_the_reference_model(seed):
 
 def test_the_same_seed_produces_the_same_trace():
     assert play(RUNS).story == play(RUNS).story
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_single_active_consumers_that_time_out_match_the_model(seed):
+    run = Run(Random(seed))
+    # Each mention of a feature is another chance for a queue to get it.
+    run.features = ["single consumer", "timeouts"] * 10
+    try:
+        for name in QUEUES:
+            clients.declare(run, name)
+        for step in [
+            clients.open_channel,
+            *[clients.consume, clients.publish, operators.wait] * 10,
+        ]:
+            step(run)
+    finally:
+        run.node.close()

@@ -10,6 +10,9 @@ queues. The channel stays open. Settling such a delivery later has no effect, ex
 transaction that acknowledges it fails. If `limits.consumer_timeout_action` is "close", or the
 client does not support basic.cancel, the channel is closed with 406 instead, as in RabbitMQ 3.13.
 
+A single active consumer loses all its deliveries at once, because its successor would overtake
+those that are not overdue yet.
+
 Deliveries carry no timestamp, so timeouts add no cost per message. Instead, each consumer has one
 timer that records a checkpoint (the time and the next delivery tag) 16 times per timeout period.
 Once a checkpoint is older than the timeout, every lower tag is overdue. A timeout therefore fires
@@ -182,10 +185,16 @@ class AckWatch(TimerTarget):
             transaction = self.channel.transaction
             is_settled = transaction is None or not transaction.settlements
             return is_settled and (self.channel.unacked.count == 0 or self.queue.unacked_count == 0)
-        return consumer.unacked == 0 and self.channel.consumers.get(consumer.tag) is not consumer
+        return consumer.unacked == 0 and not self._is_subscribed()
+
+    def _is_subscribed(self) -> bool:
+        consumer = self.consumer
+        return consumer is not None and self.channel.consumers.get(consumer.tag) is consumer
 
     def _take_overdue(self, until: float) -> list[QueueEntry]:
-        """Remove and return the unacknowledged deliveries that were made before `until`."""
+        """Remove and return the unacknowledged deliveries that were made before `until`. If a
+        single active consumer has any, take its later ones too.
+        """
         passed: i64 = 0
         while passed < len(self._checkpoint_times) and self._checkpoint_times[passed] <= until:
             passed += 1
@@ -194,9 +203,10 @@ class AckWatch(TimerTarget):
         limit = self._checkpoint_tags[passed - 1]
         self._checkpoint_times = self._checkpoint_times[passed:]
         self._checkpoint_tags = self._checkpoint_tags[passed:]
+        has_successor = self.queue.consumers.is_single_active and self._is_subscribed()
         overdue: list[QueueEntry] = []
         for entry in self.channel.unacked.entries():
-            if entry.delivery_tag >= limit:
+            if entry.delivery_tag >= limit and not (has_successor and overdue):
                 break
             if entry.file == ON_REMOTE_NODE:
                 # The entry is a placeholder for a message on another node; only that node can
@@ -220,7 +230,7 @@ class AckWatch(TimerTarget):
         closes = client.broker.config.limits.consumer_timeout_action == ACTION_CLOSE or (
             consumer is not None and not supports_cancel(client)
         )
-        cancelled = consumer is not None and channel.consumers.get(consumer.tag) is consumer
+        cancelled = self._is_subscribed()
         subject = "basic.get" if consumer is None else f"consumer '{consumer.tag}'"
         outcome = f"messages requeued: {len(overdue)}"
         if closes:

@@ -52,6 +52,21 @@ def test_a_consumer_timeout_requeues_only_the_overdue_deliveries(
     assert node.broker.timers.next_deadline() is None
 
 
+def test_the_next_single_active_consumer_gets_all_messages_in_order(node, ch):
+    arguments = {"x-single-active-consumer": True, "x-consumer-timeout": TIMEOUT_MS}
+    ch.declare_queue("q", arguments=arguments)
+    hung, standby = node.channel(), node.channel()
+    hung.qos(2)
+    hung.consume("q")
+    standby.consume("q", no_ack=True)
+    ch.publish(b"0", key="q")
+    node.advance(5.0)
+    for body in (b"1", b"2", b"3"):
+        ch.publish(body, key="q")
+    node.advance(4.1)
+    assert [standby.expect_delivery().body for _ in range(4)] == [b"0", b"1", b"2", b"3"]
+
+
 def test_a_consumer_that_acks_in_time_is_not_cancelled(node: MemoryNode, ch: Channel) -> None:
     _consume(ch, x_consumer_timeout=TIMEOUT_MS)
     for number in range(1, 10):
