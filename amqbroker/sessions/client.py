@@ -2,7 +2,7 @@
 
 The handshake has its own state machine (wire/handshake.py). The connection's states are:
 - RUNNING: commands are executed;
-- CLOSING: the broker has sent connection.close and is waiting for close-ok;
+- CLOSING: either side has sent connection.close, and frames on channels are ignored;
 - DONE: the I/O layer sends the remaining output and closes the socket.
 
 All protocol errors are caught here. A ChannelException results in channel.close, and a
@@ -709,21 +709,17 @@ class Client(TimerTarget):
         if self.state == RUNNING and not self.close_reason:
             self.close_reason = "closed by the client" + (f": {code} {text}" if text else "")
         self.tear_down()
-        if self._exclusive_cleanup is not None and not self._exclusive_cleanup.is_complete(self):
-            return
-        if self.settled_jobs is not None and self.settled_jobs.delay_connection_close(self):
-            self.state = CLOSING
-            return
-        self.send(0, m.ConnectionCloseOk())
-        if self.state == RUNNING:
-            self._await_disconnect(CLOSE_OK_TIMEOUT_S)
+        cleanup, jobs = self._exclusive_cleanup, self.settled_jobs
+        is_deleting = cleanup is not None and not cleanup.is_complete(self)
+        self.state = CLOSING
+        if not is_deleting and (jobs is None or not jobs.delay_connection_close(self)):
+            self.send_close_ok()
 
-    def send_delayed_close_ok(self) -> None:
-        """Send the connection.close-ok that has waited for other nodes
-        (sessions/remote/settlement_waits.py).
-        """
+    def send_close_ok(self) -> None:
+        """Send connection.close-ok. A repeated close does not extend the wait for the socket."""
         self.send(0, m.ConnectionCloseOk())
-        self._await_disconnect(CLOSE_OK_TIMEOUT_S)
+        if self._timer is None or self._timer.kind != DROP_TIMER:
+            self._await_disconnect(CLOSE_OK_TIMEOUT_S)
 
     def _await_disconnect(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` seconds for the client to disconnect, then close the socket."""

@@ -8,6 +8,7 @@ from pamqp.commands import Basic
 
 from amqbroker.management.actions import close_connections
 from amqbroker.management.policies import set_policy
+from amqbroker.sessions.client import CLOSE_OK_TIMEOUT_S
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.messages import PERSISTENT
 
@@ -96,6 +97,24 @@ def test_close_ok_waits_until_exclusive_queues_are_deleted_on_all_nodes(cluster,
     cluster.run()
     peer.expect(commands.Connection.CloseOk)
     assert not channel(cluster, "b").queue_exists("q")
+
+
+@pytest.mark.parametrize("node", "ac")
+@pytest.mark.parametrize(
+    "late", [commands.Basic.Ack(1), commands.Channel.Open(), commands.Channel.Close(200, "", 0, 0)]
+)
+def test_a_connection_ignores_late_frames_while_its_close_waits(cluster, node, late):
+    ch = channel(cluster, node)
+    ch.declare_queue("q", exclusive=True)
+    cluster.is_busy = True
+    ch.peer.send(0, commands.Connection.Close(200, "bye", 0, 0))
+    ch.send(late)
+    cluster.is_busy = False
+    cluster.run()
+    ch.peer.expect(commands.Connection.CloseOk)
+    # The broker closes the socket if the client does not.
+    cluster.advance(CLOSE_OK_TIMEOUT_S + 1)
+    assert not broker(cluster, node).local_clients()
 
 
 @pytest.mark.parametrize("nodes", ["cc", "ca", "ab", "bb", "bc", "aa"])

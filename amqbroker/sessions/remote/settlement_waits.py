@@ -143,4 +143,4 @@ class SettledJobs:
             client.send(number, m.ChannelCloseOk())
         while self._unanswered_closes > 0 and not self._close_waits:
             self._unanswered_closes -= 1
-            client.send_delayed_close_ok()
+            client.send_close_ok()
