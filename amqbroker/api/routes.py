@@ -231,7 +231,7 @@ ROUTES: Final[list[Route]] = [
     Route(
         "topic-permissions/{vhost}/{user}",
         ADMINISTRATOR,
-        GET=administration.topic_permissions,
+        GET=administration.topic_permission,
         PUT=administration.put_topic_permission,
         DELETE=administration.delete_topic_permission,
     ),

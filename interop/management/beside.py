@@ -105,13 +105,25 @@ def _reads(connection: str) -> Iterator[Step]:
     for kind in ("queues", "exchanges", "policies"):
         yield "GET", path(kind, VHOST, "none"), None
         yield "DELETE", path(kind, VHOST, "none"), None
+    for target in MISSING:
+        yield "GET", target, None
+        yield "DELETE", target, None
     yield "GET", path("vhosts", VHOST), None
     yield "GET", path("vhosts", VHOST, "permissions"), None
     yield "GET", path("aliveness-test", VHOST), None
     yield "GET", path("definitions", VHOST), None
 
 
+# Single items that do not exist. Tools such as Terraform take 404 to mean that one was deleted.
+MISSING: Final = (
+    *("permissions/%2F/ann", "permissions/%2F/nobody", "permissions/none/ann"),
+    *("topic-permissions/%2F/ann", "topic-permissions/%2F/nobody", "topic-permissions/none/ann"),
+    *("operator-policies/%2F/none", "parameters/shovel/%2F/none", "global-parameters/none"),
+    *("vhosts/none", "connections/none", "bindings/%2F/e/amq.direct/e/amq.topic/none"),
+)
 READ: Final = (
+    *("channels/none", "user-limits/nobody", "users/nobody/permissions"),
+    *("users/nobody/topic-permissions", "vhosts/none/topic-permissions"),
     *("overview", "cluster-name", "nodes", "extensions", "connections", "channels", "consumers"),
     *("exchanges", "queues", "queues?page=1&page_size=1", "queues?page=9", "bindings", "vhosts"),
     *("queues?columns=name,message_stats.publish&sort=name&sort_reverse=true", "whoami", "auth"),

@@ -226,6 +226,19 @@ async def topic_permissions(api: Api, request: Request) -> Response:
     )
 
 
+async def topic_permission(api: Api, request: Request) -> Response:
+    """Return a user's topic permissions in a virtual host, one for each exchange."""
+    found = await _permissions_or_404(api, request, "list_topic_permissions")
+    return Response(await render_list(api.pacer, found, request))
+
+
+async def _permissions_or_404(api: Api, request: Request, command: str) -> list[Item]:
+    found = await _list_permissions(api, request, command)
+    if not found:
+        raise not_found()
+    return found
+
+
 async def _list_permissions(api: Api, request: Request, command: str) -> list[Item]:
     name = request.path_param("user")
     if name:
@@ -239,9 +252,7 @@ async def _list_permissions(api: Api, request: Request, command: str) -> list[It
 
 async def permission(api: Api, request: Request) -> Response:
     """Return a user's permissions in a virtual host."""
-    found = await _list_permissions(api, request, "list_permissions")
-    if not found:
-        raise not_found()
+    found = await _permissions_or_404(api, request, "list_permissions")
     return Response(select_columns(found[0], request))
 
 
@@ -261,6 +272,7 @@ async def put_permission(api: Api, request: Request) -> Response:
 
 async def delete_permission(api: Api, request: Request) -> Response:
     """Revoke a user's permissions in a virtual host."""
+    await _permissions_or_404(api, request, "list_permissions")
     await api.run(
         "clear_permissions", vhost=request.path_param("vhost"), name=request.path_param("user")
     )
@@ -281,6 +293,7 @@ async def put_topic_permission(api: Api, request: Request) -> Response:
 
 async def delete_topic_permission(api: Api, request: Request) -> Response:
     """Remove a user's topic permissions for one exchange, or for all exchanges."""
+    await _permissions_or_404(api, request, "list_topic_permissions")
     vhost, name = request.path_param("vhost"), request.path_param("user")
     exchange = request.path_params.get("exchange")
     await api.run("clear_topic_permissions", vhost=vhost, name=name, exchange=exchange)

@@ -1,5 +1,7 @@
 """The endpoints for virtual hosts, users, permissions, policies, parameters and limits."""
 
+import pytest
+
 
 def test_the_creator_of_a_virtual_host_gets_permissions_on_it(api):
     assert api.put("vhosts/new", {"description": "d", "tags": "a,b"}) == 201
@@ -66,3 +68,11 @@ def test_the_topic_permission_of_one_exchange_can_be_deleted(api):
     (left,) = api.get("topic-permissions/%2F/guest")
     assert left["exchange"] == "amq.direct"
     api.ask("DELETE", "topic-permissions/%2F/guest")
+
+
+@pytest.mark.parametrize("kind", ["permissions", "topic-permissions"])
+def test_a_missing_permission_is_not_found(api, kind):
+    api.put("users/new", {"password": "secret", "tags": ""})
+    assert [api.ask(method, f"{kind}/%2F/new")[0] for method in ("GET", "DELETE")] == [404, 404]
+    assert api.get(f"users/new/{kind}") == []
+    api.ask("DELETE", "users/new")
