@@ -507,10 +507,11 @@ _TABLE: Final = [
             "least-leaders",
             reason="invalid_queue_locator_arg",
         ),
-        "The node that leads a new quorum queue or stream: the declaring client's node "
+        "The node that leads a new queue: the declaring client's node "
         "(`client-local`, the default) or the node that leads the fewest queues (`balanced`). "
-        "`random` and `least-leaders` are older names for `balanced`.",
-        argument_types=(QUORUM, STREAM),
+        "`random` and `least-leaders` are older names for `balanced`. On a classic queue, "
+        "`queue-master-locator` takes precedence, and a redeclaration may differ.",
+        argument_types=ALL_TYPES,
         policy_noun="queue leader locator value",
         merge=POLICY,
         policy_types=ALL_TYPES,

@@ -145,7 +145,7 @@ class QueueType:
         ):
             if value in (CLIENT_LOCAL, FEWEST_LEADERS, RANDOM):
                 return str(value)
-        return CLIENT_LOCAL
+        return _leader_locator(arguments, definition)
 
     def paged_out_count(self, queue: Queue) -> int:
         """Return the number of ready messages that are paged out."""
@@ -181,9 +181,13 @@ class _QuorumType(QueueType):
         return size if isinstance(size, int) and size > 0 else QUORUM_REPLICAS
 
     def leader_strategy(self, arguments: Table, definition: Table) -> str:
-        value = definition.get("queue-leader-locator", arguments.get("x-queue-leader-locator"))
-        # Every other value is `balanced` or an older name for it.
-        return CLIENT_LOCAL if value in (None, CLIENT_LOCAL) else FEWEST_LEADERS
+        return _leader_locator(arguments, definition)
+
+
+def _leader_locator(arguments: Table, definition: Table) -> str:
+    value = definition.get("queue-leader-locator", arguments.get("x-queue-leader-locator"))
+    # Every other value is `balanced` or an older name for it.
+    return CLIENT_LOCAL if value in (None, CLIENT_LOCAL) else FEWEST_LEADERS
 
 
 def arguments_for(queue_type: str) -> tuple[str, ...]:

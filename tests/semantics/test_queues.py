@@ -263,13 +263,13 @@ def test_fact_117_integer_width_is_ignored(bench: Bench) -> None:
 
 
 @fact(120)
-def test_fact_120_classic_queue_rejects_leader_locator(bench: Bench) -> None:
+def test_fact_120_classic_queue_rejects_a_stream_argument(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.fails(
-        Queue.Declare(queue=queue, arguments={"x-queue-leader-locator": "balanced"}),
+        Queue.Declare(queue=queue, arguments={"x-max-age": "1h"}),
         406,
-        f"PRECONDITION_FAILED - invalid arg 'x-queue-leader-locator' for queue '{queue}' in vhost "
+        f"PRECONDITION_FAILED - invalid arg 'x-max-age' for queue '{queue}' in vhost "
         "'/' of queue type rabbit_classic_queue",
     )
 

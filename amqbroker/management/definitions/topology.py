@@ -6,7 +6,7 @@ Source: RabbitMQ's `rabbit_definitions`, `add_exchange`, `add_queue` and `add_bi
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, final
+from typing import final
 
 from amqbroker.auth.users import NO_LIMIT
 from amqbroker.core.broker import Broker
@@ -46,8 +46,6 @@ from amqbroker.queues.rules.policies import effective_definition, effective_valu
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.types import is_registered, type_of
 from amqbroker.text.spelling import did_you_mean
-
-LEADER_LOCATOR: Final = "x-queue-leader-locator"
 
 
 @final
@@ -180,11 +178,6 @@ class TopologyChecker:
             invalid = argument_error(key, arguments)
             if invalid is not None:
                 reader.add_error("arguments", invalid[1])
-            elif key == LEADER_LOCATOR and key not in accepted:
-                # RabbitMQ 4 also accepts this argument for classic queues.
-                self._plan.add_note(
-                    reader, f"argument {key} of {resource} is stored but has no effect"
-                )
             elif key in ARGUMENTS and key not in accepted:
                 text = f"not valid for queues of type {kind.name}{substitute_hint(key, kind)}"
                 reader.add_error(f"arguments.{key}", text)

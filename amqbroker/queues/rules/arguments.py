@@ -57,6 +57,11 @@ KNOWN_CONSUMER_ARGUMENTS: Final = (
     "x-stream-match-unfiltered",
     "x-stream-offset",
 )
+# A classic queue may have imported its leader locator under a release that refused the argument in
+# declarations, so its clients omit it.
+_COMPARED_FOR_CLASSIC: Final = tuple(
+    [key for key in CLASSIC_TYPE.arguments if key != "x-queue-leader-locator"]
+)
 
 
 def queue_type(arguments: Table) -> str:
@@ -279,9 +284,15 @@ def check_equivalent_arguments(
         )
 
 
+def compared_arguments(current: Table) -> tuple[str, ...]:
+    """Return the arguments that a redeclaration of a queue with these arguments must repeat."""
+    kind = type_of(current)
+    return _COMPARED_FOR_CLASSIC if kind is CLASSIC_TYPE else kind.arguments
+
+
 def are_equivalent(received: Table, current: Table) -> bool:
     """Return whether two declarations of a queue have equivalent arguments."""
-    keys = type_of(current).arguments
+    keys = compared_arguments(current)
     return all(_is_equivalent(key, received.get(key), current.get(key)) for key in keys)
 
 

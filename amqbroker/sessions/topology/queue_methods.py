@@ -39,6 +39,7 @@ from amqbroker.queues.rules.arguments import (
     are_equivalent,
     check_equivalent_arguments,
     check_equivalent_flag,
+    compared_arguments,
     queue_type,
 )
 from amqbroker.queues.rules.policies import RELAXED_CHECKS, effective_definition
@@ -187,7 +188,9 @@ def _check_equivalent(
     if not any(
         are_equivalent(arguments, previous) for previous in queue.settings().previous_arguments()
     ):
-        check_equivalent_arguments(resource, arguments, queue.arguments, queue.type.arguments)
+        check_equivalent_arguments(
+            resource, arguments, queue.arguments, compared_arguments(queue.arguments)
+        )
 
 
 def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:

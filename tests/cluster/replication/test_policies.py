@@ -34,7 +34,7 @@ def test_a_new_queue_is_led_by_the_declaring_node_by_default(cluster):
     assert leaders(cluster, {"x-queue-type": "quorum"}, name="r") == "bbbbbb"
 
 
-@pytest.mark.parametrize("arguments", [BALANCED, FEWEST])
+@pytest.mark.parametrize("arguments", [BALANCED, FEWEST, {"x-queue-leader-locator": "balanced"}])
 def test_locator_picks_the_node_with_fewest_leaders(cluster, arguments):
     found = leaders(cluster, arguments)
     assert sorted(found) == list("aabbcc")

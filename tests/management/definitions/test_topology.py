@@ -37,10 +37,11 @@ def test_imported_queue_gets_the_vhost_default_type() -> None:
 
 
 def test_an_imported_classic_queue_may_have_a_leader_locator() -> None:
-    """RabbitMQ 4 exports `x-queue-leader-locator`, although clients cannot declare it."""
     node = MemoryNode()
     arguments = {"x-queue-leader-locator": "balanced"}
     done(node, {"queues": [{"name": "q", "vhost": "/", "arguments": arguments}]})
+    for declared in (arguments, {}):
+        node.channel().declare_queue("q", durable=node.queue("q").durable, arguments=declared)
     assert node.queue("q").arguments == arguments
 
 

@@ -66,6 +66,7 @@ def _refusal(arguments: Table) -> str:
         {"x-queue-type": "quorum", "x-quorum-initial-group-size": 3},
         {"x-queue-type": "quorum", "x-dead-letter-strategy": "at-least-once"},
         {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"},
+        {"x-queue-leader-locator": "client-local"},
         {"x-queue-version": 2, "x-queue-master-locator": "random"},
         {"x-unheard-of": [1, {"a": None}], "other": b"\xff"},
     ],
@@ -135,7 +136,6 @@ def test_an_invalid_quorum_queue_argument_is_refused(key: str, value: object, re
         ("quorum", "x-max-priority"),
         ("classic", "x-max-age"),
         ("quorum", "x-queue-mode"),
-        ("classic", "x-queue-leader-locator"),
         ("classic", "x-dead-letter-strategy"),
     ],
 )
