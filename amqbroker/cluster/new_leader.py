@@ -334,6 +334,9 @@ class NewLeader:
         """Record or apply the claim of a remote client."""
         queue_id, term = unpacker.number(), unpacker.number()
         claim = RemoteClaim(node, unpacker)
+        proxy = self._sessions.proxy(node, claim.client_id)
+        if proxy is not None:
+            proxies.prepare_claim(proxy, claim.channel_number)
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None:
             return

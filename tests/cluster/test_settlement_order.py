@@ -6,6 +6,7 @@ from pamqp.frame import marshal
 
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
 from amqbroker.sessions.flow.read_ahead import InputDrain
+from amqbroker.sessions.publish.fan_out import FanOut
 from amqbroker.sessions.waits import Wait
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import declared
@@ -148,3 +149,24 @@ def test_a_consumer_that_moves_to_a_waiting_channel_loses_no_attempts(cluster):
     cluster.advance(0.2)
     delivery = worker.expect_delivery()
     assert (delivery.body, delivery.redelivered) == (b"new", False)
+
+
+@pytest.mark.parametrize("awaits_job", [False, True])
+def test_a_claim_does_not_overtake_the_opening_of_its_channel(cluster, awaits_job):
+    declared(cluster, "a").fill("q", *[b"held"] * 8)
+    first = channel(cluster, "c")
+    for _ in range(8):
+        worker = first.peer.open_channel()
+        worker.qos(1)
+        worker.consume("q")
+        worker.expect_delivery()
+    if awaits_job:
+        declared(cluster, "b", "other")
+        first.consume("other")
+        (proxy,) = [each for each in broker(cluster, "b").clients.values() if each.proxy_for]
+        proxy.run([FanOut(proxy.channels[first.number], [queue(cluster, "b")], len)])
+    broker(cluster, "b").budget.size = 16
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "b")
+    cluster.advance(1.0)
+    moved = queue(cluster, "b")
+    assert (moved.leader, len(moved.consumers.all), moved.unacked_count) == ("b", 8, 8)

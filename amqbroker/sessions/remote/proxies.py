@@ -76,12 +76,34 @@ def run_urgent_commands(proxy: Client) -> bool:
     pending = proxy.pending_commands
     if not any(is_urgent(each) for each in pending.commands):
         return False
-    commands, pending.commands = pending.commands, []
-    proxy.run(commands, ignores_budget=True)
+    _run_pending_commands(proxy)
     urgent = [each for each in pending.commands if is_urgent(each)]
     pending.commands = [each for each in pending.commands if not is_urgent(each)]
     proxy.run(urgent, ignores_budget=True)
     return True
+
+
+def prepare_claim(proxy: Client, number: int) -> None:
+    """Execute the commands that precede a claim, which would be lost without its channel.
+
+    If they wait for a job, the channel is opened ahead of them.
+    """
+    _run_pending_commands(proxy)
+    commands = proxy.pending_commands.commands
+    for index, each in enumerate(commands if number not in proxy.channels else []):
+        if (
+            isinstance(each, Method)
+            and each.channel == number
+            and isinstance(each.frame, m.ChannelOpen)
+        ):
+            proxy.run([commands.pop(index)], ignores_budget=True)
+            return
+
+
+def _run_pending_commands(proxy: Client) -> None:
+    pending = proxy.pending_commands
+    commands, pending.commands = pending.commands, []
+    proxy.run(commands, ignores_budget=True)
 
 
 def has_deferred_barrier(channel: Channel) -> bool:
