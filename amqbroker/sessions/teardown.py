@@ -74,9 +74,9 @@ class RequeueJob(Job):
         elif self._left_queues or channel.unacked.count > 0:
             self.phase = broker.scheduler.requeues
         else:
-            if broker.closing_channels.pop(id(channel), None) is not None:
-                self._resume_queues()
-                broker.cleanup.progressed.notify()
+            broker.closing_channels.pop(id(channel), None)
+            self._resume_queues()
+            broker.cleanup.progressed.notify()
             return False
         if id(channel) not in broker.closing_channels:
             broker.closing_channels[id(channel)] = channel

@@ -447,3 +447,19 @@ def test_newer_messages_do_not_overtake_a_requeue_that_takes_several_turns(
     node.run()
     expected = [*bodies, b"new"]
     assert [successor.expect_delivery().body for _ in expected] == expected
+
+
+@pytest.mark.parametrize("count", range(2, 8))
+def test_deliveries_resume_after_a_channel_is_torn_down_twice(node, ch, count):
+    ch.declare_queue("q")
+    ch.fill("q", *[b"m"] * count)
+    worker = node.channel()
+    for _ in range(count):
+        worker.must_get("q")
+    node.broker.budget.size = 4
+    channel = node.core_channel(worker)
+    # A channel error and the end of its connection each do this.
+    channel.tear_down()
+    channel.tear_down()
+    node.run()
+    assert len(ch.get_bodies("q")) == count
