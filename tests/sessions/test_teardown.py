@@ -461,5 +461,6 @@ def test_deliveries_resume_after_a_channel_is_torn_down_twice(node, ch, count):
     # A channel error and the end of its connection each do this.
     channel.tear_down()
     channel.tear_down()
-    node.run()
-    assert len(ch.get_bodies("q")) == count
+    ch.consume("q")
+    for _ in range(count):
+        ch.expect_delivery()
