@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 # The work of updating a queue that has lost a consumer.
 LEFT_QUEUE_COST: Final = 2
-# At most this many requeue jobs divide a share among them.
+# Requeue jobs divide a share into at most this many batches, so that none is inefficiently small.
 SHARING_JOBS_MAX: Final = 128
 
 
