@@ -169,7 +169,7 @@ class ExclusiveQueueCleanup(Job):
         cleanup = self._broker.cleanup
         if self.queues:
             cleanup.closed_owners[self._owner] = None
-            return True
+            return self.awaited_signal is None
         cleanup.closed_owners.pop(self._owner, None)
         cleanup.progressed.notify()
         return False
@@ -177,6 +177,13 @@ class ExclusiveQueueCleanup(Job):
     def _delete_some(self, budget: Budget) -> None:
         while self.queues and not budget.is_spent():
             queue = self.queues[-1]
+            if (
+                queue.consumers.awaited_requeues > 0
+                and queue.rules.dead_letter_exchange is not None
+            ):
+                # The deletion would drop the messages that the requeue must dead-letter.
+                self.wait_for(self._broker.cleanup.progressed)
+                return
             cluster = self._broker.cluster
             may_unbind = not queue.deleted and (cluster is None or cluster.is_controller())
             if may_unbind and self._vhost.unbind_queue_batch(queue, budget):

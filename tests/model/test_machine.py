@@ -15,6 +15,8 @@ from tests.model.run import Run
 RUNS = 36
 # One ack for two consumers: the first receives a message while an older one is still blocked.
 ACK_IN_PARTS = 1000798
+# An exclusive queue's connection closes, and its requeue takes several turns.
+OWNER_REQUEUES = 1341
 # The last consumer of an auto-delete queue times out with a message at its delivery limit.
 LAST_TIMEOUT = 1001498
 # A commit's publishes are dropped before its requeue frees capacity under the channel's limit.
@@ -72,6 +74,7 @@ RARE_CASES = [
     DELETED_WHILE_LOADING,
     OLDER_STAYS_BLOCKED,
     ACK_IN_PARTS,
+    OWNER_REQUEUES,
     LAST_TIMEOUT,
     ROOM_COMES_LAST,
     EXPIRED_BEHIND_BLOCKED,

@@ -464,3 +464,17 @@ def test_deliveries_resume_after_a_channel_is_torn_down_twice(node, ch, count):
     ch.consume("q")
     for _ in range(count):
         ch.expect_delivery()
+
+
+def test_an_exclusive_queue_dead_letters_a_long_requeue_before_its_deletion(node, ch):
+    ch.declare_queue("dead")
+    owner = node.channel()
+    target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    owner.declare_queue("q", exclusive=True, arguments={"x-delivery-limit": 0} | target)
+    owner.fill("q", *[b"m"] * 10)
+    for _ in range(10):
+        owner.must_get("q")
+    node.broker.budget.size = 4
+    owner.peer.drop()
+    node.run()
+    assert (len(ch.get_bodies("dead")), list(node.vhost().queues)) == (10, ["dead"])
