@@ -33,7 +33,7 @@ from amqbroker.api.large_responses import ResponseSlot
 from amqbroker.api.listings.lists import free_items
 from amqbroker.api.metrics.exposition import Metrics
 from amqbroker.api.pacing import Pacer
-from amqbroker.api.routes import Handler
+from amqbroker.api.routes import Route
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
 from amqbroker.api.static_files import static_file, static_file_headers
 from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
@@ -201,9 +201,7 @@ class HttpServer:
         audit_text = (
             "" if method == GET or parts[-1] in UNAUDITED_ACTIONS else f"{method} {'/'.join(parts)}"
         )
-        task = asyncio.ensure_future(
-            self._run_handler(route.handlers[method], api_request, audit_text, host)
-        )
+        task = asyncio.ensure_future(self._run_handler(route, api_request, audit_text, host))
         self._handler_tasks.add(task)
         task.add_done_callback(self._handler_tasks.discard)
         # Finish the operation even if the client disconnects.
@@ -213,7 +211,7 @@ class HttpServer:
         )
 
     async def _run_handler(
-        self, handler: Handler, api_request: Request, audit_text: str, host: str
+        self, route: Route, api_request: Request, audit_text: str, host: str
     ) -> Response | DeferredResponse:
         if api_request.method != GET:
             via = "ui" if WEB_UI_HEADER in api_request.headers else "http"
@@ -223,7 +221,8 @@ class HttpServer:
             async with self._request_slots[api_request.user.source]:
                 # The request may have waited for its body or for this slot.
                 check_login(self._api.broker, api_request.user)
-                return await handler(self._api, api_request)
+                route.check(self._api, api_request)
+                return await route.handlers[api_request.method](self._api, api_request)
 
         try:
             response = await run_authorized(self._api, api_request, handle)

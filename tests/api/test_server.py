@@ -8,8 +8,10 @@ import urllib.request
 import pytest
 
 from amqbroker.admin.large_json import LARGE_BYTES_MIN
+from amqbroker.api import server
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.server import ITEMS_PER_PART, encode_in_slices
+from amqbroker.management.access.vhosts import delete_vhost
 from tests.support.admin.api import path
 
 
@@ -127,3 +129,12 @@ def test_large_definitions_are_imported_unless_their_end_is_missing(api):
     assert (answer.status, json.loads(answer.text)["error"]) == (400, "not_json")
     assert api.open("POST", "/api/definitions/%2F", body).status == 204
     assert "from a large file" in [each["name"] for each in api.get("definitions")["queues"]]
+
+
+@pytest.mark.parametrize("method", ["GET", "PUT", "DELETE"])
+def test_a_request_gets_404_if_its_virtual_host_is_deleted_while_it_waits(api, monkeypatch, method):
+    api.ask("PUT", "vhosts/brief", {})
+    api.ask("PUT", "permissions/brief/guest", {"configure": ".*", "write": ".*", "read": ".*"})
+    # The login check is the first step after the wait.
+    monkeypatch.setattr(server, "check_login", lambda broker, user: delete_vhost(broker, "brief"))
+    assert api.ask(method, "queues/brief/orders", {})[0] == 404
