@@ -100,7 +100,7 @@ class Budget:
         return count
 
     def share(self, cost: i64 = 1) -> i64:
-        """Return the number of items that fit into one share."""
+        """Return the batch size that 1/SHARE_COUNT of the budget allows at `cost` per item."""
         return max(self.size // SHARE_COUNT // cost, 1)
 
     def command_limit(self) -> i64:
@@ -320,8 +320,7 @@ class Scheduler:
 
     def has_work(self) -> bool:
         """Return whether any phase would make progress without new input."""
-        # A generator expression would be several times slower in the interpreted build.
-        for phase in self.phases:  # noqa: SIM110
+        for phase in self.phases:  # noqa: SIM110 - any() is several times slower when interpreted
             if phase.has_work():
                 return True
         return False

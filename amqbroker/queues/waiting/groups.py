@@ -82,7 +82,7 @@ class Round:
         self._bytes += GROUP_BYTES + len(key)
 
     def is_over(self) -> bool:
-        """Return whether a round has started, and the ready list has nothing left for it."""
+        """Return whether the current round has started and has no ready messages left."""
         line = self._line
         if not self.served:
             return False

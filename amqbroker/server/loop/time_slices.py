@@ -36,7 +36,7 @@ class TimeSlices(Generic[T]):
         self.is_done = False
 
     def take(self) -> Iterator[T]:
-        """Yield items until producing and handling them has taken SLICE_S, but at least one."""
+        """Yield at least one item, and stop after SLICE_S, including the caller's time."""
         end = monotonic() + SLICE_S
         for item in self._items:
             yield item

@@ -1,4 +1,4 @@
-"""Lets a client use queues that other cluster nodes lead.
+"""Client access to queues whose leader is on another node.
 
 The client's node forwards commands through a remote session (remote_sessions.py), and a proxy on
 the other node executes them (proxies.py). leader_changes.py keeps consumers and deliveries valid

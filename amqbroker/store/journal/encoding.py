@@ -32,7 +32,7 @@ from amqbroker.store.segments.segment import Segment
 if TYPE_CHECKING:
     from amqbroker.store.journal.journal import Journal
 
-# One tuple per message of a large requeue, all alive at once, would trigger garbage collections.
+# Limits the tuples that a large requeue allocates at once, to avoid garbage collection pauses.
 COUNTS_PER_RECORD: Final = 1024
 
 
