@@ -594,6 +594,8 @@ class Node:
         connection_ids = [client.id for client in self._broker.local_clients()]
         explanation = f"broker forced connection closure with reason '{reason}'"
         self._broker.cleanup.close_connections(connection_ids, explanation)
+        # The mirrors may be out of reach by the time of `stop`.
+        self._broker.context.state_writers.flush_all()
 
     def stop(self, now: float) -> bool:
         """Queue the final journal records of a clean shutdown, after all connections have closed.
@@ -614,6 +616,7 @@ class Node:
         self._broker.notifications.flush()
         self._broker.dead_letters.finish_fan_out()
         self._broker.dead_letters.save_checkpoints()
+        self._broker.context.state_writers.flush_all()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
             if line.log is not None:

@@ -347,6 +347,7 @@ class Failover:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         assert queue.placement is not None, queue.name
         self._broker.dead_letters.save_checkpoints()
+        queue.context.state_writers.flush(queue)
         self._new_leader.handover_states.send(queue, queue.placement)
         queue.touch()
         queue.role = REMOTE_LEADER

@@ -184,6 +184,7 @@ class ClusterGateway(ClusterApi):
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
             protocol.STORAGE_ACK_REQUEST: self.mirrored_queues.on_storage_ack_request,
             protocol.CHECKPOINT: self.mirrored_queues.on_checkpoint,
+            protocol.QUEUE_STATE: self.mirrored_queues.on_queue_state,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
             protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
             protocol.NOT_FOLLOWING: self.queue_leaders.on_not_following,

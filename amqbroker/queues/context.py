@@ -23,6 +23,7 @@ from amqbroker.queues.paging.memory import Memory
 from amqbroker.queues.replication.watermark import PendingWatermarks
 from amqbroker.queues.statistics.ledger import NodeLedger
 from amqbroker.queues.statistics.totals import Census
+from amqbroker.queues.stored_state import StateWriters
 from amqbroker.queues.waiting.base import Quota
 from amqbroker.runtime.disposal import Disposal
 from amqbroker.runtime.log import LogLine
@@ -80,6 +81,7 @@ class QueueContext:
         self.budget = self.scheduler.budget
         self.timers = self.scheduler.timers
         self.disposal = Disposal(self.scheduler.background)
+        self.state_writers = StateWriters(self.scheduler.background)
         self.forwarder: Forwarder | None = None
         # Has the reference cycles of a deleted queue broken (core/topology/cleanup.py).
         self.free_queue = free_queue if free_queue is not None else _leave_to_collector

@@ -879,6 +879,7 @@ class Queue:
         for line in self.lines():
             self._charge_for_dropping(line)
             line.close()
+        self.context.state_writers.forget(self)
         self._drop_waiting_messages(reasons.QUEUE_DELETED)
         if self.deduplication is not None:
             self.deduplication.close()

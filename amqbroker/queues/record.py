@@ -1,7 +1,7 @@
-"""The state that a node stores for a queue besides its definition and its messages.
+"""The checkpoints of streams and dead letters, in the format that releases before 0.6 share.
 
 Each feature has one node-local record per queue, which it encodes itself and replaces as a whole.
-State that changes with every message, such as deduplication ids, has formats of its own.
+Other state belongs in stored_state.py.
 """
 
 from __future__ import annotations

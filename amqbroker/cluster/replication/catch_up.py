@@ -25,6 +25,7 @@ from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.paging.memory import READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.paging.page_in import retry_if_stopped
 from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.queues.stored_state import load_state, state_names
 from amqbroker.queues.streams.storage import offset_in
 from amqbroker.runtime.log import ERROR
 from amqbroker.store.format.records import FILE_HEADER_BYTES
@@ -109,6 +110,15 @@ def pack_id_records(queue_id: i64, records: bytes) -> bytes:
     return packer.take()
 
 
+def pack_state(queue_id: i64, name: str, data: bytes) -> bytes:
+    """Encode a QUEUE_STATE message."""
+    packer = Packer()
+    packer.number(queue_id)
+    packer.text(name)
+    packer.blob(data)
+    return packer.take()
+
+
 def announce_id_records(mirror: CatchUpTarget) -> None:
     """Tell a mirror that a snapshot of the deduplication cache follows."""
     body = pack_id_records(mirror.queue_id, b"") + pack_integers(1)
@@ -169,6 +179,30 @@ class DeduplicationIdTransfer(Transfer):
                 records = cache.unfinished.records_for_mirror(records)
             body = pack_id_records(self.mirror.queue_id, records)
             self.mirror.connection.send(protocol.DEDUPLICATION_IDS, body)
+        return sent
+
+
+@final
+class StateTransfer(Transfer):
+    """Sends a queue's state records to a mirror, each with its value at the time of sending."""
+
+    __slots__ = ("_names", "_queue")
+
+    def __init__(self, mirror: CatchUpTarget, queue: Queue) -> None:
+        super().__init__(mirror)
+        self._queue = queue
+        self._names = deque(state_names(queue))
+
+    def is_done(self) -> bool:
+        return not self._names
+
+    def step(self) -> i64:
+        sent: i64 = 0
+        while self._names and sent < STEP_BYTES_MAX:
+            name = self._names.popleft()
+            body = pack_state(self.mirror.queue_id, name, load_state(self._queue, name))
+            self.mirror.connection.send(protocol.QUEUE_STATE, body)
+            sent += len(body)
         return sent
 
 
@@ -452,6 +486,14 @@ class CatchUps:
                 )
             if each.ranges:
                 self._transfers.append(CatchUp(mirror, each.replica, each.ranges))
+
+    def send_state(self, mirror: CatchUpTarget, queue: Queue) -> bool:
+        """Start sending a queue's state records. Return whether all of them have been sent."""
+        transfer = StateTransfer(mirror, queue)
+        transfer.step()
+        if not transfer.is_done():
+            self._transfers.append(transfer)
+        return transfer.is_done()
 
     def send_deduplication_ids(
         self, mirror: CatchUpTarget, queue: Queue, records: list[bytes]

@@ -32,6 +32,7 @@ from amqbroker.cluster.replication.catch_up import (
     MissingMessages,
     announce_id_records,
     pack_id_records,
+    pack_state,
     send_withdrawn,
 )
 from amqbroker.cluster.replication.follow import FollowReply
@@ -313,6 +314,11 @@ class QueueLeader(Replicator):
         packer.number(self.queue.id)
         packer.blob(record)
         connection.send(protocol.CHECKPOINT, packer.take())
+
+    def state_saved(self, name: str, data: bytes) -> None:
+        body = pack_state(self.queue.id, name, data)
+        for connection in self._connections:
+            connection.send(protocol.QUEUE_STATE, body)
 
     def reserve_offsets(self, limit: i64) -> None:
         self._led_queues.placements.reserve_offsets(self.queue, limit)
@@ -615,7 +621,8 @@ class QueueLeader(Replicator):
             self._send_checkpoint(connection, stored_record(self.queue))
         send_withdrawn(mirror, self.queue, mirror_ranges)
         missing = self._compare_ranges(mirror, mirror_ranges)
-        if missing:
+        has_state = self._led_queues.catch_ups.send_state(mirror, self.queue)
+        if missing or not has_state:
             self._led_queues.catch_ups.begin(mirror, missing)
             self.refresh()
         else:

@@ -30,6 +30,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import NO_INDEX, Replica, attach
 from amqbroker.queues.replication.segment_gaps import HoleReader
+from amqbroker.queues.stored_state import SYNC_REQUEST, save_state, state_names, sync_state
 from amqbroker.store.journal.local_records import sync_settlements
 
 # How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
@@ -64,6 +65,9 @@ class MirroredQueues:
         self._follows_to_retry: dict[int, None] = {}
         # Readers for the queues whose segments must be scanned before FOLLOW can be answered.
         self._readers: dict[int, HoleReader] = {}
+        # By queue id, the state records that the leader has not sent since the catch-up began. They
+        # stay until it ends, because this node may have to take over before then.
+        self._unconfirmed_state: dict[int, dict[str, None]] = {}
 
     def tick(self) -> None:
         """Restart the catch-up of damaged mirrors, and retry the deferred FOLLOW requests."""
@@ -164,6 +168,7 @@ class MirroredQueues:
         self._answered_follows[queue_id] = request
         self._repairs.catch_up_began(queue)
         self._publish_numbers.begin_catch_up(queue_id)
+        self._unconfirmed_state[queue_id] = dict.fromkeys(state_names(queue))
         if queue.deduplication is not None:
             queue.deduplication.begin_sync()
         for line in queue.lines():
@@ -212,6 +217,7 @@ class MirroredQueues:
         self._deferred_follows.pop(queue_id, None)
         self._repairs.forget(queue_id)
         self._readers.pop(queue_id, None)
+        self._unconfirmed_state.pop(queue_id, None)
 
     # Changes from the leader.
 
@@ -340,6 +346,18 @@ class MirroredQueues:
         else:
             store_record(queue, unpacker.blob())
 
+    def on_queue_state(self, node: str, unpacker: Unpacker) -> None:
+        """Store a state record, or sync those that are stored."""
+        replica = self._followed_replica(node, unpacker.number(), 0)
+        if replica is None:
+            return
+        queue, name = replica.line.queue, unpacker.text()
+        if name == SYNC_REQUEST:
+            sync_state(queue)
+        else:
+            save_state(queue, name, unpacker.blob())
+            self._unconfirmed_state.get(queue.id, {}).pop(name, None)
+
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""
         queue_id = unpacker.number()
@@ -377,6 +395,8 @@ class MirroredQueues:
             self._publish_numbers.replace(queue_id, numbers, is_complete=is_complete)
 
     def _finish_catch_up(self, queue: Queue) -> None:
+        for name in self._unconfirmed_state.pop(queue.id, {}):
+            save_state(queue, name, b"")
         if queue.deduplication is not None:
             queue.deduplication.finish_sync()
         for line in queue.lines():

@@ -175,6 +175,9 @@ CATCH_UP_LIMIT: Final = 48
 # Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py), or that of another queue's
 # dead letters (queues/dead_letters/checkpoint.py), which 0.4 ignores. Fields: queue id, record.
 CHECKPOINT: Final = 60
+# Sends a mirror a state record (queues/stored_state.py). Fields: queue id, name, value. An empty
+# value deletes the record, and an empty name asks for a sync. Releases before 0.6 ignore it.
+QUEUE_STATE: Final = 59
 
 # Leadership handover, between the controller and a leader (handover.py).
 

@@ -426,6 +426,7 @@ class Replica(LogObserver):
         for entry in list(self.entries.values()):
             line.release(entry)
         log.backlog.close()
+        log.journal.drop_state(line.id)
         log.observer = None
 
 

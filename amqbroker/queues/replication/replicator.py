@@ -42,6 +42,10 @@ class Replicator:
         """
         raise NotImplementedError
 
+    def state_saved(self, name: str, data: bytes) -> None:
+        """Handle a changed state record (queues/stored_state.py)."""
+        raise NotImplementedError
+
     def reserve_offsets(self, limit: i64) -> None:
         """Ask the controller to reserve a stream's offsets below `limit`."""
         raise NotImplementedError

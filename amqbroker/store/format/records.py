@@ -255,6 +255,8 @@ class BlockWriter:
         self._parts: list[bytes] = []  # finished chunks of the open block
         self._part_bytes: i64 = 0
         self._block_chunks: list[bytes] = []
+        # Definition changes that end the next block, but that cause no block by themselves.
+        self.riders: list[tuple[bytes, bytes | None]] | None = None
 
     def begin(self, file_crc: int, cipher: FileCipher | None = None) -> None:
         """Start encoding a batch. `file_crc` is the header CRC of the file to be written."""
@@ -263,6 +265,7 @@ class BlockWriter:
         self._cipher = cipher
         self._block_bytes = BLOCK_BYTES
         self.chunk_bytes = 0
+        self.riders = None
 
     def make_atomic(self) -> None:
         """Put the batch's remaining records into one block, so they are written atomically."""
@@ -360,6 +363,13 @@ class BlockWriter:
         write_i32_be(self._records, i32(len(key)))
         self._records.write(key)
 
+    def change(self, key: bytes, value: bytes | None) -> None:
+        """Add a record that replaces a definition, or deletes it if `value` is None."""
+        if value is None:
+            self.undefine(key)
+        else:
+            self.define(key, value)
+
     def stopped(self) -> None:
         """Add the final record of a clean shutdown."""
         self._begin_record(STOPPED)
@@ -415,6 +425,13 @@ class BlockWriter:
         self._part_bytes += len(part)
 
     def _close_block(self) -> None:
+        riders = self.riders
+        if riders is not None:
+            self.riders = None
+            block_bytes, self._block_bytes = self._block_bytes, 2 * ATOMIC_BLOCK_BYTES
+            for key, value in riders:
+                self.change(key, value)
+            self._block_bytes = block_bytes
         if len(self._records):
             self._close_part()
         self.sequence += 1

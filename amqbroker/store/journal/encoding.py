@@ -41,10 +41,7 @@ def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes
     for _ in range(2):
         writer.end_block()
         for key, value in definitions:
-            if value is None:
-                writer.undefine(key)
-            else:
-                writer.define(key, value)
+            writer.change(key, value)
 
 
 def encode_delivery_counts(writer: BlockWriter, queue_id: int, counts: dict[int, int]) -> None:

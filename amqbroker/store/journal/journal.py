@@ -71,6 +71,7 @@ from amqbroker.store.journal.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.journal.publish_numbers import PendingNumbers
 from amqbroker.store.journal.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.journal.replacing import DependentDefinition
+from amqbroker.store.journal.state_records import StateRecords
 from amqbroker.store.line_ids import base_id
 from amqbroker.store.ranges import split
 from amqbroker.store.recovery.replay import QueueState, Recovered
@@ -160,8 +161,8 @@ class Journal:
         # Settled ranges that cannot be written until a pending segment write succeeds.
         self._deferred_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         self._ranges_to_retry: list[tuple[i64, list[tuple[int, int]]]] = []
-        # The current durable definitions, by key.
-        self.definitions: dict[bytes, bytes] = dict(recovered.definitions)
+        self.definitions: dict[bytes, bytes] = dict(recovered.definitions)  # the durable ones
+        self.state = StateRecords(self.definitions, recovered.newest_written_file())
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
         self._writer = BlockWriter(recovered.sequence)
@@ -244,6 +245,8 @@ class Journal:
                 dropped += segment.live()
                 self.segments.unlink(segment)
         self.queue_states = {}
+        for queue_id in [each for each in self.state.by_queue if each not in self.logs]:
+            self.drop_state(queue_id)
         return dropped
 
     def record_moved(self, count: i64) -> None:
@@ -279,6 +282,18 @@ class Journal:
         Return the position to wait for.
         """
         return self._define(key, value, DURABLE | CAN_WAIT if can_wait else DURABLE)
+
+    def put_state(self, queue_id: int, name: str, value: bytes) -> bool:
+        """Change a state record (state_records.py). Return whether its value was different."""
+        is_changed = self.state.put(queue_id, name, value)
+        if is_changed:
+            self.pending_ranges += 1
+        return is_changed
+
+    def drop_state(self, queue_id: int) -> None:
+        """Delete all state records of a queue."""
+        for name in list(self.state.by_queue.get(queue_id, {})):
+            self.put_state(queue_id, name, b"")
 
     def update_with_entries(self, definition: DependentDefinition) -> i64:
         """Update an existing definition in the batch that holds the pending entries, after them.
@@ -472,6 +487,7 @@ class Journal:
             crc = header_crc(header)
         writer = self._writer
         writer.begin(crc, self.format.journal_cipher(number))
+        self.state.begin_batch(writer, number)
         outbox = self.segments
         in_flight = InFlightBatch(
             is_relief, writer.sequence, self._first_uncovered_file, self._file_bytes
@@ -493,6 +509,8 @@ class Journal:
                 self.moved_bytes = 0
             return None
         chunks = writer.take()
+        if chunks:
+            self.state.blocks_taken(number)
         if starts_file:
             chunks.insert(0, header)
             if not self._must_create_file:
@@ -573,6 +591,7 @@ class Journal:
         if in_flight.batch.chunks:
             self._file.size = self._file_bytes
         self.health.record_write(in_flight.batch)
+        self.state.batch_written()
         if in_flight.is_relief:
             return
         self._mode = WRITE_ALL
@@ -749,6 +768,7 @@ class Journal:
             replacing.encode(self._writer, self.replaced, self.logs)
             in_flight.replaced_entries = self.replaced
             self.replaced = []
+            self.state.encode(self._writer)
             self._encode_settled(in_flight, {})
             self._encode_segments(in_flight)
         if self._is_stopping:
@@ -864,6 +884,7 @@ class Journal:
         self._pending_definitions = in_flight.definitions + self._pending_definitions
         for definition in in_flight.dependent_definitions:
             self._dependent_definitions[definition] = None
+        self.state.roll_back()
         self._ranges_to_retry = in_flight.ranges + self._ranges_to_retry
         for log, counts in in_flight.delivery_counts:
             if log.queue_id in self.logs and log.counts.put_back(counts):

@@ -251,6 +251,7 @@ class QueueLog:
         self._is_closed = True
         self.counts = DeliveryCounts({})
         self.backlog.close()
+        journal.drop_state(self.queue_id)
         del journal.logs[self.queue_id]
 
     def _make_dirty(self) -> None:

@@ -57,6 +57,7 @@ from amqbroker.store.format.records import (
     read_records,
     snapshot_label,
 )
+from amqbroker.store.journal.local_records import LOCAL_KIND
 from amqbroker.store.line_ids import base_id
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.recovery.indexes import FileIndex, RecoveredSegments, remove_range
@@ -131,7 +132,7 @@ class Recovered:
     - `sequence` is the last block, and `snapshot_sequence` the last that the snapshot covers.
     - The snapshot lists every surviving queue with an id below `snapshot_queue_id`.
     - `superseded_definitions` lists the definitions that were replaced or deleted after the
-    snapshot.
+      snapshot, except for node-local ones.
     - The mark requires files `marked_oldest_file` (0 if unknown) and `marked_number`, and block
       `marked_sequence`, to exist.
     """
@@ -183,6 +184,10 @@ class Recovered:
         torn = self.torn_tail
         is_torn = torn is not None and torn.file == journal_name(file.number)
         return torn.offset if torn is not None and is_torn else file.size
+
+    def newest_written_file(self) -> int:
+        """Return the number of the newest journal file that has a block, or 0."""
+        return max([file.number for file in self.files if file.blocks], default=0)
 
     def has_missing_blocks(self) -> bool:
         """Return whether blocks that were known to be synced are missing from the journal's end."""
@@ -574,7 +579,7 @@ class Recovery(RecordVisitor):
 
     def _record_superseded(self, key: bytes, value: bytes) -> None:
         before = self._result.definitions.get(key, value)
-        if before != value:
+        if before != value and key[:1] != LOCAL_KIND:
             self._result.superseded_definitions.append((key, before))
 
     def on_stopped(self) -> None:
