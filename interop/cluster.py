@@ -1,7 +1,4 @@
-"""Starts a three-node cluster and selects the node that leads no durable queue.
-
-Every client operation on a durable queue is therefore forwarded to another node.
-"""
+"""Starts a three-node cluster whose clients use queues that other nodes lead."""
 
 from __future__ import annotations
 
@@ -15,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from amqbroker.cli.client import ControlClient
 from interop.broker import DEFAULT_COMMAND, started
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 from tests.support.polling import FailedError, wait_until
@@ -22,6 +20,8 @@ from tests.support.process import BrokerProcess
 
 _FRONT: Final = "front"
 _OTHERS: Final = ("first", "second")
+#: The names of the nodes that `three_nodes` yields.
+NAMES: Final = (*_OTHERS, _FRONT)
 _JOIN_S: Final = 30.0
 _POLL_S: Final = 0.1
 
@@ -49,6 +49,24 @@ def others(copies: int = 1) -> Iterator[Others]:
             settings.write_text(_section(node, zookeeper.hosts, copies))
             nodes.append(stack.enter_context(started(f"{DEFAULT_COMMAND} --config {settings}")))
         yield Others(_section(_FRONT, zookeeper.hosts, copies), nodes)
+
+
+@contextmanager
+def three_nodes() -> Iterator[list[BrokerProcess]]:
+    """Start a cluster that keeps each durable queue on all nodes. The first is the controller."""
+    with others(copies=3) as running, TemporaryDirectory(prefix="amqbroker-interop-") as name:
+        settings = Path(name, "front.yaml")
+        settings.write_text(running.section)
+        with started(f"{DEFAULT_COMMAND} --config {settings}") as front:
+            yield [*running.nodes, front]
+
+
+def leaders(node: BrokerProcess) -> dict[str, int]:
+    """Map each queue of the virtual host `/` to the index of its leader in `NAMES`."""
+    rows: list[list[str]] = []
+    with ControlClient(node.data_dir, _JOIN_S) as client:
+        client.ask("list_queues", {"columns": ["name", "leader"]}, rows.extend)
+    return {queue: NAMES.index(leader) for queue, leader in rows}
 
 
 @contextmanager

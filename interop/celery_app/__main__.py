@@ -9,13 +9,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from interop import checklist
+from interop import checklist, cluster
 from interop.broker import started
 from interop.catalog import load
+from interop.celery_app import spread
 from interop.clients.python.address import Address
 from interop.clients.python.relay import Relay
 
-_TOTAL_S = 130.0
+_TOTAL_S = 200.0
 
 
 def main() -> int:
@@ -25,13 +26,24 @@ def main() -> int:
     parser.add_argument("--prefix", default=f"interop.{os.getpid()}")
     parser.add_argument("--variant", default="classic", help="application variant (see app.py)")
     parser.add_argument("--only", nargs="+", metavar="CHECK", help="run only these checks")
+    parser.add_argument(
+        "--spread",
+        action="store_true",
+        help="start a cluster with one node each for the worker, the caller and the task queue",
+    )
     options = parser.parse_args()
+    if options.spread and options.variant == "restart":
+        parser.error("the restart variant needs a single broker")
     here = Path(__file__).resolve().parent
     names = next(c.checks for c in load() if c.folder == here and options.variant in c.command)
     with ExitStack() as stack:
         own = stack.enter_context(started()) if options.variant == "restart" else None
         uri = options.uri if own is None else own.uri
-        relay = stack.enter_context(Relay(Address.parse(uri)))
+        worker_uri = uri
+        if options.spread:
+            nodes = stack.enter_context(cluster.three_nodes())
+            uri, worker_uri = nodes[spread.CALLER].uri, nodes[spread.WORKER].uri
+        relay = stack.enter_context(Relay(Address.parse(worker_uri)))
         folder = stack.enter_context(TemporaryDirectory())
         # The application reads both when it is imported, here as in the worker.
         os.environ["INTEROP_CELERY_PREFIX"] = options.prefix
@@ -43,6 +55,8 @@ def main() -> int:
         from interop.celery_app import app, checks, variants
 
         app.app.conf.broker_url = uri  # this side goes to the broker directly
+        if options.spread:
+            spread.place_queues(app.app, options.prefix, nodes)
         kind, worker_options = variants.CHECKS[options.variant]
         worker = checks.Worker(options.prefix, Path(folder, "worker.log"), *worker_options)
         try:

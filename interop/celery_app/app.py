@@ -116,6 +116,20 @@ def sleep(seconds: float) -> str:
 
 
 @app.task
+def hold(path: str) -> str:
+    """Keep a worker process busy while the file exists."""
+    while os.path.exists(path):
+        time.sleep(0.02)
+    return "released"
+
+
+@app.task(bind=True)
+def route(self: Any) -> tuple[float, list[str]]:
+    """Return the time, and the queues that have dead-lettered the task, latest first."""
+    return time.time(), [death["queue"] for death in self.request.get("x-death", [])]
+
+
+@app.task
 def now() -> float:
     """The time at which the task ran."""
     return time.time()

@@ -8,7 +8,10 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Final
 
 import celery
@@ -21,8 +24,9 @@ from interop.checklist import NotApplicableError
 from interop.clients.python.relay import Relay
 from tests.support.polling import wait_until
 
-RESULT_S: Final = 10.0
-_REPLY_S: Final = 2.0
+RESULT_S: Final = 20.0
+# A ping is lost if the worker is not connected, so it is repeated after this time.
+_PING_S: Final = 2.0
 _COUNTDOWN_S: Final = 5
 _POOL_SIZE: Final = 2
 
@@ -77,12 +81,28 @@ class Checks:
         self._extra_queue = f"{tasks.PREFIX}.extra"
 
     def _inspect(self) -> Any:
-        return self._app.control.inspect(destination=self._only, timeout=_REPLY_S)
+        return self._app.control.inspect(destination=self._only, timeout=RESULT_S)
+
+    def _answers(self) -> bool:
+        return bool(self._app.control.ping(self._only, timeout=_PING_S))
+
+    def _counts(self, queue: str) -> Any:
+        """Return the broker's reply to a passive declaration."""
+        with self._app.connection_for_write() as connection:
+            return connection.default_channel.queue_declare(queue, passive=True)
+
+    @contextmanager
+    def _running_task(self) -> Iterator[AsyncResult[str]]:
+        """Start a task that occupies a pool process until the block exits."""
+        with NamedTemporaryFile() as file:
+            result = tasks.hold.delay(file.name)
+            wait_until(lambda: result.id in self._active(), "the task is in active()")
+            yield result
 
     def _control(self, command: str, *arguments: Any, **options: Any) -> Any:
         """Send a remote control command and return the worker's reply."""
         replies = getattr(self._app.control, command)(
-            *arguments, destination=self._only, reply=True, timeout=_REPLY_S, **options
+            *arguments, destination=self._only, reply=True, timeout=RESULT_S, **options
         )
         assert replies, f"no reply to {command}"
         reply = replies[0][self._worker.name]
@@ -92,7 +112,7 @@ class Checks:
     # Tasks and results.
 
     def worker_ready(self) -> None:
-        wait_until(lambda: bool(self._inspect().ping()), "the worker answers a ping", 20)
+        wait_until(self._answers, "the worker answers a ping")
 
     def task(self) -> None:
         expect(tasks.add.delay(2, 3).get(RESULT_S), 5, "result")
@@ -155,14 +175,16 @@ class Checks:
         expect_revoked(tasks.add.apply_async((1, 1), countdown=0.5, expires=0.1))
 
     def revoke(self) -> None:
-        result = tasks.add.apply_async((1, 1), countdown=2)
-        self._control("revoke", result.id)
+        with self._running_task(), self._running_task():
+            result = tasks.add.delay(1, 1)
+            wait_until(lambda: result.id in self._ids("reserved"), "the task is in reserved()")
+            self._control("revoke", result.id)
         expect_revoked(result)
         assert result.id in (self._inspect().revoked() or {})[self._worker.name], "not in revoked()"
 
     def revoke_terminate(self) -> None:
         result = tasks.sleep.delay(60)
-        wait_until(lambda: result.id in self._active(), "the task starts", 5)
+        wait_until(lambda: result.id in self._active(), "the task starts")
         self._control("revoke", result.id, terminate=True, signal="SIGKILL")
         expect_revoked(result)
 
@@ -172,9 +194,10 @@ class Checks:
     def worker_killed(self) -> None:
         """All of the worker is killed while it runs a task that is acknowledged late."""
         result = tasks.survive.delay()
-        wait_until(lambda: result.id in self._active(), "the task starts", 5)
+        wait_until(lambda: result.id in self._active(), "the task starts")
         for pid in (self._worker.process.pid, *self._pids()):
-            os.kill(pid, signal.SIGKILL)
+            with suppress(ProcessLookupError):  # Pool processes die with their parent.
+                os.kill(pid, signal.SIGKILL)
         self._worker.process.wait()
         self._worker.start()
         expect(result.get(3 * RESULT_S), True, "redelivered at the second run")
@@ -184,7 +207,7 @@ class Checks:
 
     def inspect_ping(self) -> None:
         expect(self._inspect().ping(), {self._worker.name: {"ok": "pong"}}, "reply")
-        broadcast = self._app.control.ping(timeout=_REPLY_S)
+        broadcast = self._app.control.ping(timeout=RESULT_S, limit=1)
         expect(broadcast, [{self._worker.name: {"ok": "pong"}}], "reply to a broadcast")
 
     def inspect_registered(self) -> None:
@@ -192,14 +215,17 @@ class Checks:
         assert tasks.add.name in registered, f"registered tasks are {registered}"
 
     def _active(self) -> list[str]:
-        reply = self._inspect().active() or {}
+        return self._ids("active")
+
+    def _ids(self, state: str) -> list[str]:
+        reply = getattr(self._inspect(), state)() or {}
         return [task["id"] for task in reply.get(self._worker.name, [])]
 
     def inspect_active(self) -> None:
-        result = tasks.sleep.delay(1.5)
-        wait_until(lambda: result.id in self._active(), "the task is in active()", 5)
-        expect(result.get(RESULT_S), "slept", "result")
-        wait_until(lambda: not self._active(), "the task has left active()", 5)
+        with self._running_task() as result:
+            wait_until(lambda: self._active() == [result.id], "no other task is in active()")
+        expect(result.get(RESULT_S), "released", "result")
+        wait_until(lambda: not self._active(), "the task has left active()")
 
     def _scheduled(self) -> set[str]:
         reply = self._inspect().scheduled() or {}
@@ -220,17 +246,18 @@ class Checks:
     def rate_limit(self) -> None:
         self._control("rate_limit", tasks.now.name, "2/s")
         try:
+            sent = time.time()
             times = [r.get(RESULT_S) for r in [tasks.now.delay() for _ in range(4)]]
-            took = max(times) - min(times)
-            assert took > 1, f"four tasks at 2/s ran within {took:.1f} s"
+            took = max(times) - sent
+            assert took > 1.4, f"four tasks at 2/s ran within {took:.1f} s"
         finally:
             self._control("rate_limit", tasks.now.name, "0")
 
     def pool_grow(self) -> None:
         self._control("pool_grow", 1)
-        wait_until(lambda: self._processes() == _POOL_SIZE + 1, "pool_grow takes effect", 5)
+        wait_until(lambda: self._processes() == _POOL_SIZE + 1, "pool_grow takes effect")
         self._control("pool_shrink", 1)
-        wait_until(lambda: self._processes() == _POOL_SIZE, "pool_shrink takes effect", 5)
+        wait_until(lambda: self._processes() == _POOL_SIZE, "pool_shrink takes effect")
 
     def _processes(self) -> int:
         return len(self._pids())
@@ -245,8 +272,12 @@ class Checks:
         expect(result.get(RESULT_S), 21, "result")
 
     def cancel_consumer(self) -> None:
-        self._control("cancel_consumer", self._extra_queue)
-        result = tasks.add.apply_async((30, 1), queue=self._extra_queue)
+        queue = self._extra_queue
+        self._control("cancel_consumer", queue)
+        # The worker replies first, and sends basic.cancel in a later iteration of its event loop.
+        wait_until(lambda: self._counts(queue).consumer_count == 0, "the consumer is cancelled")
+        result = tasks.add.apply_async((30, 1), queue=queue)
+        wait_until(lambda: self._counts(queue).message_count == 1, "the task waits in the queue")
         try:
             result.get(1)
         except celery.exceptions.TimeoutError:
@@ -266,37 +297,30 @@ class Checks:
                     "*": lambda event: seen.setdefault(event.get("uuid"), []).append(event["type"])
                 },
             )
-
-            def capture() -> None:
-                try:
-                    receiver.capture(limit=None, timeout=4, wakeup=False)
-                except TimeoutError:
-                    return
-
-            thread = threading.Thread(target=capture, daemon=True)
+            is_consuming = threading.Event()
+            receiver.on_consume_ready = lambda *_, **__: is_consuming.set()
+            thread = threading.Thread(target=receiver.capture, daemon=True)
             thread.start()
-            time.sleep(0.5)  # the receiver's queue is bound by then
+            assert is_consuming.wait(RESULT_S), "the event receiver did not start"
             result = tasks.add.delay(1, 1)
             expect(result.get(RESULT_S), 2, "result")
             wait_until(
                 lambda: "task-succeeded" in seen.get(result.id, []),
                 "the event task-succeeded arrives",
-                5,
             )
             receiver.should_stop = True
-            thread.join(6)
+            thread.join(RESULT_S)
         self._control("disable_events")
         expect(seen[result.id][:2], ["task-received", "task-started"], "events of the task")
 
     # The end.
 
     def lost_connection(self) -> None:
-        running = tasks.sleep.delay(2)
-        wait_until(lambda: running.id in self._active(), "the task starts", 5)
-        self._relay.cut()
-        wait_until(lambda: bool(self._inspect().ping()), "the worker reconnects", 15)
+        with self._running_task() as running:
+            self._relay.cut()
+            wait_until(self._answers, "the worker reconnects")
         expect(tasks.add.delay(4, 5).get(RESULT_S), 9, "result after the loss")
-        expect(running.get(RESULT_S), "slept", "result of the task that ran meanwhile")
+        expect(running.get(RESULT_S), "released", "result of the task that ran meanwhile")
 
     def _is_idle(self) -> bool:
         no_tasks: dict[str, list[object]] = {self._worker.name: []}
@@ -308,16 +332,13 @@ class Checks:
         After a reconnect, the worker sends basic.qos when it accepts a task. It discards a
         shutdown command that arrives before the reply, so this check waits until it is idle.
         """
-        wait_until(self._is_idle, "the worker is idle", 10)
+        wait_until(self._is_idle, "the worker is idle")
         self._app.control.shutdown(destination=self._only)
         try:
             expect(self._worker.process.wait(30), 0, "exit code of the worker")
         except subprocess.TimeoutExpired:
             raise AssertionError("the worker did not end within 30 s") from None
-        with self._app.connection_for_write() as connection:
-            declared = connection.default_channel.queue_declare(
-                f"{tasks.PREFIX}.tasks", passive=True
-            )
+        declared = self._counts(f"{tasks.PREFIX}.tasks")
         expect(declared.consumer_count, 0, "consumers left")
         expect(declared.message_count, 0, "messages left")
 

@@ -2,7 +2,7 @@ name: Celery
 command: ["{python}", -m, interop.celery_app, --variant, classic]
 needs: '{python} -c "import celery"'
 install: pip install celery
-timeout_s: 150
+timeout_s: 240
 checks:
   - worker_ready
   - task
@@ -36,7 +36,7 @@ name: Celery, quorum queues
 command: ["{python}", -m, interop.celery_app, --variant, quorum]
 needs: '{python} -c "import celery; assert celery.VERSION >= (5, 5)"'
 install: pip install 'celery>=5.5'
-timeout_s: 90
+timeout_s: 240
 checks:
   - worker_ready
   - task
@@ -57,7 +57,7 @@ name: Celery, priorities
 command: ["{python}", -m, interop.celery_app, --variant, priorities]
 needs: '{python} -c "import celery; assert celery.VERSION >= (5, 5)"'
 install: pip install 'celery>=5.5'
-timeout_s: 60
+timeout_s: 240
 checks:
   - worker_ready
   - task
@@ -69,7 +69,7 @@ name: Celery, autoscale
 command: ["{python}", -m, interop.celery_app, --variant, autoscale]
 needs: '{python} -c "import celery; assert celery.VERSION >= (5, 5)"'
 install: pip install 'celery>=5.5'
-timeout_s: 90
+timeout_s: 240
 checks:
   - worker_ready
   - task
@@ -80,7 +80,7 @@ name: Celery, a broker that restarts
 command: ["{python}", -m, interop.celery_app, --variant, restart]
 needs: '{python} -c "import celery; assert celery.VERSION >= (5, 5)"'
 install: pip install 'celery>=5.5'
-timeout_s: 150
+timeout_s: 240
 checks:
   - worker_ready
   - task

@@ -23,10 +23,9 @@ class QuorumChecks(Checks):
     def delayed(self) -> None:
         """A countdown of 3 s is 2 + 1: two of the delay queues hold the message, not the worker."""
         sent = time.time()
-        result = tasks.now.apply_async(countdown=3)
-        wait_until(lambda: self._held(1), "the task is in the queue of 2 s", 1.5)
-        wait_until(lambda: self._held(0), "the task is in the queue of 1 s", 2.5)
-        after = result.get(RESULT_S) - sent
+        ran, queues = tasks.route.apply_async(countdown=3).get(RESULT_S)
+        expect(queues, [level_name(0), level_name(1)], "queues that held the task")
+        after = ran - sent
         assert 2.9 < after < 6, f"a task with a countdown of 3 s ran after {after:.1f} s"
 
     def many_delayed(self) -> None:
@@ -37,27 +36,21 @@ class QuorumChecks(Checks):
         for delay, after in zip(wanted, times, strict=True):
             assert delay - 0.1 < after < delay + 3, f"delays of {wanted} s took {times}"
 
-    def _held(self, level: int) -> bool:
-        with self._app.connection_for_write() as connection:
-            declared = connection.default_channel.queue_declare(level_name(level), passive=True)
-        held: bool = declared.message_count > 0
-        return held
-
 
 class PriorityChecks(Checks):
     """A queue with priorities, and a worker that takes one task at a time."""
 
     def priorities(self) -> None:
         """While the worker is busy tasks gather; then they run in the order of their priority."""
-        blocker = tasks.sleep.delay(1.5)
-        wait_until(lambda: blocker.id in self._active(), "the first task starts", 5)
         order = (1, 9, 5, 3, 9, 0)
-        results = [tasks.now.apply_async(priority=priority) for priority in order]
+        queue = f"{tasks.PREFIX}.tasks"
+        with self._running_task() as blocker:
+            results = [tasks.now.apply_async(priority=priority) for priority in order]
+            wait_until(lambda: self._counts(queue).message_count == len(order), "all tasks wait")
         times = [result.get(RESULT_S) for result in results]
         ran = [order[n] for n in sorted(range(len(order)), key=times.__getitem__)]
-        # The worker holds the first of them already.
-        expect(ran[1:], sorted(ran[1:], reverse=True), f"order after the first of {order}")
-        expect(blocker.get(RESULT_S), "slept", "result")
+        expect(ran, sorted(order, reverse=True), "order of the priorities")
+        expect(blocker.get(RESULT_S), "released", "result")
 
 
 class AutoscaleChecks(Checks):
@@ -65,9 +58,9 @@ class AutoscaleChecks(Checks):
 
     def autoscale(self) -> None:
         results = [tasks.sleep.delay(2) for _ in range(3 * _POOL_MAX)]
-        wait_until(lambda: self._processes() == _POOL_MAX, "the pool grows", 10)
+        wait_until(lambda: self._processes() == _POOL_MAX, "the pool grows")
         expect([result.get(3 * RESULT_S) for result in results], ["slept"] * 9, "results")
-        wait_until(lambda: self._processes() == 1, "the pool shrinks", 20)
+        wait_until(lambda: self._processes() == 1, "the pool shrinks")
         expect(tasks.add.delay(2, 3).get(RESULT_S), 5, "result afterwards")
 
 
@@ -88,20 +81,20 @@ class RestartChecks(Checks):
         """A task that runs, tasks that wait in the queue and one that waits for its time in the
         worker: none is lost."""
         running = tasks.survive.delay()
-        wait_until(lambda: running.id in self._active(), "the first task starts", 10)
-        later = tasks.now.apply_async(countdown=4)
+        wait_until(lambda: running.id in self._active(), "the first task starts")
         sent = time.time()
+        later = tasks.now.apply_async(countdown=4)
         waiting = [tasks.add.delay(n, n) for n in range(50)]
         self._broker.restart(kill=kill)
-        expect(running.get(6 * RESULT_S), True, "whether the running task was redelivered")
+        expect(running.get(3 * RESULT_S), True, "whether the running task was redelivered")
         expect([each.get(3 * RESULT_S) for each in waiting], [2 * n for n in range(50)], "results")
         after = later.get(3 * RESULT_S) - sent
         assert after > 3.5, f"a task with a countdown of 4 s ran after {after:.1f} s"
-        wait_until(self._answers, "the worker answers a ping", 15)
+        wait_until(self._answers, "the worker answers a ping")
 
     def _answers(self) -> bool:
         try:
-            return bool(self._inspect().ping())
+            return super()._answers()
         except OSError:
             return False  # a pooled connection of this side, which the broker has ended
 

@@ -2,7 +2,7 @@ name: Celery guide
 command: ["{python}", -m, interop.celery_page]
 needs: '{python} -c "import celery, django, flower, pytest"'
 install: pip install celery django flower pytest
-timeout_s: 180
+timeout_s: 300
 checks:
   - quick_start
   - confirm_publish

@@ -20,9 +20,10 @@ from typing import Any, Final
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.queues.limits.delivery_rate import LATENESS_MAX_S
+from interop.cluster import three_nodes
 from interop.failures import celery_rate_tasks
 from interop.failures.celery_rate_tasks import BURST, PREFETCH, QUEUE, RATE_PER_S, app, note_time
-from interop.failures.celery_worker import Worker, brokers, is_whole
+from interop.failures.celery_worker import Worker, is_whole
 from tests.support.polling import wait_until
 from tests.support.process import BrokerProcess
 
@@ -108,7 +109,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog=f"python -m {__spec__.name}", description=__doc__)
     parser.add_argument("--seconds", type=int, default=60, help="duration (%(default)s)")
     seconds = parser.parse_args().seconds
-    with brokers() as nodes, ExitStack() as stack:
+    with three_nodes() as nodes, ExitStack() as stack:
         workers = prepare(nodes, stack, seconds * RATE_PER_S)
         ask(nodes[0], "resume_queue", vhost="/", name=QUEUE)
         began_at, kills = time.monotonic(), []

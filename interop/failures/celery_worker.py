@@ -11,8 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -22,8 +21,7 @@ from kombu.exceptions import OperationalError
 
 from amqbroker.cli.client import ControlClient
 from interop import checklist
-from interop.broker import DEFAULT_COMMAND, started
-from interop.cluster import others
+from interop.cluster import three_nodes
 from interop.failures.celery_tasks import BROKERS_VARIABLE, DONE_VARIABLE, app, note
 from tests.support.polling import wait_until
 from tests.support.process import BrokerProcess
@@ -160,20 +158,9 @@ def is_whole(broker: BrokerProcess) -> bool:
     return len(members) == 3 and all(len(in_sync) == 3 for durable, in_sync in queues if durable)
 
 
-@contextmanager
-def brokers() -> Iterator[list[BrokerProcess]]:
-    """Three that are one cluster; the first one is the controller. Queues are on all of them."""
-    with ExitStack() as stack:
-        cluster = stack.enter_context(others(copies=3))
-        settings = Path(stack.enter_context(TemporaryDirectory()), "third.yaml")
-        settings.write_text(cluster.section)
-        third = stack.enter_context(started(f"{DEFAULT_COMMAND} --config {settings}"))
-        yield [*cluster.nodes, third]
-
-
 def main() -> int:
     """The exit code."""
-    with TemporaryDirectory() as folder, brokers() as three, ExitStack() as stack:
+    with TemporaryDirectory() as folder, three_nodes() as three, ExitStack() as stack:
         urls = [broker.uri for broker in three]
         worker = Worker("worker", urls, Path(folder))
         stack.callback(worker.stop)

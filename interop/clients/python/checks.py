@@ -473,6 +473,8 @@ class Checks:
             connection.close()
             assert not connection.is_open(), "the closed connection calls itself open"
             asked, answered = relay.from_client.methods, relay.from_broker.methods
+            # A library need not wait for the reply.
+            wait_until(lambda: CONNECTION_CLOSE_OK in answered)
             assert CONNECTION_CLOSE in asked, "the client sent no connection.close"
             assert CONNECTION_CLOSE_OK in answered, "the broker sent no connection.close-ok"
             assert CONNECTION_CLOSE not in answered, "the broker sent a connection.close"

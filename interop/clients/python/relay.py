@@ -76,7 +76,9 @@ class Relay:
 
     def cut(self) -> None:
         """Abort all connections with a TCP reset to both sides."""
-        for sock in self._sockets:
+        # A client may reconnect before the loop ends.
+        sockets, self._sockets = self._sockets, []
+        for sock in sockets:
             try:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 sock.shutdown(socket.SHUT_RDWR)
@@ -84,7 +86,6 @@ class Relay:
                 continue  # already closed
             finally:
                 sock.close()
-        self._sockets.clear()
 
     def _accept(self) -> None:
         while True:
