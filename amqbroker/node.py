@@ -54,6 +54,7 @@ from amqbroker.sessions import connection_methods
 from amqbroker.sessions.client import CLOSING, DONE, Client
 from amqbroker.sessions.flow import read_ahead
 from amqbroker.sessions.flow.blocking import AlarmNotifier
+from amqbroker.sessions.remote import barriers
 from amqbroker.store.journal.journal import RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery.replay import Recovered
 from amqbroker.transfer.link_providers import PROVIDERS
@@ -319,7 +320,7 @@ class Node:
             channel.confirms_await_journal = False
             channel.confirms_changed()
         broker.channels_with_pending_confirms = []
-        self._retry_closes()
+        barriers.on_journal_progress(broker)
         waiting = broker.channels_awaiting_journal
         broker.channels_awaiting_journal = []
         for channel in waiting:
@@ -530,8 +531,8 @@ class Node:
             for channel in channels:
                 channel.confirms_await_journal = False
                 channel.confirms_changed()
-        if broker.closing_clients:
-            self._retry_closes()
+        if broker.barriers_awaiting_journal:
+            barriers.on_journal_progress(broker)
         if broker.channels_awaiting_journal:
             waiting = broker.channels_awaiting_journal
             broker.channels_awaiting_journal = []
@@ -544,21 +545,12 @@ class Node:
                 else:
                     broker.channels_awaiting_journal.append(channel)
 
-    def _retry_closes(self) -> None:
-        """Retry closing the connections that were waiting for their exclusive queues to be
-        deleted.
-        """
-        closing = self._broker.closing_clients
-        self._broker.closing_clients = []
-        for client in closing:
-            if client.state != DONE:
-                client.closed_by_peer(0, "")
-
     def has_work(self) -> bool:
         """Return whether another `end_turn` would make progress without new input."""
         broker = self._broker
         if (
             broker.channels_to_confirm
+            or broker.credits_to_report
             or broker.scheduler.has_work()
             or (broker.context.scheduled_queues and not self._is_cut_off())
             or (self._gateway is not None and self._gateway.nodes.pace.is_behind)

@@ -51,6 +51,9 @@ QUEUE_VALUES_RELEASE: Final = 5
 # Compares disks after a restart (cluster/membership/witnesses.py).
 WITNESS_RELEASE: Final = 5
 
+# Delivers against credit under a channel's prefetch limit (sessions/remote/shared_prefetch.py).
+PREFETCH_CREDIT_RELEASE: Final = 6
+
 # The releases that each append their own JSON object to a forwarded command.
 ARGUMENT_RELEASES: Final = (3, 4, 5)
 # A command or argument added in this release or later is forwarded to a queue's leader only after

@@ -160,6 +160,7 @@ class ClusterGateway(ClusterApi):
             protocol.DELETE_REQUEST: self.deletions.on_delete_request,
             protocol.SESSION: self.sessions.on_session,
             protocol.SESSION_CREDIT: self.sessions.on_session_credit,
+            protocol.SESSION_PREFETCH: self.sessions.on_session_prefetch,
             protocol.SESSION_END: self.sessions.on_session_end,
             protocol.SESSION_DELAY: self._on_session_delay,
             protocol.SESSION_WORKER: self.sessions.on_session_worker,
@@ -445,6 +446,14 @@ class ClusterGateway(ClusterApi):
     def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
         self.sessions.grant_credit(node, client_id, size)
+
+    def grant_prefetch(
+        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
+    ) -> None:
+        self.sessions.grant_prefetch(node, client_id, number, amount, mode)
+
+    def release_of(self, node: str) -> int:
+        return self.nodes.release_of(node)
 
     def end_session(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""

@@ -56,6 +56,8 @@ from amqbroker.wire.handshake import Offer
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
+    from amqbroker.sessions.remote.barriers import Barrier
+    from amqbroker.sessions.remote.prefetch_credit import PrefetchCredit
 
 # Publishers are paused while more entries than this await the next journal write, because a single
 # batch has to encode them all.
@@ -122,8 +124,10 @@ class Broker:
         self.closing_channels: dict[int, Channel] = {}
         # Channels that cannot send a reply until the journal is durable.
         self.channels_awaiting_journal: list[Channel] = []
-        # Clients whose close-ok waits until all nodes have deleted their exclusive queues.
-        self.closing_clients: list[Client] = []
+        # Replies that wait until all nodes have applied a deletion or a publish.
+        self.barriers_awaiting_journal: dict[Barrier, None] = {}
+        # The prefetch credits whose state must be reported at the end of the turn.
+        self.credits_to_report: list[PrefetchCredit] = []
         # Channels whose command waits for another node of the cluster.
         self.channels_awaiting_remote: list[Channel] = []
         # Channels whose forwarded command was bounced by another node and must be retried.
@@ -399,24 +403,30 @@ class Broker:
     def _free_queue(self, queue: Queue) -> None:
         self.cleanup.queue_deleted(queue)
 
-    def on_consumer_removed(self, vhost: VirtualHost, queue: Queue) -> None:
-        """Update a queue that has lost a consumer. An auto-delete queue with none left is
-        deleted.
+    def on_consumer_removed(self, vhost: VirtualHost, queue: Queue) -> i64:
+        """Update a queue that has lost a consumer. An auto-delete queue with none left is deleted.
+
+        Return the journal position at which all nodes have applied that deletion, or 0.
         """
         if queue.deleted:
-            return
+            return 0
         self.mark_queue_used(vhost, queue)
         if queue.auto_delete and queue.consumers.had_consumer and not queue.consumers.all:
-            self.delete_unused_queue(vhost, queue, "its last consumer left")
-        else:
-            queue.wake()
+            position = self.delete_unused_queue(vhost, queue, "its last consumer left")
+            return 0 if self.cluster is None else position
+        queue.wake()
+        return 0
 
-    def delete_unused_queue(self, vhost: VirtualHost, queue: Queue, reason: str) -> None:
-        """Delete a queue although nobody has asked for it, and record the reason."""
+    def delete_unused_queue(self, vhost: VirtualHost, queue: Queue, reason: str) -> int:
+        """Delete a queue although nobody has asked for it, and record the reason.
+
+        Return the journal position of the deletion, or 0 if it takes several turns.
+        """
         if pace_queue_deletion(self, vhost, queue, reason=reason) is not None:
-            return
-        count, _ = self.delete_queue(vhost, queue)
+            return 0
+        count, position = self.delete_queue(vhost, queue)
         self.events.record_removal(DELETE_QUEUE, BROKER, vhost.name, queue, count, reason)
+        return position
 
     def mark_queue_used(self, vhost: VirtualHost, queue: Queue) -> None:
         """Reset the queue's idle timeout, for example after queue.declare or basic.get."""

@@ -294,6 +294,16 @@ class ClusterApi(Forwarder):
         """Allow `node` to send `size` more bytes of output for this client (flow control)."""
         raise NotImplementedError
 
+    def grant_prefetch(
+        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
+    ) -> None:
+        """Grant prefetch credit to a channel's proxy (sessions/remote/prefetch_credit.py)."""
+        raise NotImplementedError
+
+    def release_of(self, node: str) -> int:
+        """Return the release that `node` runs or last ran, or 0 if it is unknown."""
+        raise NotImplementedError
+
     def end_session(self, node: str, client_id: int) -> None:
         """Close a client's session on another node."""
         raise NotImplementedError

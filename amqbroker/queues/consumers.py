@@ -9,6 +9,9 @@ while all higher-priority consumers are blocked by their prefetch limit or a ful
 blocked consumer leaves the rotation until it has capacity again, so a queue with a thousand busy
 consumers polls none of them.
 
+In a cluster, another node may have to say whether a consumer has capacity. Such a consumer is
+blocked but *undecided*: the queue keeps one message for it, and serves no lower priority.
+
 A link names itself with LINK_ARGUMENT. Its requeues are not delivery attempts. After a broken
 connection, its new consumer is a *standby* until the old one has left and returned its messages,
 which later messages would otherwise overtake.
@@ -146,8 +149,11 @@ class Consumer:
     def unblock(self) -> None:
         """Return the consumer to the rotation, because it may have capacity again."""
         if self.blocked:
+            consumers = self.queue.consumers
+            consumers.add_to_rotation(self)
+            if consumers.undecided is not None and self in consumers.undecided:
+                consumers.serve_next(self)
             self.clear_blocked()
-            self.queue.consumers.add_to_rotation(self)
             self.queue.wake()
 
     def clear_blocked(self) -> None:
@@ -272,6 +278,7 @@ class Consumers:
         "_only_consumer",
         "_priority_max",
         "_unblocked_groups",
+        "_undecided_priority",
         "active_consumer",
         "all",
         "awaited_requeues",
@@ -279,6 +286,7 @@ class Consumers:
         "had_direct_delivery",
         "is_paused",
         "is_single_active",
+        "undecided",
         "waiting_gets",
     )
 
@@ -298,6 +306,9 @@ class Consumers:
         self._eligible_groups: list[PriorityGroup] = [] if is_paused else self._unblocked_groups
         # Fast path: the only unblocked consumer, if there is exactly one.
         self._only_consumer: Consumer | None = None
+        # The undecided consumers, if any, and an upper bound on their priorities.
+        self.undecided: dict[Consumer, None] | None = None
+        self._undecided_priority = 0
         # Created when all consumers are busy, and dropped after a period in which they never were.
         self._capacity_meter: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
@@ -476,6 +487,11 @@ class Consumers:
             return None
         while self._eligible_groups:
             consumer = self._eligible_groups[0].first
+            if self.undecided is not None and (
+                consumer.priority < self._undecided_priority
+                or consumer.queue.ready_count() <= len(self.undecided)
+            ):
+                return None
             if consumer.can_take():
                 return consumer
             # If this is the last consumer of its priority, its group is removed and the loop
@@ -512,6 +528,30 @@ class Consumers:
         consumer.became_blocked()
         self._remove_from_rotation(consumer)
 
+    def keep_turn(self, consumer: Consumer) -> None:
+        """Mark a consumer that is being blocked as undecided."""
+        if self.undecided is None:
+            self.undecided = {}
+            self._undecided_priority = consumer.priority
+        self.undecided[consumer] = None
+        self._undecided_priority = max(self._undecided_priority, consumer.priority)
+        self._only_consumer = None
+
+    def give_up_turn(self, consumer: Consumer) -> None:
+        """Stop keeping a message for a consumer, if it is undecided."""
+        if self.undecided is not None and consumer in self.undecided:
+            del self.undecided[consumer]
+            if not self.undecided:
+                self.undecided = None
+                self._update_only_consumer()
+            consumer.queue.wake()
+
+    def serve_next(self, consumer: Consumer) -> None:
+        """Make the last consumer of a priority the first."""
+        for group in self._unblocked_groups:
+            if group.priority == consumer.priority:
+                group.first = consumer
+
     def _remove_from_rotation(self, consumer: Consumer) -> None:
         for group in self._unblocked_groups:
             if group.priority != consumer.priority:
@@ -523,7 +563,7 @@ class Consumers:
 
     def _update_only_consumer(self) -> None:
         self._only_consumer = None
-        if len(self._eligible_groups) == 1 and not self.is_single_active:
+        if len(self._eligible_groups) == 1 and not self.is_single_active and self.undecided is None:
             first = self._eligible_groups[0].first
             if first.next_in_rotation is first:
                 self._only_consumer = first

@@ -589,7 +589,7 @@ class Queue:
             if pruner.has_surplus():
                 limit = 0
         sent: i64 = 0
-        awaits_head = False
+        may_deliver = False
         while sent < limit:
             if pruner is not None and (pruner.is_overdue or not is_head_live(self, wall_ms)):
                 drops += drop_expired(self, drops_max - drops, False)
@@ -613,11 +613,12 @@ class Queue:
             if ready.is_paged and not line.is_head_loaded():
                 # Drop nothing yet: the waiting consumers have not been offered the messages that
                 # follow the paged-out head.
-                awaits_head = consumers.can_any_take()
+                may_deliver = consumers.can_any_take() or consumers.undecided is not None
                 break
             consumer = consumers.next_consumer()
             if consumer is None:
                 consumers.mark_busy(self.context)
+                may_deliver = consumers.undecided is not None
                 if (
                     sent > 0 or consumers.had_direct_delivery
                 ) and ready.count > OUTPACED_BACKLOG_MIN:
@@ -629,7 +630,7 @@ class Queue:
             consumer.send(ready.take())
             sent += 1
         if pruner is not None:
-            if sent < DELIVERIES_PER_TURN and not awaits_head and not pruner.has_surplus():
+            if sent < DELIVERIES_PER_TURN and not may_deliver and not pruner.has_surplus():
                 drops += pruner.drop_undelivered(drops_max - drops)
             self._prepare_next_pass(pruner)
         return self._finish_pass(sent, drops)

@@ -25,7 +25,7 @@ from amqbroker.core.cluster_api import Publisher, require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
-from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.consumers import UNLIMITED, Consumer
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
@@ -36,6 +36,9 @@ from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.barriers import LeadersWait
+from amqbroker.sessions.remote.prefetch_credit import PrefetchCredit
+from amqbroker.sessions.remote.shared_prefetch import SharedPrefetch
 from amqbroker.sessions.teardown import LEFT_QUEUE_COST, RequeueJob
 from amqbroker.sessions.transactions.buffer import Transaction
 from amqbroker.sessions.waits import Wait
@@ -50,6 +53,9 @@ DEFERRED_OVERHEAD_BYTES: Final = 200
 # The maximum number of revoked delivery tags that a channel remembers.
 REVOKED_TAGS_MAX: Final = 65_536
 
+
+# The number of consumers that can be examined in one unit of the turn's budget.
+CONSUMERS_PER_WORK: Final = 64
 
 # Sentinel values of `Channel._source_id`.
 NO_SOURCE: Final = -1
@@ -71,10 +77,12 @@ class Channel(Holder):
         "confirms_await_journal",
         "confirms_due",
         "consumers",
+        "credit",
         "deferred_bytes",
         "deferred_commands",
         "delivery_times",
         "detached_consumers",
+        "effects_position",
         "global_prefetch_used",
         "last_address",
         "last_queue",
@@ -89,6 +97,8 @@ class Channel(Holder):
         "repeated_frame",
         "reply_consumer",
         "revoked_tags",
+        "settled_queues",
+        "shared_prefetch",
         "stalled_queues",
         "traffic",
         "transaction",
@@ -127,6 +137,13 @@ class Channel(Holder):
         # The prefetch limit for the whole channel (basic.qos with global=true).
         self.prefetch_global: i64 = 0
         self.global_prefetch_used: i64 = 0
+        # If other nodes use that limit too: the part for this node's queues, and on the client's
+        # node the object that divides it.
+        self.credit: PrefetchCredit | None = None
+        self.shared_prefetch: SharedPrefetch | None = None
+        # The journal position, and the ids of the queues, that close-ok awaits (remote/closes.py).
+        self.effects_position: i64 = 0
+        self.settled_queues: dict[int, None] | None = None
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
         # The blocked consumers, in the order in which they were blocked.
@@ -225,6 +242,10 @@ class Channel(Holder):
         """Return whether the channel waits in a tx.commit."""
         return self.wait is not None and self.wait.is_commit
 
+    def awaits_leaders(self) -> bool:
+        """Return whether a reply waits for the leaders of the channel's queues."""
+        return isinstance(self.wait, LeadersWait) and not self.wait.is_answered
+
     def resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the most recently declared queue's name if it is empty.
 
@@ -306,8 +327,20 @@ class Channel(Holder):
         """Stop counting `count` deliveries against the channel's prefetch limit."""
         was_full = self.is_full()
         self.global_prefetch_used -= count
-        if was_full and not self.is_full():
+        if self.client.remote_sessions:
+            remote_sessions.relay_held_deliveries(self)
+        if self.shared_prefetch is not None:
+            self.shared_prefetch.distribute()
+        elif was_full and self.credit is None and not self.is_full():
             self.resume_deliveries()
+
+    def prefetch_room(self) -> i64:
+        """Return how many deliveries the channel's prefetch limit allows this node's queues."""
+        if self.prefetch_global == 0:
+            return UNLIMITED
+        if self.credit is not None:
+            return self.credit.available
+        return self.prefetch_global - self.global_prefetch_used
 
     def is_full(self) -> bool:
         """Return whether the channel's prefetch limit is reached."""
@@ -324,8 +357,14 @@ class Channel(Holder):
         """Resume deliveries after the channel drops below its prefetch limit."""
         self.stalled_queues = {}
         self.unblock_consumers()
-        if self.client.remote_sessions:
-            remote_sessions.relay_held_deliveries(self)
+
+    def pass_barrier(self) -> None:
+        """Resume delivery to the consumers that are waiting for a barrier's reply."""
+        self.client.broker.budget.charge(len(self.consumers) // CONSUMERS_PER_WORK)
+        for consumer in self.consumers.values():
+            if consumer.awaits_barrier:
+                consumer.awaits_barrier = False
+                consumer.unblock()
 
     def unblock_consumers(self) -> None:
         """Unblock every consumer that is below its own prefetch limit."""
@@ -449,6 +488,9 @@ class Channel(Holder):
         # reused by the time the journal is flushed.
         self.confirms = None
         self.publisher = None
+        if self.credit is not None:
+            self.credit.cancel_timer()
+            self.credit = self.shared_prefetch = None
         if self.transaction is not None and not self.transaction.commit_started:
             self.roll_back(self.transaction)
             self.transaction = None
@@ -464,7 +506,8 @@ class Channel(Holder):
         # queue instead of being dead-lettered.
         count = self.client.broker.budget.take_share(len(consumers), LEFT_QUEUE_COST)
         for consumer in consumers[:count]:
-            self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
+            deletion = self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
+            self.effects_position = max(self.effects_position, deletion)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:

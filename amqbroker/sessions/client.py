@@ -39,7 +39,6 @@ from amqbroker.errors import (
     reply_text,
 )
 from amqbroker.message import Message
-from amqbroker.queues.queue import Queue
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
@@ -65,8 +64,9 @@ from amqbroker.sessions.monitoring import events
 from amqbroker.sessions.publish.fan_out import FanOut, FanOutStarted
 from amqbroker.sessions.publish.publishing import postpone_error, publish
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.closes import Closes, LastCommand
+from amqbroker.sessions.remote.prefetch_credit import Grant, apply_grant
 from amqbroker.sessions.remote.remote_sessions import RemoteSession
-from amqbroker.sessions.remote.settlement_waits import SettledJobs
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.wire import frames, handshake
 from amqbroker.wire import methods as m
@@ -107,8 +107,7 @@ class Client(TimerTarget):
 
     `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
     and `host` come from the header, and `login` names the address that sent it.
-    `authorization` is set only for users of the HTTP back end, and `settled_jobs` only once the
-    client has settled a unique job from a queue on another node.
+    `authorization` is set only for users of the HTTP back end.
     """
 
     def __init__(
@@ -129,7 +128,7 @@ class Client(TimerTarget):
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (sessions/remote/remote_sessions.py).
         self.remote_sessions: dict[str, RemoteSession] = {}
-        self.settled_jobs: SettledJobs | None = None
+        self._closes: Closes | None = None
         self.name = name
         self.host = host
         self.tls = tls
@@ -428,6 +427,12 @@ class Client(TimerTarget):
                 connection_methods.handle(self, command.frame)
             else:
                 self._handle_channel_method(command)
+        elif isinstance(command, Grant):
+            channel = self.channels.get(command.channel)
+            if channel is not None and not channel.closing:
+                apply_grant(channel, command)
+        elif isinstance(command, LastCommand):
+            command.execute()
         elif isinstance(command, FanOut) and not command.is_finished():
             raise MustWait(command.finished)
         elif isinstance(command, AmqpError) and self.state == RUNNING:
@@ -469,9 +474,10 @@ class Client(TimerTarget):
     def is_late_settlement(self, number: i64, command: object) -> bool:
         """Return whether the command is an ack, nack or reject for a channel the broker closed.
 
-        Such commands are dropped, as in LavinMQ.
+        Such commands are dropped, as in LavinMQ. So are those that precede a delayed close-ok.
         """
-        return number in self._closed_channels and is_settlement(command)
+        is_delayed = self._closes is not None and self._closes.is_delayed(number)
+        return (is_delayed or number in self._closed_channels) and is_settlement(command)
 
     def _handle_channel_method(self, command: Method) -> None:
         frame = command.frame
@@ -495,8 +501,7 @@ class Client(TimerTarget):
             return
         if isinstance(frame, m.ChannelClose):
             self._remove_channel(channel)
-            if self.settled_jobs is None or not self.settled_jobs.delay_channel_close(self, number):
-                self.send(number, m.ChannelCloseOk())
+            self._send_after_close(channel, m.ChannelCloseOk())
             return
         handler = HANDLERS.get(type(frame))
         if handler is not None:
@@ -515,8 +520,8 @@ class Client(TimerTarget):
             self._handle_connection_error(not_allowed(text), CLOSE_OK_TIMEOUT_S)
             return
         assert self.vhost is not None
-        if self.settled_jobs is not None:
-            self.settled_jobs.on_channel_open(number)
+        if self._closes is not None:
+            self._closes.on_channel_open(number)
         self._closed_channels.pop(number, None)
         self.channels[number] = Channel(self, number, self.vhost)
         self._adjust_channel_count(1)
@@ -533,7 +538,7 @@ class Client(TimerTarget):
         number = int(channel.number)
         is_simultaneous = isinstance(frame, m.ChannelClose)
         if is_simultaneous:
-            self.send(number, m.ChannelCloseOk())
+            self._send_after_close(channel, m.ChannelCloseOk())
         if isinstance(frame, m.ChannelCloseOk) or (is_simultaneous and self.proxy_for):
             self._remove_channel(channel)
             self._closed_channels[number] = True
@@ -547,11 +552,17 @@ class Client(TimerTarget):
         channel.tear_down()
         events.channel_closed(channel)
 
-    def record_settled_job(self, number: int, queue: Queue) -> None:
-        """Note that a channel has settled a unique job from a queue on another node."""
-        if self.settled_jobs is None:
-            self.settled_jobs = SettledJobs()
-        self.settled_jobs.record(self, number, queue)
+    def _send_after_close(self, channel: Channel, frame: Frame) -> None:
+        """Send channel.close or close-ok once the teardown has taken effect on all nodes."""
+        if self.broker.cluster is None:
+            self.send(int(channel.number), frame)
+        else:
+            self._ensure_closes().on_channel_closed(channel, frame)
+
+    def _ensure_closes(self) -> Closes:
+        if self._closes is None:
+            self._closes = Closes(self)
+        return self._closes
 
     # Errors and shutdown.
 
@@ -585,7 +596,7 @@ class Client(TimerTarget):
         deferred = channel.take_deferred()
         channel.tear_down()
         close = m.ChannelClose(error.code, error.reply_text, error.class_id, error.method_id)
-        self.send(int(channel.number), close)
+        self._send_after_close(channel, close)
         # The deferred commands may include the client's own channel.close, which needs a reply.
         self.run(deferred)
 
@@ -623,6 +634,15 @@ class Client(TimerTarget):
             self.finish()
 
     def tear_down(self) -> None:
+        """Release everything that the connection holds, without waiting for other nodes."""
+        if self._closes is not None:
+            self._closes.cancel()
+            self._closes = None
+        self._close_channels()
+        if self.remote_sessions:
+            remote_sessions.close_sessions(self)
+
+    def _close_channels(self) -> None:
         """Close all channels and delete the connection's exclusive queues.
 
         Deleting a large number of queues takes several turns.
@@ -635,8 +655,8 @@ class Client(TimerTarget):
         for channel in channels:
             channel.tear_down()
             events.channel_closed(channel)
-        if self.remote_sessions:
-            remote_sessions.close_sessions(self)
+            if self._closes is not None:
+                self._closes.on_channel_closed(channel, None)
         assert self.vhost is not None or not channels
         self.broker.cleanup.progressed.notify()
         if self.proxy_for:
@@ -702,18 +722,21 @@ class Client(TimerTarget):
     def closed_by_peer(self, code: int, text: str) -> None:
         """Handle connection.close from the client.
 
-        close-ok is sent only after the client's exclusive queues have been deleted on all nodes.
-        Raises MustWait while this node is still deleting them. A repeated connection.close
-        also gets a reply, because each thread of a client may send one.
+        close-ok is sent only after the close has taken effect on all nodes (remote/closes.py).
+        Raises MustWait while earlier commands or this node's deletions are unfinished. A repeated
+        connection.close also gets a reply, because each thread of a client may send one.
         """
         if self.state == RUNNING and not self.close_reason:
             self.close_reason = "closed by the client" + (f": {code} {text}" if text else "")
-        self.tear_down()
-        cleanup, jobs = self._exclusive_cleanup, self.settled_jobs
-        is_deleting = cleanup is not None and not cleanup.is_complete(self)
+        closes = self._ensure_closes()
+        if self.broker.cluster is not None:
+            closes.await_earlier_commands()
+        self._close_channels()
+        cleanup = self._exclusive_cleanup
+        if cleanup is not None and cleanup.queues:
+            raise MustWait(self.broker.cleanup.progressed)
         self.state = CLOSING
-        if not is_deleting and (jobs is None or not jobs.delay_connection_close(self)):
-            self.send_close_ok()
+        closes.reply_to_connection_close(0 if cleanup is None else cleanup.position)
 
     def send_close_ok(self) -> None:
         """Send connection.close-ok. A repeated close does not extend the wait for the socket."""

@@ -9,7 +9,6 @@ from amqbroker.queues.consumers import REFERENCES_PER_CONSUMER
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,
-    MustWait,
     TurnExhausted,
 )
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
@@ -21,7 +20,6 @@ if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumers
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
-    from amqbroker.sessions.client import Client
     from amqbroker.sessions.consume.consumer import ChannelConsumer
 
 # The work of updating a queue that has lost a consumer.
@@ -150,19 +148,6 @@ class ExclusiveQueueCleanup(Job):
         self.position = 0
         self.queues = list(broker.exclusive_queues.get(owner, {}).values())
         self.queues.reverse()
-
-    def is_complete(self, owner: Client) -> bool:
-        """Return whether the exclusive queues have been deleted on all nodes.
-
-        If other nodes have yet to delete them, `owner` is registered so that its connection.close
-        is retried later. Raises MustWait while this node still has queues to delete.
-        """
-        if self.queues:
-            raise MustWait(self._broker.cleanup.progressed)
-        if self._broker.is_durable(self.position) or self._broker.journal.broken:
-            return True
-        self._broker.closing_clients.append(owner)
-        return False
 
     def step(self, budget: Budget) -> bool:
         self._delete_some(budget)

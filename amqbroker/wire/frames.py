@@ -21,6 +21,8 @@ HEARTBEAT: Final = 8
 POSITION: Final = 16
 # Frame type used only between cluster nodes. It precedes the consume-ok of a stream's consumer.
 STREAM_START: Final = 17
+# Frame type used only between cluster nodes. It reports the use of a channel's prefetch credit.
+CREDIT_REPORT: Final = 18
 END: Final = 0xCE
 
 # Size of the frame prefix: type, channel and payload size.

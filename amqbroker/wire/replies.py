@@ -66,8 +66,20 @@ class StreamStart:
         self.since_ms: i64 = since_ms
 
 
+@final
+class CreditReport:
+    """The prefetch credit that a node has spent, and the number of its queues that wait."""
+
+    __slots__ = ("channel", "spent", "waiting")
+
+    def __init__(self, channel: i64, spent: i64, waiting: i64) -> None:
+        self.channel: i64 = channel
+        self.spent: i64 = spent
+        self.waiting: i64 = waiting
+
+
 def read_replies(data: bytes) -> list[object]:
-    """Parse complete frames into `Content`, `Method` and `StreamStart` objects, in order."""
+    """Parse complete frames into `Content`, `Method`, `StreamStart` and `CreditReport`."""
     found: list[object] = []
     content: Content | None = None
     line_id: i64 = 0
@@ -96,6 +108,9 @@ def read_replies(data: bytes) -> list[object]:
             index = read_i64_be(data, start + 8)
         elif kind == frames.STREAM_START:
             found.append(StreamStart(read_i64_be(data, start), read_i64_be(data, start + 8)))
+        elif kind == frames.CREDIT_REPORT:
+            spent, waiting = read_i64_be(data, start), read_i64_be(data, start + 8)
+            found.append(CreditReport(channel, spent, waiting))
         position += 1
     return found
 

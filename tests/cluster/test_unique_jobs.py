@@ -3,7 +3,7 @@
 import pytest
 from pamqp import commands
 
-from amqbroker.sessions.remote.settlement_waits import CLOSE_WAIT_S
+from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.deduplication import ONCE, confirmed, publish
 from tests.support.cluster.memory import MemoryCluster
@@ -208,17 +208,20 @@ def test_a_close_waits_only_briefly_for_an_unreachable_leader(cluster, ending):
     worker, number, reply = finish_with_a_late_ack(cluster, ending)
     cluster.register_is_away = True
     cluster.cuts = {frozenset("ab")}
-    cluster.advance(CLOSE_WAIT_S - 1.0)
+    cluster.advance(BARRIER_TIMEOUT_S - 1.0)
     assert not worker.peer.waiting()
     cluster.advance(1.5)
     worker.peer.expect(reply, number)
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_the_reply_that_follows_an_ack_does_not_wait_for_other_queues(cluster, ending):
+def test_the_reply_that_follows_an_ack_also_waits_without_unique_jobs(cluster, ending):
     channel(cluster, "b").declare_queue("q", durable=True, arguments=ONCE)
     cluster.advance(1.0)
     worker, number, reply = finish_with_a_late_ack(cluster, ending)
+    assert not worker.peer.waiting()
+    cluster.late = set()
+    cluster.run()
     worker.peer.expect(reply, number)
 
 

@@ -32,6 +32,7 @@ from amqbroker.releases import EXTERNAL_USERS_RELEASE
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.reply_to import deliver_reply
 from amqbroker.sessions.remote import proxies, remote_sessions, revoked
+from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.wire import methods as m
 from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES
 
@@ -89,6 +90,17 @@ class RemoteSessions:
         packer.number(size)
         self._nodes.send(node, protocol.SESSION_CREDIT, packer)
 
+    def grant_prefetch(
+        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
+    ) -> None:
+        """Grant prefetch credit to a proxy's channel."""
+        packer = Packer()
+        packer.number(client_id)
+        packer.number(number)
+        packer.number(amount)
+        packer.number(mode)
+        self._nodes.send(node, protocol.SESSION_PREFETCH, packer)
+
     def end(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
         steps, connection = self._ending_steps.get(node, 0), self._nodes.connections.get(node)
@@ -144,6 +156,10 @@ class RemoteSessions:
         """
         if self._ending_steps:
             self._ending_steps = {}
+        if self._broker.credits_to_report:
+            changed, self._broker.credits_to_report = self._broker.credits_to_report, []
+            for credit in changed:
+                credit.report()
         outputs = self._broker.clients_with_output
         if any(client.proxy_for for client in outputs):
             self._broker.clients_with_output = [
@@ -182,6 +198,8 @@ class RemoteSessions:
             self._refuse_if_external(node, client_id, user)
             self.end(node, client_id)
             return
+        if proxy.hello is not None and unpacker.has_more():
+            proxy.hello.consumer_cancel_notify = unpacker.text() == ""
         self._proxies.setdefault(node, {})[client_id] = proxy
 
     def _refuse_if_external(self, node: str, client_id: int, qualified_name: str) -> None:
@@ -227,6 +245,15 @@ class RemoteSessions:
         if proxy is not None:
             proxies.grant_credit(proxy, unpacker.number())
 
+    def on_session_prefetch(self, node: str, unpacker: Unpacker) -> None:
+        """Pass prefetch credit to a proxy, behind the commands that it has already received."""
+        proxy = self.proxy(node, unpacker.number())
+        grant = Grant(unpacker.number(), unpacker.number(), unpacker.number())
+        if proxy is not None and proxy.pending_commands.commands:
+            proxy.pending_commands.commands.append(grant)
+        elif proxy is not None:
+            proxy.run([grant], ignores_budget=True)
+
     def on_revoked(self, node: str, unpacker: Unpacker) -> None:
         """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
         is malformed.
@@ -245,11 +272,7 @@ class RemoteSessions:
             # new leader, and only that leader can revoke them.
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
-        if (
-            session is not None
-            and channel is not None
-            and number not in session.pending_channel_closes
-        ):
+        if session is not None and channel is not None and number not in session.closing_channels:
             revoked.on_revoked(channel, queue, deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:

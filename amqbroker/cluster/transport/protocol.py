@@ -67,7 +67,8 @@ STORAGE_ACK_REQUEST: Final = 10
 # Sessions of clients whose commands run on another node (clients/remote_sessions.py).
 
 # Opens a session. Fields: client id, connection name, host, user, virtual host. From release 0.5
-# on, the values of SHARED_CLIENT_PROPERTIES (wire/handshake.py) follow.
+# on, the values of SHARED_CLIENT_PROPERTIES (wire/handshake.py) follow. From 0.6 on, one more text
+# follows, which is not empty if the client lacks the capability consumer_cancel_notify.
 SESSION: Final = 16
 # Carries a session's frames in either direction. Fields: client id, AMQP frames.
 SESSION_BYTES: Final = 17
@@ -79,6 +80,9 @@ SESSION_END: Final = 19
 SESSION_DELAY: Final = 20
 # Fields: client id, the name of the Celery worker that the client is. Ignored by older nodes.
 SESSION_WORKER: Final = 26
+# Grants or recalls prefetch credit (sessions/remote/prefetch_credit.py). Fields: client id,
+# channel, amount, mode. Since 0.6.
+SESSION_PREFETCH: Final = 56
 # Revokes a client's deliveries (sessions/remote/revoked.py). Fields: client id, channel, queue id,
 # term, repeated (tag, line id, index). Ignored by older nodes.
 REVOKED: Final = 23

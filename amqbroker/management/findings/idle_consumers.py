@@ -83,6 +83,6 @@ def _flow_control_reason(consumer: Consumer) -> str:
         return "the client is not reading from its socket"
     if consumer.prefetch != 0 and consumer.unacked >= consumer.prefetch:
         return f"the prefetch limit of {consumer.prefetch} is reached"
-    if channel.prefetch_global != 0 and channel.global_prefetch_used >= channel.prefetch_global:
+    if channel.prefetch_room() <= 0:
         return f"the channel prefetch limit of {channel.prefetch_global} is reached"
     return ""

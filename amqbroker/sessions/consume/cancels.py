@@ -48,7 +48,7 @@ class CancelNotifier:
         """
         if self._deferred_cancels is not None:
             self._deferred_cancels.append((channel, tag))
-        elif supports_cancel(channel.client):
+        elif supports_cancel(channel.client) or channel.client.proxy_for:
             data = encode_cancel(channel.number, tag)
             if channel.wait is not None and channel.wait.position > 0:
                 channel.wait.reply += data

@@ -44,14 +44,16 @@ class ChannelConsumer(Consumer):
         self.channel = channel
         channel.add_source(queue)
         self.deliver_frame_prefix = deliver_prefix(tag)
-        # Whether a reattached remote consumer waits for the basic.qos of `RemoteSession.rejoin`.
-        # Until then its node would requeue each delivery, which costs the message an attempt.
+        # Whether deliveries must follow a reply: recover-ok (remote/barriers.py), or on a proxy the
+        # qos-ok of `RemoteSession.rejoin`, before which the client's node would requeue them.
         self.awaits_barrier = False
         self.wants_link_ids = arguments.get(link_ids.CONSUMER_ARGUMENT) is True
 
     def join(self) -> None:
         """Register the consumer with its queue."""
         self.queue.consumers.add(self)
+        if self.channel.shared_prefetch is not None:
+            self.channel.shared_prefetch.distribute()
         events.consumer_created(self)
 
     def leave(self) -> None:
@@ -72,17 +74,12 @@ class ChannelConsumer(Consumer):
         # the channel may have reached it.
         if self.prefetch != 0 and self.unacked >= self.prefetch:
             return False
-        return (
-            channel.prefetch_global == 0 or channel.global_prefetch_used < channel.prefetch_global
-        )
+        return channel.prefetch_global == 0 or channel.prefetch_room() > 0
 
     def available_credit(self) -> i64:
         """Return how many messages this consumer can take now, ignoring competing consumers."""
         credit = super().available_credit()
-        channel = self.channel
-        if channel.prefetch_global != 0:
-            credit = min(credit, channel.prefetch_global - channel.global_prefetch_used)
-        return credit
+        return min(credit, self.channel.prefetch_room()) if credit > 0 else 0
 
     def must_defer_delivery(self, publisher: int) -> bool:
         """Return whether delivery of a newly published message must wait until the end of the turn.
@@ -114,6 +111,8 @@ class ChannelConsumer(Consumer):
             if channel.prefetch_global != 0:
                 entry.counts_in_global_prefetch = True
                 channel.global_prefetch_used += 1
+                if channel.credit is not None:
+                    channel.credit.spend()
             self.queue.add_unacked(entry)
             channel.unacked.add(entry)
         if channel.vhost.is_traced:
@@ -161,14 +160,17 @@ class ChannelConsumer(Consumer):
         """Record when and why the consumer was blocked, so that it can be unblocked later."""
         channel = self.channel
         channel.blocked_consumers[self] = None
-        if channel.is_full() and not self.is_full():
+        if channel.prefetch_room() <= 0 and not self.is_full():
             channel.stalled_queues[self.queue.id] = self.queue
+            if channel.credit is not None:
+                channel.credit.request(self)
         channel.client.consumer_blocked()
 
     def clear_blocked(self) -> None:
         if self.blocked:
             self.blocked = False
             del self.channel.blocked_consumers[self]
+            self.queue.consumers.give_up_turn(self)
 
     def rules_changed(self) -> None:
         """Apply the queue's new consumer timeout, or cancel the consumer if the home has moved."""

@@ -6,8 +6,9 @@ Source: RabbitMQ's `rabbit_channel` (`basic.consume`, `basic.get`, `basic.qos`),
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast, final
+from typing import TYPE_CHECKING, cast, final
 
+from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker.core.cluster_api import require_leader
@@ -43,6 +44,8 @@ from amqbroker.sessions.monitoring.celery_names import note_consumed_queue
 from amqbroker.sessions.monitoring.firehose import trace_delivery
 from amqbroker.sessions.queue_waits import defer_until_committed, defer_until_requeued
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.barriers import reply_after_deletion, reply_after_leaders
+from amqbroker.sessions.remote.shared_prefetch import share_prefetch
 from amqbroker.sessions.topology.deletions import wait_if_being_deleted
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
@@ -52,9 +55,6 @@ from amqbroker.wire.writer import deliver_prefix, write_get_ok, write_position, 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
-
-# The number of consumers that can be examined in one unit of `QueueContext.work`.
-CONSUMERS_PER_WORK: Final = 64
 
 
 def consume(channel: Channel, frame: Frame) -> None:
@@ -193,6 +193,7 @@ def cancel(channel: Channel, frame: Frame) -> None:
     if consumer is not None and may_wait and defer_until_committed(channel, consumer.queue, frame):
         return
     channel.detached_consumers.pop(tag, None)
+    deletion: i64 = 0
     if consumer is not None:
         del channel.consumers[tag]
         queue = consumer.queue
@@ -206,7 +207,8 @@ def cancel(channel: Channel, frame: Frame) -> None:
         is_stalled = queue.id in channel.stalled_queues
         if is_stalled and all(other.queue is not queue for other in channel.consumers.values()):
             del channel.stalled_queues[queue.id]
-        channel.client.broker.on_consumer_removed(channel.vhost, queue)
+        share_prefetch(channel)
+        deletion = channel.client.broker.on_consumer_removed(channel.vhost, queue)
     elif _is_reply_tag(channel, tag):
         assert channel.reply_consumer is not None
         del channel.client.broker.reply_consumers[channel.reply_consumer.key]
@@ -214,7 +216,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
     elif (cluster := channel.client.broker.cluster) is not None:
         client = channel.client
         cluster.drop_claimed_consumer(client.proxy_for, client.id, channel.number, tag)
-    if not method.nowait:
+    if may_wait and not channel.client.broker.is_durable(deletion):
+        reply_after_deletion(channel, deletion, None if method.nowait else m.BasicCancelOk(tag))
+    elif not method.nowait:
         channel.send(m.BasicCancelOk(tag))
 
 
@@ -341,6 +345,7 @@ def qos(channel: Channel, frame: Frame) -> None:
     method = cast("m.BasicQos", frame)
     if method.prefetch_size:
         raise not_implemented(f"prefetch_size!=0 ({method.prefetch_size})")
+    previous_limit = channel.prefetch_global
     if method.global_:
         _set_channel_prefetch(channel, method.prefetch_count)
     else:
@@ -348,18 +353,14 @@ def qos(channel: Channel, frame: Frame) -> None:
         if channel.prefetch_global != 0:
             _set_channel_prefetch(channel, 0)
     remote_sessions.forward_qos(channel, method)
-    channel.send(m.BasicQosOk())
+    limit = channel.prefetch_global
+    if limit != 0 and (previous_limit == 0 or limit < previous_limit):
+        reply_after_leaders(channel, m.BasicQosOk(), holds_deliveries=False)
+    else:
+        channel.send(m.BasicQosOk())
+        share_prefetch(channel)
     if channel.client.proxy_for:
-        _pass_barrier(channel)
-
-
-def _pass_barrier(channel: Channel) -> None:
-    """Resume delivery to the reattached consumers that are waiting for their rejoin barrier."""
-    channel.client.broker.budget.charge(len(channel.consumers) // CONSUMERS_PER_WORK)
-    for consumer in channel.consumers.values():
-        if consumer.awaits_barrier:
-            consumer.awaits_barrier = False
-            consumer.unblock()
+        channel.pass_barrier()
 
 
 def _set_channel_prefetch(channel: Channel, limit: int) -> None:
@@ -368,15 +369,16 @@ def _set_channel_prefetch(channel: Channel, limit: int) -> None:
     Existing unacknowledged deliveries count towards a new limit. They include deliveries from
     basic.get and deliveries that were settled in an uncommitted transaction.
     """
-    was_full = channel.is_full()
+    was_full = channel.prefetch_room() <= 0
     if limit == 0 or channel.prefetch_global == 0:
         entries = channel.held_entries()
         for entry in entries:
             entry.counts_in_global_prefetch = limit != 0
         channel.global_prefetch_used = len(entries) if limit != 0 else 0
     channel.prefetch_global = limit
-    if was_full and not channel.is_full():
+    if was_full and channel.prefetch_room() > 0:
         channel.resume_deliveries()
+    remote_sessions.relay_held_deliveries(channel)
 
 
 def check_consumer(channel: Channel, resource: str, no_ack: bool, arguments: Table) -> None:

@@ -18,6 +18,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.runtime.scheduler import TurnExhausted
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.barriers import reply_after_leaders
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
@@ -218,7 +219,7 @@ def unknown_delivery_tag(delivery_tag: i64) -> AmqpError:
 def recover(channel: Channel, frame: Frame) -> None:
     """Handle basic.recover."""
     recover_async(channel, frame)
-    channel.send(m.BasicRecoverOk())
+    reply_after_leaders(channel, m.BasicRecoverOk(), holds_deliveries=True)
 
 
 def recover_async(channel: Channel, frame: Frame) -> None:

@@ -55,7 +55,7 @@ class PendingCommands(Job):
 
         Each message that they received from other closing channels would lose an attempt.
         """
-        if self.is_about_to_close():
+        if self.is_about_to_close() and all(each.wait is None for each in client.channels.values()):
             client.suspend_deliveries(True)
         for command in self.commands:
             if isinstance(command, Method) and isinstance(command.frame, m.ChannelClose):

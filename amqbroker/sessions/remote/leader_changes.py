@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Final, final
 from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.queues.waiting.groups import key_placeholder
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.remote.shared_prefetch import share_prefetch
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -163,6 +165,7 @@ def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry
         entry.outstanding = False
     # Ignore late acks and nacks here, because the client's node now sends them to the new leader.
     channel.mark_revoked(deliveries)
+    channel.release_prefetch(clear_global_prefetch_flags(deliveries))
     return len(deliveries)
 
 
@@ -257,6 +260,7 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
         channel.consumers[consumer.tag] = consumer
         claim.queue.consumers.had_consumer = True
         claim.queue.consumers.add(consumer)
+        share_prefetch(channel)
     restored: dict[int, QueueEntry] = {}
     for placeholder in claim.deliveries:
         entry = delivered.pop((int(placeholder.queue_id), int(placeholder.index)), None)

@@ -35,18 +35,22 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.groups import key_of, key_placeholder
+from amqbroker.releases import COMMIT_CHECKS_RELEASE, PREFETCH_CREDIT_RELEASE
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
 )
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.celery_names import share_name
+from amqbroker.sessions.remote.barriers import Barrier, LeadersWait
 from amqbroker.sessions.remote.confirms import ChannelPublisher
+from amqbroker.sessions.remote.settlement_waits import record_settlement
+from amqbroker.sessions.remote.shared_prefetch import Share, share_prefetch
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
 from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, string_field
-from amqbroker.wire.replies import Content, StreamStart, read_replies
+from amqbroker.wire.replies import Content, CreditReport, StreamStart, read_replies
 from amqbroker.wire.writer import append_ack, write_get_ok
 
 if TYPE_CHECKING:
@@ -95,23 +99,49 @@ class RemoteChannel:
 
     __slots__ = (
         "awaiting_reply",
+        "barriers",
+        "close_barrier",
         "consumers",
         "held_deliveries",
+        "is_source",
         "rejoin_barriers",
         "revoked_tags",
+        "share",
     )
 
     def __init__(self) -> None:
         # The commands awaiting replies, in order. None stands for a command whose reply is ignored.
         self.awaiting_reply: deque[RemoteCommand | None] = deque()
         self.consumers: dict[str, ChannelConsumer] = {}
-        # Deliveries held back by the channel's prefetch limit.
+        # Whether the channel has ever asked this node for messages.
+        self.is_source = False
+        self.share: Share | None = None
+        # The barriers that wait for a flow-ok, in order, and the one that waits for close-ok.
+        self.barriers: list[Barrier] = []
+        self.close_barrier: Barrier | None = None
+        # Deliveries that must follow a recover-ok, or that an older node made beyond the limit.
         self.held_deliveries: deque[Content] = deque()
         # For each reattached consumer tag, a no-op command sent as a barrier. Deliveries that
         # arrive before the barrier's reply are from an earlier leadership term.
         self.rejoin_barriers: dict[str, RemoteCommand] = {}
         # The tags of revoked deliveries (revoked.py) that may still be in flight to this node.
         self.revoked_tags: set[int] = set()
+
+    def has_consumers(self) -> bool:
+        """Return whether the node has a consumer of this channel, or is creating one."""
+        if self.consumers:
+            return True
+        return any(
+            each is not None and isinstance(each.method.frame, m.BasicConsume)
+            for each in self.awaiting_reply
+        )
+
+    def release_barriers(self) -> None:
+        """Stop waiting for this channel, because it has closed or its session is lost."""
+        while self.barriers:
+            self.barriers.pop(0).on_answer()
+        if self.close_barrier is not None:
+            self.close_barrier.on_answer()
 
     def has_moved(self, tag: str) -> bool:
         """Return whether a consumer has left this channel, or is rejoining it in a new term."""
@@ -147,9 +177,9 @@ class RemoteSession:
         "_stream_start",
         "channels",
         "client",
+        "closing_channels",
         "cluster",
         "node",
-        "pending_channel_closes",
         "uncredited_bytes",
     )
 
@@ -158,9 +188,9 @@ class RemoteSession:
         self.node = node
         self.cluster = cluster
         self.channels: dict[int, RemoteChannel] = {}
-        # For each channel number, how many channel.close methods still await close-ok. Other frames
-        # for such a channel are ignored, even if the client has reopened the channel.
-        self.pending_channel_closes: dict[int, int] = {}
+        # The channels that await close-ok, by number and oldest first. Frames belong to the oldest,
+        # even if the client has reopened the channel.
+        self.closing_channels: dict[int, list[RemoteChannel]] = {}
         # Batched acks, which must be sent before any other frame.
         self._acks = BytesWriter()
         self._stream_start = StreamStart(0, 0)
@@ -193,7 +223,7 @@ class RemoteSession:
         must not reach the client. A no-op basic.qos is sent as a barrier, and all deliveries for
         the consumer are requeued until qos-ok arrives.
         """
-        frame = m.BasicQos(0, int(channel.prefetch_default), False)
+        frame = m.BasicQos(0, int(channel.prefetch_global), True)
         command = RemoteCommand(self.node, Method(channel.number, frame), None)
         remote.rejoin_barriers[tag] = command
         remote.held_deliveries = deque(
@@ -211,6 +241,15 @@ class RemoteSession:
         self.send_acks()
         self.cluster.send(self.node, self.client.id, m.encode_method(number, frame))
 
+    def accepts_credit(self) -> bool:
+        """Return whether the node's release knows prefetch credit."""
+        return self.cluster.release_of(self.node) >= PREFETCH_CREDIT_RELEASE
+
+    def send_grant(self, number: i64, amount: i64, mode: i64) -> None:
+        """Grant or recall prefetch credit."""
+        self.send_acks()
+        self.cluster.grant_prefetch(self.node, self.client.id, number, amount, mode)
+
     def send_acks(self) -> None:
         """Send the batched acks."""
         if len(self._acks) > 0:
@@ -222,27 +261,41 @@ class RemoteSession:
         self.uncredited_bytes += len(data)
         for reply in read_replies(data):
             if isinstance(reply, Content):
-                number = int(reply.channel)
-                channel = self.client.channels.get(number)
-                remote = self.channels.get(number)
-                if channel is None or remote is None or number in self.pending_channel_closes:
-                    continue
-                if remote.revoked_tags and remote.is_revoked(int(reply.delivery_tag)):
-                    if reply.tag is None:
-                        _retry_get(channel, remote.awaiting_reply.popleft())
-                elif reply.tag is None:
-                    self._relay_get_ok(channel, remote, reply)
-                elif reply.tag not in remote.rejoin_barriers and (
-                    remote.held_deliveries or channel.is_full()
-                ):
-                    remote.held_deliveries.append(reply)
-                else:
-                    self.deliver(channel, remote, reply)
+                self._handle_content(reply)
+            elif isinstance(reply, CreditReport):
+                self._handle_report(reply)
             elif isinstance(reply, Method):
                 self._handle_method(reply)
             elif isinstance(reply, StreamStart):
                 self._stream_start = reply
         self.grant_credit()
+
+    def _handle_content(self, content: Content) -> None:
+        number, tag = int(content.channel), content.tag
+        if number in self.closing_channels:
+            _relay_before_close(self.closing_channels[number][0], content)
+            return
+        channel, remote = self.client.channels.get(number), self.channels.get(number)
+        if channel is None or remote is None:
+            return
+        if remote.revoked_tags and remote.is_revoked(int(content.delivery_tag)):
+            if tag is None:
+                _retry_get(channel, remote.awaiting_reply.popleft())
+        elif tag is None:
+            self._relay_get_ok(channel, remote, content)
+        elif (remote.held_deliveries or _must_hold(channel)) and not (
+            remote.has_moved(tag) or remote.consumers[tag].no_ack
+        ):
+            remote.held_deliveries.append(content)
+        else:
+            self.deliver(channel, remote, content)
+
+    def _handle_report(self, report: CreditReport) -> None:
+        number = int(report.channel)
+        remote = None if number in self.closing_channels else self.channels.get(number)
+        if remote is not None and remote.share is not None:
+            remote.share.on_report(report.spent, report.waiting)
+            share_prefetch(self.client.channels[number])
 
     def grant_credit(self) -> None:
         """Return flow control credit to the other node if the client's output buffer has space."""
@@ -303,13 +356,18 @@ class RemoteSession:
         frame = reply.frame
         number = int(reply.channel)
         if isinstance(frame, m.ConnectionClose):
-            client.close(ConnectionException(*_close_reason(frame)))
+            if client.is_closing():
+                self.cluster.end_session(self.node, client.id)
+                on_session_lost(client, self.node)
+            else:
+                client.close(ConnectionException(*_close_reason(frame)))
             return
-        if number in self.pending_channel_closes:
+        if number in self.closing_channels:
             if isinstance(frame, m.ChannelCloseOk):
-                self.pending_channel_closes[number] -= 1
-                if self.pending_channel_closes[number] == 0:
-                    del self.pending_channel_closes[number]
+                closed = self.closing_channels[number].pop(0)
+                if not self.closing_channels[number]:
+                    del self.closing_channels[number]
+                closed.release_barriers()
             return
         channel = client.channels.get(number)
         remote = self.channels.get(number)
@@ -319,10 +377,14 @@ class RemoteSession:
             del self.channels[number]
             self.send_method(number, m.ChannelCloseOk())
             client.fail_channel(channel, ChannelException(*_close_reason(frame)))
+            remote.release_barriers()
+        elif isinstance(frame, m.ChannelFlowOk):
+            remote.barriers.pop(0).on_answer()
         elif isinstance(frame, m.BasicCancel):
             tag = frame.consumer_tag or ""
             if remote.consumers.pop(tag, None) is not None:
                 client.cancel_notifier.notify(channel, tag)
+                share_prefetch(channel)
         elif remote.awaiting_reply:
             command = remote.awaiting_reply.popleft()
             for tag, barrier in list(remote.rejoin_barriers.items()):
@@ -387,6 +449,7 @@ class RemoteSession:
                 remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
         elif isinstance(frame, m.BasicCancelOk):
             remote.consumers.pop(frame.consumer_tag or "", None)
+            share_prefetch(channel)
         elif isinstance(frame, m.BasicGetEmpty):
             channel.traffic.gets_empty += 1
         if not getattr(request, "nowait", False):
@@ -401,6 +464,26 @@ class RemoteSession:
             self.send_method(number, m.BasicReject(int(tag), True))
         else:
             self.send_method(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
+
+
+def _must_hold(channel: Channel) -> bool:
+    """Return whether deliveries from other nodes cannot be relayed now."""
+    wait = channel.wait
+    if isinstance(wait, LeadersWait) and not wait.is_answered:
+        return wait.holds_deliveries
+    return channel.is_full()
+
+
+def _relay_before_close(remote: RemoteChannel, content: Content) -> None:
+    """Relay a delivery that has crossed the channel's close, unless that has been answered."""
+    tag, barrier = content.tag, remote.close_barrier
+    if tag is None or barrier is None or barrier.has_ended or remote.has_moved(tag):
+        return
+    consumer = remote.consumers[tag]
+    is_within_limit = remote.share is not None or consumer.channel.prefetch_global == 0
+    is_valid = not remote.held_deliveries and content.delivery_tag not in remote.revoked_tags
+    if consumer.no_ack or (is_within_limit and is_valid):
+        consumer.write(content.message, content.redelivered)
 
 
 def supports_claims(queue: Queue) -> bool:
@@ -444,7 +527,7 @@ def _track_delivery(
     entry.delivery_tag = tag
     entry.consumer = consumer
     entry.file = ON_REMOTE_NODE
-    if channel.prefetch_global != 0:
+    if channel.prefetch_global != 0 and consumer is not None:
         entry.counts_in_global_prefetch = True
         channel.global_prefetch_used += 1
     channel.add_source(entry.line.queue)
@@ -496,8 +579,7 @@ def _dispatch(channel: Channel, command: RemoteCommand) -> None:
     if not node or node == cluster.node_id or not cluster.is_up(node):
         client.broker.channels_awaiting_remote.append(channel)
         return
-    attach_channel(client, channel, node, None)
-    _send_command(client.remote_sessions[node], channel, command)
+    _send_command(_session_on(client, node), channel, command)
 
 
 def _send_command(session: RemoteSession, channel: Channel, command: RemoteCommand) -> None:
@@ -511,7 +593,13 @@ def _send_command(session: RemoteSession, channel: Channel, command: RemoteComma
         frame.routing_key = frame.routing_key or channel.last_queue
     elif isinstance(frame, (m.BasicConsume, m.BasicGet, m.QueuePurge, m.QueueDelete)):
         frame.queue = frame.queue or channel.last_queue
-    session.send_request(int(channel.number), frame, command)
+    remote = session.remote_channel(channel)
+    remote.awaiting_reply.append(command)
+    if isinstance(frame, (m.BasicConsume, m.BasicGet)):
+        remote.is_source = True
+        # A consumer's first grant must precede it.
+        share_prefetch(channel)
+    session.send_method(int(channel.number), frame)
     command.is_in_flight = True
     if nowait:
         frame.nowait = True  # type: ignore[attr-defined]
@@ -576,22 +664,34 @@ def on_session_lost(client: Client, node: str) -> None:
         if isinstance(command, RemoteCommand) and command.is_in_flight and command.node == node:
             command.is_in_flight = False
             client.broker.channels_awaiting_remote.append(channel)
+        share_prefetch(channel)
+    for remotes in (list(session.channels.values()), *session.closing_channels.values()):
+        for remote in remotes:
+            remote.release_barriers()
+
+
+def _session_on(client: Client, node: str) -> RemoteSession:
+    """Return the client's session on `node`, opening it if needed."""
+    session = client.remote_sessions.get(node)
+    if session is None:
+        assert client.broker.cluster is not None
+        session = client.remote_sessions[node] = RemoteSession(client, node, client.broker.cluster)
+    return session
 
 
 def attach_channel(
     client: Client, channel: Channel, node: str, consumer: ChannelConsumer | None
 ) -> None:
-    """Open the channel's counterpart on `node`, and register `consumer` there unless it is None."""
-    cluster = client.broker.cluster
-    assert cluster is not None
-    session = client.remote_sessions.get(node)
-    if session is None:
-        session = RemoteSession(client, node, cluster)
-        client.remote_sessions[node] = session
+    """Prepare the channel's counterpart on `node` for a claim, with `consumer` unless it is
+    None.
+    """
+    session = _session_on(client, node)
     was_open = int(channel.number) in session.channels
     remote = session.remote_channel(channel)
+    remote.is_source = True
     if consumer is not None:
         remote.consumers[consumer.tag] = consumer
+        share_prefetch(channel)
         if was_open:
             session.rejoin(channel, remote, consumer.tag)
 
@@ -600,10 +700,9 @@ def close_channel(channel: Channel) -> None:
     """Close a channel's counterparts on all other nodes."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
-        if session.channels.pop(number, None) is not None:
-            session.pending_channel_closes[number] = (
-                session.pending_channel_closes.get(number, 0) + 1
-            )
+        remote = session.channels.pop(number, None)
+        if remote is not None:
+            session.closing_channels.setdefault(number, []).append(remote)
             session.send_method(number, m.ChannelClose(200, "", 0, 0))
 
 
@@ -661,8 +760,8 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         progress = None if entry.consumer is None else entry.consumer.progress
         if progress is not None and outcome in (ACK, REJECT):
             progress.settled(entry.index)
-        if queue.rules.holds_ids_until_finished:
-            channel.client.record_settled_job(number, queue)
+        if queue.rules.holds_ids_until_finished or _is_checked_commit(channel, queue):
+            record_settlement(channel, queue)
         if supports_claims(queue) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome
@@ -684,12 +783,20 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     return local_entries
 
 
+def _is_checked_commit(channel: Channel, queue: Queue) -> bool:
+    """Return whether a commit is settling messages of a leader that answers commit checks."""
+    cluster, transaction = channel.client.broker.cluster, channel.transaction
+    if cluster is None or transaction is None or not transaction.commit_started:
+        return False
+    return cluster.release_of(queue.leader) >= COMMIT_CHECKS_RELEASE
+
+
 def relay_held_deliveries(channel: Channel) -> None:
-    """Relay the deliveries that were held back by the channel's prefetch limit."""
+    """Relay the deliveries that were held back, as far as the channel allows."""
     number = int(channel.number)
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(number)
-        while remote is not None and remote.held_deliveries and not channel.is_full():
+        while remote is not None and remote.held_deliveries and not _must_hold(channel):
             session.deliver(channel, remote, remote.held_deliveries.popleft())
 
 
@@ -702,11 +809,13 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
     assert cluster is not None
     confirms = channel.confirms
     sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
-    if queue.role == REMOTE_LEADER:
-        channel.client.last_publish_node = queue.leader
     if channel.publisher is None:
         channel.publisher = ChannelPublisher(channel)
-    return cluster.publish(queue, message, flags, channel.publisher, sequence)
+    position = cluster.publish(queue, message, flags, channel.publisher, sequence)
+    if queue.role == REMOTE_LEADER:
+        channel.client.last_publish_node = queue.leader
+        channel.effects_position = max(channel.effects_position, position)
+    return position
 
 
 def _introduction(client: Client) -> list[str]:
@@ -715,4 +824,5 @@ def _introduction(client: Client) -> list[str]:
     hello = client.hello
     if hello is not None:
         texts.extend([string_field(hello.properties, key) for key in SHARED_CLIENT_PROPERTIES])
+        texts.append("" if hello.consumer_cancel_notify else "no cancel")
     return texts

@@ -13,7 +13,7 @@ In a cluster, the settlements are applied only after the publishes have reached 
 If a node fails between the two steps, the input is redelivered and the output may be duplicated,
 but nothing is lost. Only a failure can make one queue reject a message after others have accepted
 theirs, and in that case nothing is settled. The reply waits until the leaders have applied the
-settlements of unique jobs (sessions/remote/settlement_waits.py).
+settlements (sessions/remote/settlement_waits.py).
 
 Source: AMQP 0-9-1 class tx. RabbitMQ's `rabbit_channel` (`tx.commit`) differs: it applies the
 settlements even if a queue rejects a message.
@@ -37,7 +37,7 @@ from amqbroker.runtime.scheduler import (
 )
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE, apply_outcome
 from amqbroker.sessions.publish.publishing import deliver
-from amqbroker.sessions.remote.settlement_waits import LeaderWait, SettledJobs
+from amqbroker.sessions.remote.settlement_waits import SettlementWait
 from amqbroker.sessions.transactions.buffer import BufferedPublish, Transaction
 from amqbroker.sessions.transactions.commit_checks import check, current_targets
 from amqbroker.sessions.waits import Wait
@@ -82,8 +82,7 @@ def commit(channel: Channel, frame: Frame) -> None:
             raise journal_failed_error()
         channel.suspend(Wait(transaction.position, is_commit=True), Method(channel.number, frame))
         return
-    jobs = channel.client.settled_jobs
-    settling = None if jobs is None else SettlingCommit(channel, jobs)
+    settling = SettlingCommit(channel) if channel.settled_queues else None
     if settling is not None and settling.ask_leaders():
         channel.suspend(settling.wait, Method(channel.number, frame))
         return
@@ -92,14 +91,12 @@ def commit(channel: Channel, frame: Frame) -> None:
 
 
 @final
-class SettlingCommit(LeaderWait):
-    """An applied commit whose reply waits for the leaders of the unique jobs that it settled."""
+class SettlingCommit(SettlementWait):
+    """An applied commit whose reply waits for the leaders of the messages that it settled."""
 
-    def __init__(self, channel: Channel, jobs: SettledJobs) -> None:
-        number = int(channel.number)
-        super().__init__(channel.client, number, jobs.queue_ids(number))
+    def __init__(self, channel: Channel) -> None:
+        super().__init__(channel)
         self._channel = channel
-        self._jobs = jobs
         self.wait = Wait(is_commit=True)
 
     def has_given_up(self) -> bool:
@@ -109,7 +106,7 @@ class SettlingCommit(LeaderWait):
     def finish(self) -> None:
         """Execute tx.commit again, which now has nothing left to apply."""
         if not self.has_given_up():
-            self._jobs.forget(self.channel_number)
+            self._channel.settled_queues = None
             self._channel.resume(self.wait)
 
 

@@ -275,7 +275,7 @@ def test_a_proxy_that_awaits_authorization_processes_acks_of_other_channels(benc
     bench.ann.peer.open_channel().send(Queue.Delete(queue="q"))
     bench.services["c"].allow()
     bench.ann.ack(tag)
-    bench.ann.peer.close()
+    bench.ann.peer.drop()
     bench.services["b"].allow()
     assert (bench.queue("b").ready_count(), bench.queue("b").unacked_count) == (1, 0)
 

@@ -14,6 +14,7 @@ from tests.sessions.elsewhere import RandomClient
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import STEP_S, MemoryCluster
 from tests.support.cluster.remote_clients import consuming
+from tests.support.cluster.versions import run_version
 from tests.support.factories import make_channel
 from tests.support.messages import Message
 from tests.support.node import items
@@ -93,8 +94,9 @@ def test_a_command_in_flight_to_another_node_is_not_resent() -> None:
     ch.expect_delivery(b"1", "t")
 
 
-def test_a_remote_delivery_held_back_by_the_prefetch_is_requeued_on_cancel() -> None:
+def test_an_older_leaders_delivery_beyond_the_prefetch_is_requeued_on_cancel() -> None:
     cluster = MemoryCluster()
+    run_version(cluster, "b", "0.5.0")
     ch = channel(cluster, "c")
     ch.qos(1, global_=True)
     for node in "ab":
@@ -180,8 +182,10 @@ def test_a_channel_closed_by_client_and_leader_at_once_can_be_reopened() -> None
     (proxy,) = [each for each in broker(cluster, "b").clients.values() if each.proxy_for]
     cluster.late = {("b", "c")}
     proxy.close_channel(proxy.channels[ch.number], precondition_failed("too late"))
-    ch.close()
-    ch.open()
+    ch.send(Channel.Close(200, "", 0, 0))
+    ch.send(Channel.Open())
+    ch.expect(Channel.CloseOk)
+    ch.expect(Channel.OpenOk)
     cluster.late = set()
     cluster.run()
     assert ch.get_bodies("q") == [b"m"]

@@ -173,12 +173,15 @@ def test_a_commit_succeeds_after_a_stall_if_its_acked_message_was_not_redelivere
     assert channel(cluster, "c").get_bodies("in") == [b"second"]
 
 
-def test_a_commit_on_an_unbroken_remote_session_needs_no_round_trip():
+def test_a_commit_on_an_unbroken_remote_session_is_applied_without_a_check():
     cluster = start(QUORUM)
     ch, tag = take(cluster, "b", in_transaction=True)
     cluster.late.add(("a", "b"))
     ch.ack(tag)
     ch.send(Tx.Commit())
+    assert queue(cluster, "a", "in").traffic.acknowledged == 1
+    cluster.late.clear()
+    cluster.run()
     ch.expect(Tx.CommitOk)
 
 

@@ -1,0 +1,168 @@
+"""The part of a channel's prefetch limit that the queues of one node may use.
+
+The client's node grants the credit (shared_prefetch.py), and each delivery spends one unit. At the
+end of a turn, the node reports how much it has spent, and how many queues are waiting for more.
+
+Lack of credit does not prove that the channel is full, because another node may have some to spare.
+The consumer therefore keeps its turn in the queue until the client's node has answered. Otherwise a
+message could go to a busier worker or a lower priority, or be dropped by a TTL of 0.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.wire.writer import write_credit_report
+
+if TYPE_CHECKING:
+    from amqbroker.queues.consumers import Consumer
+    from amqbroker.sessions.channel import Channel
+
+# What it means if a node runs out of credit. The values are part of the inter-node protocol.
+# Other nodes may have unused credit.
+MAY_HAVE_ROOM: Final = 0
+# The channel is full, and this node gets more credit in its turn.
+FULL: Final = 1
+# The channel is full. This node leads all its queues, and gets each free slot without asking.
+ONLY_LEADER: Final = 2
+
+# The amount of a grant that takes all unused credit back.
+RECALL: Final = -1
+
+# The longest time for which a consumer without credit keeps its turn.
+ANSWER_TIMEOUT_S: Final = 0.5
+
+
+@final
+class Grant:
+    """Credit for a channel. A proxy executes it in order with the client's commands."""
+
+    __slots__ = ("amount", "channel", "mode")
+
+    def __init__(self, channel: i64, amount: i64, mode: i64) -> None:
+        self.channel: i64 = channel
+        self.amount: i64 = amount
+        self.mode: i64 = mode
+
+
+@final
+class PrefetchCredit(TimerTarget):
+    """The credit of a proxy's channel, or that of the local queues on the client's own node."""
+
+    __slots__ = (
+        "_channel",
+        "_has_timed_out",
+        "_is_report_due",
+        "_mode",
+        "_reported_waiting",
+        "_spent",
+        "_timer",
+        "_undecided",
+        "available",
+    )
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self.available: i64 = 0
+        self._mode: i64 = MAY_HAVE_ROOM
+        # The credit that has been used or returned since the last report.
+        self._spent: i64 = 0
+        self._reported_waiting: i64 = 0
+        self._is_report_due = False
+        # The consumers that keep their turn until the answer arrives.
+        self._undecided: dict[Consumer, None] = {}
+        self._timer: Timer | None = None
+        self._has_timed_out = False
+        self._schedule_report()
+
+    def spend(self) -> None:
+        """Use one unit for a delivery."""
+        self.available -= 1
+        self._spent += 1
+        self._schedule_report()
+
+    def request(self, consumer: Consumer) -> None:
+        """Ask for credit on behalf of a consumer that has just been blocked."""
+        if self._mode == ONLY_LEADER:
+            return
+        self._schedule_report()
+        if self._mode == MAY_HAVE_ROOM and not self._has_timed_out:
+            self._undecided[consumer] = None
+            consumer.queue.consumers.keep_turn(consumer)
+            if self._timer is None:
+                broker = self._channel.client.broker
+                self._timer = broker.timers.set(broker.now + ANSWER_TIMEOUT_S, self, 0)
+
+    def receive(self, amount: i64, mode: i64) -> None:
+        """Apply a grant."""
+        channel = self._channel
+        self._mode = mode
+        if mode != ONLY_LEADER and (channel.stalled_queues or self._reported_waiting > 0):
+            self._schedule_report()
+        if amount == RECALL:
+            self._spent += self.available
+            self.available = 0
+            self._send_report(self._reported_waiting)
+        elif amount > 0:
+            self.available += amount
+            if self.available == amount and channel.blocked_consumers:
+                channel.resume_deliveries()
+            channel.stalled_queues.clear()
+        if amount > 0 or mode != MAY_HAVE_ROOM:
+            self._give_up_turns()
+
+    def _give_up_turns(self) -> None:
+        for consumer in self._undecided:
+            consumer.queue.consumers.give_up_turn(consumer)
+        self._undecided.clear()
+
+    def on_timer(self, kind: int, now: float) -> None:
+        """Regard the channel as full for as long as queues are waiting."""
+        self._timer = None
+        if self._undecided:
+            self._has_timed_out = True
+            self._give_up_turns()
+
+    def cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._channel.client.broker.timers.cancel(self._timer)
+            self._timer = None
+
+    def _schedule_report(self) -> None:
+        if not self._is_report_due:
+            self._is_report_due = True
+            self._channel.client.broker.credits_to_report.append(self)
+
+    def report(self) -> None:
+        """Report any change to the client's node. Call this after the turn's deliveries."""
+        self._is_report_due = False
+        if self._channel.credit is not self:
+            return
+        waiting: i64 = len(self._channel.stalled_queues)
+        if waiting == 0:
+            self._has_timed_out = False
+        if not self._undecided:
+            self.cancel_timer()
+        self._send_report(waiting)
+
+    def _send_report(self, waiting: i64) -> None:
+        channel, spent = self._channel, self._spent
+        if spent == 0 and waiting == self._reported_waiting:
+            return
+        self._spent = 0
+        self._reported_waiting = waiting
+        if channel.shared_prefetch is not None:
+            channel.shared_prefetch.on_local_report(waiting)
+        else:
+            write_credit_report(channel.client.output, channel.number, spent, waiting)
+            channel.client.mark_output()
+
+
+def apply_grant(channel: Channel, grant: Grant) -> None:
+    """Give credit to a proxy's channel. Until its first grant, a proxy applies the whole limit."""
+    if channel.credit is None:
+        channel.credit = PrefetchCredit(channel)
+    channel.credit.receive(grant.amount, grant.mode)

@@ -1,0 +1,221 @@
+"""Divides a channel's prefetch limit among the nodes that lead its queues.
+
+The limit is one budget. Each slot holds an unacknowledged delivery, is lent to a node as credit
+(prefetch_credit.py), or is free. The client's node distributes the free slots:
+
+- If one node leads all the queues, it gets every slot. A grant travels with the ack that freed it.
+- If queues are waiting, they get the slots in turn, so a node with two such queues gets two turns.
+  Once they have spent their credit, the unused credit of the other nodes is recalled.
+- Otherwise the nodes get equal parts in advance, so that a new message needs no round trip. The
+  remainder stays on the client's node, from where it can be granted without a recall.
+
+For example, the limit is 4, and the client's node A and the nodes B and C each lead one queue:
+
+    event                                  unacknowledged    A   B   C
+    all queues are empty                   0                 2   1   1
+    B gets ten messages, and sends one     1                 2   0   1
+    B reports that it waits                1                 0   1   1
+    B sends one, and still waits           2                 0   1   1
+    B sends one; C's credit is recalled    3                 0   1   0
+    B sends one                            4                 0   0   0
+
+A leader that runs a release before PREFETCH_CREDIT_RELEASE applies the whole limit by itself, and
+its excess deliveries are held on the client's node (remote_sessions.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.sessions.remote.prefetch_credit import (
+    FULL,
+    MAY_HAVE_ROOM,
+    ONLY_LEADER,
+    RECALL,
+    PrefetchCredit,
+)
+
+if TYPE_CHECKING:
+    from amqbroker.sessions.channel import Channel
+
+# The mode of a node that has not been sent a grant yet.
+NO_MODE: Final = -1
+
+
+@final
+class Share:
+    """The client's node's record of one node's credit. `node` is empty for the local queues."""
+
+    __slots__ = (
+        "due",
+        "has_consumers",
+        "is_backlogged",
+        "is_recalled",
+        "last_turn",
+        "lent",
+        "mode",
+        "node",
+        "slots_in_turn",
+        "waiting",
+    )
+
+    def __init__(self, node: str) -> None:
+        self.node = node
+        self.has_consumers = False
+        # The credit that the node has not reported as spent, and the amount of its next grant.
+        self.lent: i64 = 0
+        self.due: i64 = 0
+        self.is_recalled = False
+        self.mode: i64 = NO_MODE
+        # The number of the node's queues that wait for credit.
+        self.waiting: i64 = 0
+        # Whether queues were waiting in both of its last two reports.
+        self.is_backlogged = False
+        # When the node's last turn ended, and how many slots it has had in its current one.
+        self.last_turn: i64 = 0
+        self.slots_in_turn: i64 = 0
+
+    def on_report(self, spent: i64, waiting: i64) -> None:
+        self.lent -= spent
+        self.is_backlogged = waiting > 0 and self.waiting > 0
+        self.waiting = waiting
+
+
+@final
+class SharedPrefetch:
+    """The prefetch limit of a local client's channel that consumes from other nodes."""
+
+    __slots__ = ("_channel", "_local", "_local_credit", "_turns")
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+        self._local = Share("")
+        self._local_credit = channel.credit = PrefetchCredit(channel)
+        self._turns: i64 = 0
+
+    def on_local_report(self, waiting: i64) -> None:
+        """Record how many local queues wait for credit."""
+        self._local.on_report(0, waiting)
+        self.distribute()
+
+    def distribute(self) -> None:
+        """Grant the free slots, and recall the credit that other nodes need."""
+        channel, local = self._channel, self._local
+        if channel.prefetch_global == 0:
+            return
+        # No credit may be in use while deliveries are in flight that the limit has not counted.
+        is_paused = channel.awaits_leaders()
+        if is_paused or local.waiting == 0 or not channel.consumers:
+            self._local_credit.available = 0
+        shares = self._shares()
+        consuming = [] if is_paused else [each for each in shares if each.has_consumers]
+        waiting = [each for each in consuming if each.waiting > 0]
+        lent: i64 = sum([each.lent for each in shares])
+        free = channel.prefetch_global - channel.global_prefetch_used - lent
+        if free > 0 and consuming:
+            lent += free
+            if waiting:
+                if len(waiting) < len(consuming):
+                    free = min(free, self._need_of(waiting, len(consuming)))
+                self._grant_in_turn(waiting, free)
+            else:
+                self._grant_in_advance(consuming, free)
+        is_short = any(each.lent + each.due == 0 for each in waiting)
+        for share in shares:
+            is_active = share.has_consumers and not is_paused
+            has_all = share.lent + share.due == lent
+            mode: i64 = MAY_HAVE_ROOM
+            if is_active and has_all and len(consuming) == 1:
+                mode = ONLY_LEADER
+            elif is_active and share.waiting > 0 and (has_all or share.mode == FULL):
+                mode = FULL
+            self._send(share, mode, not is_active or (is_short and share.waiting == 0))
+
+    def _shares(self) -> list[Share]:
+        channel, local = self._channel, self._local
+        local.lent = self._local_credit.available
+        local.has_consumers = bool(channel.consumers)
+        shares = [local]
+        for session in channel.client.remote_sessions.values():
+            remote = session.channels.get(int(channel.number))
+            if remote is not None and remote.share is not None:
+                remote.share.has_consumers = remote.has_consumers()
+                shares.append(remote.share)
+        return shares
+
+    def _need_of(self, waiting: list[Share], node_count: int) -> i64:
+        """Return how much the waiting nodes may get while others are idle.
+
+        A node first gets only its equal part. Otherwise single messages on alternating nodes would
+        each need a recall.
+        """
+        limit = self._channel.prefetch_global
+        if any(each.is_backlogged for each in waiting):
+            return limit
+        part = max(limit // node_count, 1)
+        return sum([max(part - each.lent, 0) for each in waiting])
+
+    def _grant_in_turn(self, shares: list[Share], free: i64) -> None:
+        """Give one slot to each waiting queue in turn, continuing where the last call ended."""
+        queue_count: i64 = sum([each.waiting for each in shares])
+        for share in shares:
+            share.due = free // queue_count * share.waiting
+        remainder = free % queue_count
+        while remainder > 0:
+            share = min(shares, key=_last_turn_of)
+            count = min(remainder, max(share.waiting - share.slots_in_turn, 1))
+            remainder -= count
+            share.due += count
+            share.slots_in_turn += count
+            if share.slots_in_turn >= share.waiting:
+                self._turns += 1
+                share.last_turn = self._turns
+                share.slots_in_turn = 0
+
+    def _grant_in_advance(self, shares: list[Share], free: i64) -> None:
+        """Bring each node's credit up to an equal part, as far as the free slots allow."""
+        part = (free + i64(sum([each.lent for each in shares]))) // len(shares)
+        for share in shares:
+            share.due = max(min(part - share.lent, free), 0)
+            free -= share.due
+        self._local.due += free
+
+    def _send(self, share: Share, mode: i64, must_recall: bool) -> None:
+        amount = share.due
+        share.due = 0
+        if amount > 0:
+            share.lent += amount
+            share.is_recalled = False
+        elif must_recall and share.lent > 0 and not share.is_recalled:
+            share.is_recalled = True
+            amount = RECALL
+        elif mode == share.mode:
+            return
+        share.mode = mode
+        channel = self._channel
+        if share is self._local:
+            self._local_credit.receive(amount, mode)
+        else:
+            channel.client.remote_sessions[share.node].send_grant(channel.number, amount, mode)
+
+
+def _last_turn_of(share: Share) -> int:
+    return share.last_turn
+
+
+def share_prefetch(channel: Channel) -> None:
+    """Redistribute the credit after a change of the channel's limit or consumers."""
+    if channel.prefetch_global == 0:
+        return
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(int(channel.number))
+        if remote is None or remote.share is not None:
+            continue
+        if remote.has_consumers() and session.accepts_credit():
+            remote.share = Share(session.node)
+            if channel.shared_prefetch is None:
+                channel.shared_prefetch = SharedPrefetch(channel)
+    if channel.shared_prefetch is not None:
+        channel.shared_prefetch.distribute()
