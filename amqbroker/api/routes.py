@@ -1,8 +1,8 @@
 """The routing table: each API path with its handlers and the user tag that it requires.
 
 Paths are matched segment by segment. A segment in braces is a parameter and may contain any
-character, with `%2F` for a slash. A `{vhost}` parameter must name an existing virtual host that the
-user may access.
+character, with `%2F` for a slash. A `{vhost}` parameter must name a virtual host that the user may
+access. It must exist, except for `topology.BINDING_LISTS`.
 """
 
 from __future__ import annotations
@@ -76,7 +76,8 @@ class Route:
         vhost = request.path_params.get("vhost")
         if vhost is None:
             return
-        if vhost not in api.broker.vhosts:
+        lists_bindings = self.handlers.get(request.method) in topology.BINDING_LISTS
+        if vhost not in api.broker.vhosts and not lists_bindings:
             raise not_found()
         if self.parts[0] == "vhosts" and access.may_see(user, vhost):
             return

@@ -124,6 +124,8 @@ MISSING: Final = (
 READ: Final = (
     *("channels/none", "user-limits/nobody", "users/nobody/permissions"),
     *("users/nobody/topic-permissions", "vhosts/none/topic-permissions"),
+    *("bindings/%2F/e/none/q/none", "bindings/none/e/none/e/none", "queues/none/none/bindings"),
+    *("exchanges/%2F/none/bindings/source", "exchanges/none/none/bindings/destination"),
     *("overview", "cluster-name", "nodes", "extensions", "connections", "channels", "consumers"),
     *("exchanges", "queues", "queues?page=1&page_size=1", "queues?page=9", "bindings", "vhosts"),
     *("queues?columns=name,message_stats.publish&sort=name&sort_reverse=true", "whoami", "auth"),

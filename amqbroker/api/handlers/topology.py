@@ -182,63 +182,61 @@ async def bindings(api: Api, request: Request) -> Response:
     return Response(await render_list(api.pacer, await _matching_bindings(api, request), request))
 
 
+async def _list_bindings(api: Api, request: Request, **wanted: str) -> Response:
+    exists = request.path_param("vhost") in api.broker.vhosts
+    found = await _matching_bindings(api, request, **wanted) if exists else iter(())
+    return Response(await render_list(api.pacer, found, request))
+
+
 async def bindings_of_queue(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this queue."""
     name = request.path_param("name")
-    if name not in api.broker.vhosts[request.path_param("vhost")].queues:
-        raise not_found()
-    found = await _matching_bindings(api, request, destination=name, destination_type="queue")
-    return Response(await render_list(api.pacer, found, request))
+    return await _list_bindings(api, request, destination=name, destination_type="queue")
 
 
 async def bindings_from_exchange(api: Api, request: Request) -> Response:
     """List the bindings whose source is this exchange."""
-    return Response(
-        await render_list(
-            api.pacer,
-            await _matching_bindings(api, request, source=_existing_exchange(api, request)),
-            request,
-        )
-    )
+    return await _list_bindings(api, request, source=exchange_name(request))
 
 
 async def bindings_to_exchange(api: Api, request: Request) -> Response:
     """List the bindings whose destination is this exchange."""
-    name = _existing_exchange(api, request)
-    found = await _matching_bindings(api, request, destination=name, destination_type="exchange")
-    return Response(await render_list(api.pacer, found, request))
-
-
-def _existing_exchange(api: Api, request: Request) -> str:
     name = exchange_name(request)
-    if name not in api.broker.vhosts[request.path_param("vhost")].exchanges:
+    return await _list_bindings(api, request, destination=name, destination_type="exchange")
+
+
+async def bindings_between_endpoints(api: Api, request: Request) -> Response:
+    """List the bindings between an exchange and a destination."""
+    return await _list_bindings(api, request, **_named_endpoints(request))
+
+
+# As in RabbitMQ, these lists are empty if the queue, exchange or virtual host is missing.
+# Terraform's provider then recreates a binding, whereas 404 would make it fail.
+BINDING_LISTS: Final = (
+    bindings_of_queue,
+    bindings_from_exchange,
+    bindings_to_exchange,
+    bindings_between_endpoints,
+)
+
+
+def _named_endpoints(request: Request) -> dict[str, str]:
+    kind = {"q": "queue", "e": "exchange"}.get(request.path_param("kind"))
+    if kind is None:
         raise not_found()
-    return name
+    source, destination = exchange_name(request, "source"), request.path_param("destination")
+    return {"source": source, "destination": destination, "destination_type": kind}
 
 
 def _binding_endpoints(api: Api, request: Request) -> dict[str, str]:
     """Return the source and destination named in the path. Raises 404 if either is missing."""
     vhost = api.broker.vhosts[request.path_param("vhost")]
-    kind = {"q": "queue", "e": "exchange"}.get(request.path_param("kind"))
-    if kind is None:
-        raise not_found()
-    source, destination = exchange_name(request, "source"), request.path_param("destination")
-    if source not in vhost.exchanges:
-        raise not_found(plain=f"there is no exchange '{source}' in virtual host '{vhost.name}'")
-    if destination not in (vhost.queues if kind == "queue" else vhost.exchanges):
-        raise not_found(plain=f"there is no {kind} '{destination}' in virtual host '{vhost.name}'")
-    return {"source": source, "destination": destination, "destination_type": kind}
-
-
-async def bindings_between_endpoints(api: Api, request: Request) -> Response:
-    """List the bindings between an exchange and a destination."""
-    return Response(
-        await render_list(
-            api.pacer,
-            await _matching_bindings(api, request, **_binding_endpoints(api, request)),
-            request,
-        )
-    )
+    named = _named_endpoints(request)
+    ends = (("exchange", named["source"]), (named["destination_type"], named["destination"]))
+    for kind, name in ends:
+        if name not in (vhost.queues if kind == "queue" else vhost.exchanges):
+            raise not_found(plain=f"there is no {kind} '{name}' in virtual host '{vhost.name}'")
+    return named
 
 
 async def bind(api: Api, request: Request) -> Response:

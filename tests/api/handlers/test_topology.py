@@ -32,3 +32,14 @@ def test_exchanges_and_bindings_are_created_listed_and_deleted(api):
 
 def test_the_default_exchange_is_addressed_as_amq_default(api):
     assert api.get("exchanges/%2F/amq.default")["name"] == ""
+
+
+def test_a_missing_queue_exchange_or_virtual_host_has_no_bindings(api):
+    for vhost in ("%2F", "none"):
+        between = f"bindings/{vhost}/e/amq.direct/q/none"
+        assert api.get(between) == []
+        assert api.get(f"queues/{vhost}/none/bindings") == []
+        assert api.get(f"exchanges/{vhost}/none/bindings/source") == []
+        assert api.get(f"exchanges/{vhost}/none/bindings/destination") == []
+        assert api.ask("POST", between, {})[0] == 404
+        assert api.ask("GET", f"{between}/key")[0] == 404
