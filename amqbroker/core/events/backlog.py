@@ -111,7 +111,10 @@ class Notifications(Job):
         self._backlog.append(notification)
         self.published_count += 1
         self._backlog_bytes += notification.size_bytes
-        if not self._is_enqueuing:
+        if self._broker.journal.is_applying_remote_changes():
+            # The queues' roles may be changing.
+            self._schedule_backlog()
+        elif not self._is_enqueuing:
             # Each notification pays for one step, so that steady traffic cannot outpace the job.
             if not self._broker.budget.is_overrun():
                 self._enqueue_oldest()

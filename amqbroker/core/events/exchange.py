@@ -114,7 +114,15 @@ class Events:
         self.emit("queue.deleted", {"name": queue.name, "vhost": vhost})
 
     def emit(self, name: str, fields: Table) -> None:
-        """Publish the event `name` with `fields` as its headers, omitting fields that are None."""
+        """Publish an event, unless another node made the change and has already reported it."""
+        if not self._broker.journal.is_applying_remote_changes():
+            self.emit_local(name, fields)
+
+    def emit_local(self, name: str, fields: Table) -> None:
+        """Publish an event that only this node can report, such as the end of a consumer.
+
+        The fields that are not None become its headers.
+        """
         if not self.has_listeners():
             return
         vhost = self._broker.vhosts[EVENT_VHOST]
@@ -136,10 +144,7 @@ class Events:
         self._broker.notifications.publish(vhost, exchange, name, headers, message)
 
     def has_listeners(self) -> bool:
-        """Return whether events are enabled and the event exchange has a binding."""
-        if self._broker.journal.is_applying_remote_changes():
-            # The node that made the changes has already published their events.
-            return False
+        """Return whether the event exchange has a binding."""
         vhost = self._broker.vhosts.get(EVENT_VHOST)
         exchange = None if vhost is None else vhost.exchanges.get(EVENT_EXCHANGE)
         return exchange is not None and exchange.has_bindings()

@@ -31,31 +31,31 @@ def login(client: Client, user: str, error: str = "") -> None:
     }
     client.broker.churn.count_login("amqp091", bool(error))
     result = "failure" if error else "success"
-    client.broker.events.emit(f"user.authentication.{result}", fields)
+    client.broker.events.emit_local(f"user.authentication.{result}", fields)
 
 
 def connection_created(client: Client) -> None:
     if client.id:
         client.broker.churn.connections_opened += 1
-    client.broker.events.emit("connection.created", _connection_fields(client))
+    client.broker.events.emit_local("connection.created", _connection_fields(client))
 
 
 def connection_closed(client: Client) -> None:
     if client.id:
         client.broker.churn.connections_closed += 1
-    client.broker.events.emit("connection.closed", _connection_fields(client))
+    client.broker.events.emit_local("connection.closed", _connection_fields(client))
 
 
 def channel_created(channel: Channel) -> None:
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_opened += 1
-        channel.client.broker.events.emit("channel.created", _channel_fields(channel))
+        channel.client.broker.events.emit_local("channel.created", _channel_fields(channel))
 
 
 def channel_closed(channel: Channel) -> None:
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_closed += 1
-        channel.client.broker.events.emit("channel.closed", _channel_fields(channel))
+        channel.client.broker.events.emit_local("channel.closed", _channel_fields(channel))
 
 
 def consumer_created(consumer: ChannelConsumer) -> None:
@@ -66,13 +66,13 @@ def consumer_created(consumer: ChannelConsumer) -> None:
         fields["ack_required"] = not consumer.no_ack
         fields["prefetch_count"] = int(consumer.prefetch)
         fields["arguments"] = consumer.arguments
-        events.emit("consumer.created", fields)
+        events.emit_local("consumer.created", fields)
 
 
 def consumer_deleted(consumer: ChannelConsumer) -> None:
     events = consumer.channel.client.broker.events
     if events.has_listeners():
-        events.emit("consumer.deleted", _consumer_fields(consumer))
+        events.emit_local("consumer.deleted", _consumer_fields(consumer))
 
 
 def _connection_fields(client: Client) -> Table:
