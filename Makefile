@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients encryption management ansible puppet beside links migration logins
+SUITES := clients spread encryption management ansible puppet beside links migration logins
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
@@ -61,6 +61,7 @@ help:
 	@echo 'make wheels    build the sdist, and a wheel for each supported Python on this machine'
 	@echo 'make interop   test with third-party software; select it with SUITE=...'
 	@echo '                 clients     client libraries in seven languages, if installed (default)'
+	@echo '                 spread      Celery on a cluster whose nodes share the leaders'
 	@echo '                 management  rabbitmqadmin, Flower, the web UI and the HTTP API'
 	@echo "                 ansible     Ansible's RabbitMQ modules"
 	@echo "                 puppet      Puppet's RabbitMQ module"
@@ -143,6 +144,12 @@ interop: $(if $(filter-out $(SUITES),$(SUITE)),,$(SUITE))
 # Each suite is also an unlisted target: `make ansible` is `make interop SUITE=ansible`.
 clients: $(DEV)/.interop
 	$(DEV)/bin/python -m interop $(ARGS)
+
+spread: $(DEV)/.interop
+	$(DEV)/bin/python -m interop.celery_app --spread --variant classic
+	$(DEV)/bin/python -m interop.celery_app --spread --variant quorum
+	$(DEV)/bin/python -m interop.celery_app --spread --variant priorities
+	$(DEV)/bin/python -m interop.celery_shares
 
 beside: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m interop.beside $(ARGS)

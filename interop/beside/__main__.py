@@ -26,6 +26,7 @@ DIFFERENCES: Final = Path(__file__).parents[2] / "docs" / "internals" / "DIFFERE
 _SERIES: Final = "3.13."
 #: Random walks after all scenarios: less than half a minute.
 _WALKS: Final = 60
+_CLUSTER_SECTION: Final = "\n## In a cluster"
 _LATER_SECTIONS: Final = "\n## Retries"
 _ROW: Final = re.compile(r"^\| `(.+?)` \| (.+) \|$", re.MULTILINE)
 
@@ -34,8 +35,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Exit code 0 if nothing differs but what is listed."""
     options = _parser().parse_args(arguments)
     scenarios = catalogue.load()
-    # Only the first table lists scenarios. Later sections cover what other suites compare.
-    listed = dict(_ROW.findall(DIFFERENCES.read_text(encoding="utf-8").split(_LATER_SECTIONS)[0]))
+    # Only the first two tables list scenarios. Later sections cover what other suites compare.
+    end = _LATER_SECTIONS if options.cluster else _CLUSTER_SECTION
+    listed = dict(_ROW.findall(DIFFERENCES.read_text(encoding="utf-8").split(end)[0]))
     if wrong := [name for name in listed if not any(_is_for(name, s.name) for s in scenarios)]:
         print(f"{DIFFERENCES.name} lists scenarios that are not there: {', '.join(wrong)}")
         return 1
@@ -67,6 +69,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
             found = [] if options.walks else compare.run(theirs, ours, scenarios, is_listed)
             count = options.walks or (0 if options.only else _WALKS)
             failures = _walk(theirs, ours, options.seed, count)
+            if ours.spread is not None:
+                print(ours.spread.summary())
     except (brokers.NoBrokerError, FailedError) as error:
         print(error, file=sys.stderr)
         return 1
@@ -105,7 +109,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument(
         "--cluster",
         action="store_true",
-        help="run amqbroker as three nodes and use the one that leads no durable queue",
+        help="run amqbroker as three nodes, and spread each scenario's queues over them",
     )
     parser.add_argument(
         "--walks",

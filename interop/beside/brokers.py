@@ -19,6 +19,7 @@ from interop import broker as amqbroker
 from interop import cluster
 from interop.beside import definitions
 from interop.beside.installed import SYSTEM, Installed, reference
+from interop.beside.spread import Spread
 from interop.clients.python.address import Address
 from tests.support.ports import free_port
 from tests.support.process import BrokerProcess
@@ -40,6 +41,8 @@ class Broker:
         self.name = name
         self.address = address
         self.controls = controls
+        # Set if the broker is a node of a cluster whose other nodes are to lead queues.
+        self.spread: Spread | None = None
 
 
 class Controls(ABC):
@@ -300,16 +303,18 @@ def _rabbitmq(
 def ours(in_cluster: bool = False) -> Iterator[Broker]:
     """Run this checkout's amqbroker with the scenarios' definitions, alone or in a cluster."""
     with TemporaryDirectory(prefix="beside-amqbroker-") as folder, ExitStack() as stack:
-        section = stack.enter_context(cluster.others()).section if in_cluster else ""
+        others = stack.enter_context(cluster.others(copies=3)) if in_cluster else None
+        section = "" if others is None else others.section
         settings = Path(folder, "amqbroker.yaml")
         settings.write_text(section + Own.configuration())
         contents = Path(folder, "definitions.json")
         contents.write_text(json.dumps(definitions.definitions()))
         with amqbroker.started(f"{amqbroker.DEFAULT_COMMAND} --config {settings}") as running:
-            if in_cluster:
-                cluster.lead_nothing(running)
             running.control("import_definitions", str(contents))
-            yield Broker("amqbroker", Address.parse(running.uri), Own(running, settings, section))
+            own = Broker("amqbroker", Address.parse(running.uri), Own(running, settings, section))
+            if others is not None:
+                own.spread = Spread([*others.nodes, running])
+            yield own
 
 
 def _environment(

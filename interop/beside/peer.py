@@ -61,6 +61,8 @@ class Connection:
         self.closed = ""
         self.methods: list[Any] = []
         self.channels: dict[int, Channel] = {}
+        # Called with each queue.declare of `Channel.declare`, before it is sent.
+        self.before_declare: Callable[[Any], None] = lambda _: None
         self._address = address
         self._buffer = bytearray()
         self._socket = socket.create_connection((address.host, address.port), timeout=WAIT_S)
@@ -353,7 +355,9 @@ class Channel:
 
     def declare(self, queue: str, arguments: dict[str, Any] | None = None, **flags: Any) -> Any:
         """queue.declare; flags are durable, exclusive, auto_delete, passive."""
-        return self.call(spec.Queue.Declare(queue=queue, arguments=arguments or {}, **flags))
+        method = spec.Queue.Declare(queue=queue, arguments=arguments or {}, **flags)
+        self.connection.before_declare(method)
+        return self.call(method)
 
     def delete(self, queue: str, **flags: Any) -> Any:
         """queue.delete; flags are if_unused and if_empty."""

@@ -49,7 +49,15 @@ class Stage:
         connection.start()
         connection.log_in(user, user, capabilities=capabilities)
         connection.open(vhost, **tune)
+        if user is None and vhost is None:
+            connection.before_declare = self._place
         return connection
+
+    def _place(self, declare: Any) -> None:
+        """In a cluster, create a new queue of the scenario on its intended leader."""
+        if self.broker.spread is not None and declare.queue in self._queues:
+            scenario = self._prefix.partition(".")[2]
+            self.broker.spread.place(declare, scenario, self._queues.index(declare.queue))
 
     def channel(self, user: str | None = None, **options: Any) -> Channel:
         """Return an open channel on a new connection."""

@@ -25,14 +25,22 @@ from tests.support.end_checks import check_end
 from tests.support.peer import Channel, Peer
 from tests.support.transports import Broker, NodeBroker, SocketBroker
 
+from .spread import SpreadCluster, SpreadPeer
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the --broker-url and --cluster options."""
+    """Add the options that select the broker."""
     parser.addoption("--broker-url", default=None, help="run against this broker, not in memory")
     parser.addoption(
         "--cluster",
         action="store_true",
-        help="run against three nodes in memory, through one that leads none of the queues",
+        help="run against three nodes in memory, through one that leads no durable queue",
+    )
+    parser.addoption(
+        "--spread",
+        metavar="NODE:LEADERS",
+        help="run against the nodes a (the controller), b and c in memory; with c:acb, clients "
+        "use c, and a test's queues are led by a, c and b in turn",
     )
 
 
@@ -40,7 +48,6 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the markers."""
     config.addinivalue_line("markers", "fact(*numbers): the numbered facts a test proves")
     config.addinivalue_line("markers", "not_yet(what): expected to fail for want of this")
-    config.addinivalue_line("markers", "one_node(why): not run on a cluster")
     config.addinivalue_line(
         "markers", "differs_on_reference(why): not run on RabbitMQ over a socket"
     )
@@ -68,6 +75,7 @@ class Bench:
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
         self.in_memory = broker.in_memory
+        self.is_cluster = isinstance(broker, MemoryCluster)
         self.peers: list[Peer] = []
         self.names: list[str] = []
 
@@ -79,7 +87,10 @@ class Bench:
 
     def raw(self, address: str = "127.0.0.1") -> Peer:
         """Return a connected peer that has not started the handshake."""
-        peer = Peer(self.broker.transport(address))
+        if isinstance(self.broker, SpreadCluster):
+            peer = SpreadPeer(self.broker, address)
+        else:
+            peer = Peer(self.broker.transport(address))
         self.peers.append(peer)
         return peer
 
@@ -137,6 +148,12 @@ class Bench:
             return self.broker.administered
         return self.node.node.broker
 
+    def is_remote(self, queue: str) -> bool:
+        """Return whether another node of an in-memory cluster leads the queue."""
+        if not self.is_cluster:
+            return False
+        return self.node.broker.vhosts["/"].queues[queue].leader != self.node.name
+
     def trace(self, *, is_on: bool) -> None:
         """Enable or disable tracing of the virtual host `/` on all in-memory nodes."""
         if isinstance(self.broker, MemoryCluster):
@@ -190,6 +207,8 @@ def shared_broker(request: pytest.FixtureRequest) -> Broker | None:
 
 
 def _in_memory(config: pytest.Config) -> Broker:
+    if layout := config.getoption("--spread"):
+        return SpreadCluster(layout)
     return MemoryCluster() if config.getoption("--cluster") else NodeBroker()
 
 
@@ -199,9 +218,6 @@ def bench(request: pytest.FixtureRequest, shared_broker: Broker | None) -> Itera
     mark = request.node.get_closest_marker("differs_on_reference")
     if mark is not None and shared_broker is not None and shared_broker.is_reference:
         pytest.skip(f"differs on the reference: {mark.args[0]}")
-    mark = request.node.get_closest_marker("one_node")
-    if mark is not None and request.config.getoption("--cluster"):
-        pytest.skip(f"needs one node: {mark.args[0]}")
     mark = request.node.get_closest_marker("not_yet")
     if mark is not None and shared_broker is not None and not shared_broker.is_reference:
         pytest.xfail(f"not yet: {mark.args[0]}")

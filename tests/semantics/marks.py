@@ -4,7 +4,6 @@
 - `not_yet` names a missing feature. The test must fail, so the marker has to be removed once it
   passes.
 - `differs_on_reference` skips a test on the reference RabbitMQ release only.
-- `one_node` skips a test on a cluster.
 """
 
 from __future__ import annotations
@@ -25,8 +24,3 @@ def not_yet(what: str) -> pytest.MarkDecorator:
 def differs_on_reference(why: str) -> pytest.MarkDecorator:
     """Skip a test when the suite runs against RabbitMQ."""
     return pytest.mark.differs_on_reference(why)
-
-
-def one_node(why: str) -> pytest.MarkDecorator:
-    """Skip a test when the suite runs on a cluster."""
-    return pytest.mark.one_node(why)

@@ -497,8 +497,10 @@ def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
     for tag in ("b", "a", "b", "a"):
         last = ch.expect_delivery(tag=tag).tag
     ch.ack(last, multiple=True)
-    for tag in ("a", "a", "b", "b"):
-        ch.expect_delivery(tag=tag)
+    tags = [ch.expect_delivery().method.consumer_tag for _ in range(4)]
+    if bench.is_remote(queue):
+        tags.sort()  # A remote leader receives single acks.
+    assert tags == ["a", "a", "b", "b"]
 
 
 @fact(184, 187)

@@ -12,7 +12,7 @@ from tests.support.peer import CAPABILITIES, Channel
 from tests.support.transports import NodeTransport
 
 from .conftest import Bench
-from .marks import fact, one_node
+from .marks import fact
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
@@ -110,7 +110,8 @@ def test_fact_154_failed_disk_write_is_nacked(memory_bench: Bench) -> None:
 def test_fact_154_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("durable", durable=True)
-    ch.declare_queue("transient")
+    # An exclusive queue is local. A node whose disk has failed accepts no forwarded publishes.
+    ch.declare_queue("transient", exclusive=True)
     ch.confirm()
     memory_bench.node.break_disk()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -123,7 +124,6 @@ def test_fact_154_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> N
     assert other.expect(Basic.Ack).delivery_tag == 1
 
 
-@one_node("without the controller's disk no node declares anything")
 @fact(154)
 def test_fact_154_durable_declare_fails_after_disk_failure(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
@@ -132,7 +132,8 @@ def test_fact_154_durable_declare_fails_after_disk_failure(memory_bench: Bench) 
     memory_bench.node.break_disk()
     why = "INTERNAL_ERROR - the broker's disk failed: nothing can be made durable, see its log"
     ch.peer.expect_connection_close(541, why)
-    late.declare_queue("transient too")
+    if not memory_bench.is_cluster:  # A cluster needs a working disk for every declaration.
+        late.declare_queue("transient too")
     late.send(Queue.Declare(queue="late", durable=True))
     late.peer.expect_connection_close(541, why)
 

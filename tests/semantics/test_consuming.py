@@ -455,9 +455,14 @@ def test_fact_192_message_is_reserved_for_waiting_consumer(
         ch.publish(b"1", key=queue)
         ch.publish(b"2", key=queue)
         ch.send(question(queue=queue))
-    assert getattr(ch.expect(answer), "message_count", 0) == 0
-    ch.expect_delivery(b"1")
-    ch.expect_delivery(b"2")
+    items = [ch.peer.next_item(ch.number) for _ in range(3)]
+    if bench.is_remote(queue):
+        # A remote leader may deliver before the question reaches it.
+        items.sort(key=lambda item: not isinstance(item, answer))
+    reply, *deliveries = items
+    assert isinstance(reply, answer)
+    assert getattr(reply, "message_count", 0) == 0
+    assert [each.body for each in deliveries] == [b"1", b"2"]
 
 
 @fact(192)

@@ -14,7 +14,7 @@ from tests.support.node import core
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact, one_node
+from .marks import fact
 
 EVENTS = "amq.rabbitmq.event"
 
@@ -74,7 +74,9 @@ def test_fact_243_exchanges_and_bindings_publish_created_and_deleted_events(
     ch.declare_queue("q")
     ch.bind("q", "x", "key")
     ch.delete_queue("q")
-    assert _names(ch) == [
+    # With --spread, another client connects to declare the queue.
+    names = [name for name in _names(ch) if not name.startswith(("user", "connection", "channel"))]
+    assert names == [
         "exchange.created",
         "queue.created",
         "binding.created",
@@ -100,7 +102,6 @@ def test_fact_243_binding_event_names_source_and_destination(memory_bench: Bench
 
 
 @fact(243)
-@one_node("the controller tells of the queue, and other nodes of their consumers")
 def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
@@ -108,7 +109,10 @@ def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -
     other.declare_queue("q")
     other.consume("q", "tag")
     other.delete_queue("q")
-    assert _names(ch)[-2:] == ["consumer.deleted", "queue.deleted"]
+    names = _names(ch)[-2:]
+    if memory_bench.is_cluster:
+        names.sort()  # The controller reports the queue, and the leader its consumers.
+    assert names == ["consumer.deleted", "queue.deleted"]
 
 
 @fact(243)

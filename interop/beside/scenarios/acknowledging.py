@@ -183,7 +183,7 @@ def recover(s: Stage) -> None:
     ch.recover()
     ch.deliveries(2)
     ch.ack(3)
-    ch.sync()
+    ch.deliveries(1)
     ch.send(spec.Basic.RecoverAsync(True))
     ch.deliveries(2)
     ch.ack(1)
