@@ -16,6 +16,7 @@
     stream_run.py one run with a stream, and its steps
     dead_letters.py     model of dead-letter chains, cycles, fanouts and missing targets
     dead_letter_run.py  one run with such routes, and its steps
+    cluster/      the same model and steps on three nodes
     machine.py    generates the steps from a seed, and shrinks a failing run
 
 The model implements the documented behaviour and shares no code with the broker. Where the

@@ -13,13 +13,13 @@ from itertools import count
 from tests.model.machine import play, shorten
 
 
-def explore(first, runs, minutes):
+def explore(first, runs, minutes, **options):
     """Play `runs` seeds, or for `minutes` if that is set. Return the number of findings."""
     started, played, steps, findings = time.monotonic(), 0, 0, 0
     for seed in count(first) if minutes else range(first, first + runs):
         if minutes and time.monotonic() - started > minutes * 60:
             break
-        outcome = play(seed)
+        outcome = play(seed, **options)
         played, steps = played + 1, steps + len(outcome.steps)
         if outcome.finding:
             findings += 1
@@ -29,10 +29,10 @@ def explore(first, runs, minutes):
     return findings
 
 
-def replay(seed):
+def replay(seed, *, shrinks, **options):
     """Print the trace of one run, shrunk if it fails. Return whether it fails."""
-    outcome = play(seed)
-    print(shorten(seed, outcome) if outcome.finding else outcome)
+    outcome = play(seed, **options)
+    print(shorten(seed, outcome, **options) if outcome.finding and shrinks else outcome)
     return bool(outcome.finding)
 
 
@@ -42,10 +42,13 @@ def main():
     parser.add_argument("--minutes", type=float, default=0, help="run for this long instead")
     parser.add_argument("--first", type=int, default=0, help="the first seed (0)")
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one run")
+    parser.add_argument("--whole", action="store_true", help="do not shrink the replayed run")
+    parser.add_argument("--cluster", action="store_true", help="run on three nodes")
     options = parser.parse_args()
+    subject = {"cluster": options.cluster}
     if options.replay is not None:
-        return replay(options.replay)
-    return explore(options.first, options.runs, options.minutes) > 0
+        return replay(options.replay, shrinks=not options.whole, **subject)
+    return explore(options.first, options.runs, options.minutes, **subject) > 0
 
 
 if __name__ == "__main__":

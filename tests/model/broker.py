@@ -6,6 +6,7 @@ allows several:
 - the order of the events that one step sets off (orders.py)
 - which of the eligible consumers receives a message
 - the order of the dead letters of one step, except from a plain queue
+- whether a closing channel's dead letters reach a queue before its requeues to that queue
 - the jitter of a retry delay, within its bounds
 - the time of a consumer timeout, within two ticks
 - the time at which a refused dead letter is retried, within a second
@@ -26,7 +27,7 @@ from functools import partial
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
 from tests.model.queue import DEAD_LETTERING, DELAYED, MAYBE, WAITING, Queue
-from tests.model.rules import TICK_MS, UNLIMITED, Rules, definition_for
+from tests.model.rules import DEAD_QUEUES, TICK_MS, UNLIMITED, Rules, definition_for
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
 LETTER_LATE_MS = 1000 + TICK_MS
@@ -47,6 +48,8 @@ class Broker:
         # Consumers gained capacity one after another in this step, so priorities need not apply.
         self.room_comes_in_turns = False
         self.order = Order(0)
+        self.served = []  # this step's deliveries: the channel, or None for a get, and the queue
+        self.settlements = []  # those of this step that have yet to reach their queues
         self.doubtful_ids = []  # ids that may or may not have survived a restart
 
     # Queues.
@@ -55,6 +58,9 @@ class Broker:
         """Add a queue."""
         self.queues[queue.name] = queue
         self.update_rules()
+
+    def is_replicated(self, queue):
+        return False
 
     def update_rules(self):
         """Recompute the rules of all queues after a change of arguments or policies."""
@@ -108,7 +114,20 @@ class Broker:
         self.channels.remove(channel)
         self.cancel(*channel.consumers.values())
         channel.roll_back()
-        channel.give_back(channel.held(), FAILED)
+        held = channel.held()
+        if any(each.queue.rules.dead_letters_to for each in held):
+            # The first requeues may cause dead letters, which can overtake the later requeues.
+            late = [each for each in held if each.queue.name in DEAD_QUEUES]
+            self.settlements += [partial(channel.give_back, [each], FAILED) for each in late]
+            held = [each for each in held if each not in late]
+        channel.give_back(held, FAILED)
+
+    def _continue_settlements(self):
+        """Let the next settlement reach its queue. Return False if there is none."""
+        if not self.settlements:
+            return False
+        self.settlements.pop(0)()
+        return True
 
     def close_connection(self, connection):
         """Close a connection's channels and delete its exclusive queues."""
@@ -253,16 +272,17 @@ class Broker:
         served, queues = [], self.queues.values()
         self.order.exhaust(
             [
-                continue_step,
+                lambda: self._continue_settlements() or continue_step(),
                 *(queue.end_shortened_delays for queue in queues),
-                *(partial(_changes, queue, self._expire, view) for queue in queues),
+                *(partial(self._changes, name, self._expire, view) for name in self.queues),
                 *(partial(self._deliver, channel, view, served) for channel in self.channels),
-                *(partial(_changes, queue, _apply_rules_if_idle) for queue in queues),
+                *(partial(self._changes, name, _apply_rules_if_idle) for name in self.queues),
                 partial(self._try_again, view),
                 partial(self._pass_on, view),
             ]
         )
         assert not view.deliveries, f"not the next of their queues: {view.deliveries}"
+        assert not view.replies, f"unexpected replies: {view.replies}"
         assert not view.deaths, f"unexpected dead letters: {view.deaths}"
         if self.pages:
             self.letters = [each for each in self.letters if not each.may_be_deleted_unseen()]
@@ -279,19 +299,32 @@ class Broker:
         if self.pages:
             self.forget_returns(view)
 
+    def _changes(self, name, action, *arguments):
+        """Call `action` for a queue, and return whether that changed any of its messages."""
+        if not (queue := self.queues.get(name)):
+            return False
+        before = [(message, message.state, message.offered) for message in queue.messages]
+        action(queue, *arguments)
+        return before != [(message, message.state, message.offered) for message in queue.messages]
+
     def _deliver(self, channel, view, served):
         """Replay the node's next delivery on a channel. Return whether the model allows it now."""
-        shown = view.next_delivery(channel)
-        if shown is None:
-            return False
+        candidates = self._next_deliveries(channel, view)
+        return any(self._replay(channel, shown, view, served) for shown in candidates)
+
+    def _next_deliveries(self, channel, view):
+        return filter(None, [view.next_delivery(channel)])
+
+    def _replay(self, channel, shown, view, served):
         consumer = channel.consumers.get(shown.consumer)
-        assert consumer, f"{shown} is for a consumer that is gone"
+        if not consumer or (self.settlements and consumer.queue.name in DEAD_QUEUES):
+            return False
         queue = consumer.queue
         message = next(filter(shown.is_of, queue.candidates()), None)
         if not message or consumer not in queue.takers():
             return False
         shown.check(message, queue.rules)
-        assert shown.tag == channel.deliver(queue, message, consumer, consumer.no_ack), shown
+        channel.deliver(queue, message, consumer, consumer.no_ack, shown.tag)
         view.deliveries.remove((channel, shown))
         served.append(consumer)
         return True
@@ -361,6 +394,7 @@ class Broker:
         else:
             self._check_attempts(letter, view.deaths.pop(0).attempts)
         source, target = letter.source, self.queues.get(letter.key)
+        target = target if target and target.is_bound else None
         if not (source.rules.has_groups or source.rules.counts_returns):
             own = (each for each in new if each.source is source)
             first = next(each for each in own if not self._may_overtake(letter, each))
@@ -429,10 +463,3 @@ def _parts(actions, view):
 def _apply_rules_if_idle(queue):
     if not (queue.next() and queue.takers()):
         queue.apply_rules()
-
-
-def _changes(queue, action, *arguments):
-    """Call `action` for a queue, and return whether that changed any of its messages."""
-    before = [(message, message.state, message.offered) for message in queue.messages]
-    action(queue, *arguments)
-    return before != [(message, message.state, message.offered) for message in queue.messages]

@@ -19,17 +19,21 @@ class Consumer:
     priority: int
     prefetch: int
     wants_link_ids: bool = False
+    exclusive: bool = False
+
+    def own_room(self):
+        """Return how many more deliveries the consumer's own prefetch limit allows."""
+        if self.no_ack or not self.prefetch:
+            return UNLIMITED
+        return self.prefetch - sum(delivery.consumer is self for delivery in self.channel.held())
 
     def room(self):
         """Return how many more deliveries the consumer's and the channel's prefetch limits
         allow."""
-        held = self.channel.held()
-        own = shared = UNLIMITED
-        if self.prefetch and not self.no_ack:
-            own = self.prefetch - sum(delivery.consumer is self for delivery in held)
+        held, shared = self.channel.held(), UNLIMITED
         if self.channel.limit:
             shared = self.channel.limit - sum(delivery.is_limited for delivery in held)
-        return max(0, min(own, shared))
+        return max(0, min(self.own_room(), shared))
 
 
 @dataclass(eq=False)
@@ -81,6 +85,7 @@ class Channel:
     broker: object = field(repr=False)
     connection: int
     number: int
+    node: str = ""  # in a cluster
     last_tag: int = 0
     unacked: dict[int, Delivery] = field(default_factory=dict)
     timed_out: list[int] = field(default_factory=list)  # tags that may still be settled
@@ -91,7 +96,7 @@ class Channel:
     confirms: list[bool] | None = None  # whether each publish was accepted, in confirm mode
 
     def __repr__(self):
-        return f"channel {self.connection}.{self.number}"
+        return f"channel {self.connection}.{self.number}{self.node and f' on {self.node}'}"
 
     def held(self):
         """Return the unacknowledged deliveries, including those with uncommitted settlements."""
@@ -100,20 +105,25 @@ class Channel:
             *(self.transaction.deliveries() if self.transaction else []),
         ]
 
-    def deliver(self, queue, message, consumer, no_ack):
-        """Deliver a message and return its delivery tag."""
+    def deliver(self, queue, message, consumer, no_ack, tag):
+        """Deliver a message. The driver has checked that the channel's tags are consecutive."""
+        self.broker.served.append((self if consumer else None, queue))
         queue.departed.append(message.content)
         queue.take_tokens(message)
-        self.last_tag += 1
+        self.last_tag = max(self.last_tag, tag)
         if no_ack:
             queue.remove(message)
         else:
             queue.hand_out(message)
             is_limited = bool(consumer and self.limit)
             times = self.broker.now, queue.rules.consumer_timeout
-            delivery = Delivery(self.last_tag, queue, message, consumer, is_limited, *times)
-            self.unacked[delivery.tag] = delivery
-        return self.last_tag
+            delivery = Delivery(tag, queue, message, consumer, is_limited, *times)
+            self.unacked = dict(sorted((self.unacked | {tag: delivery}).items()))
+
+    def set_prefetch(self, count, is_global):
+        """Apply basic.qos."""
+        self.set_limit(count if is_global else 0)
+        self.prefetch = self.prefetch if is_global else count
 
     def set_limit(self, limit):
         """Set the channel-wide prefetch limit. Deliveries made without a limit count towards it."""
@@ -178,7 +188,7 @@ class Channel:
         arrivals = self.broker.arrivals_of(self)
         broker, transaction, self.transaction = self.broker, self.transaction, Transaction()
         broker.room_comes_in_turns = bool(transaction.publishes and transaction.settles)
-        late = [queue for queue in arrivals if queue.rules.deduplicates and broker.order.deviates()]
+        late = [queue for queue in arrivals if queue.awaits_commit() and broker.order.deviates()]
         for queue in arrivals:
             for content in [] if queue in late else arrivals[queue]:
                 queue.append(content)

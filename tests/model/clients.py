@@ -24,15 +24,19 @@ IDS = ["a", "b", "c", 7, "7", None, None, ""]
 # Link ids for messages from a shovel or federation: a flag byte and 16 bytes.
 LINK_IDS = [None, *(b"\x01" + letter * 16 for letter in (b"a", b"b", b"c", b"d"))]
 STRICT_PRIORITIES = (None, 0, 3, 4, 5, 31, 200)
-# pamqp encodes 7 in one byte. This placeholder takes eight, which `_send` overwrites with 7.
+# pamqp encodes 7 in one byte. This placeholder takes eight, and is overwritten with 7.
 WIDE_SEVEN = 0x0102030405060708
 
 
 def _channel_and_queue(run):
     """Return a channel, and a queue that it may use or None."""
     channel = run.pick(run.model.channels) or run.open_channel()
+    return channel, run.pick(usable_queues(run, channel))
+
+
+def usable_queues(run, channel):
     queues = [q for q in run.model.queues.values() if q.owner in (None, channel.connection)]
-    return channel, run.pick(sorted(queues, key=lambda each: rules.QUEUES.index(each.name)))
+    return sorted(queues, key=lambda each: rules.QUEUES.index(each.name))
 
 
 # Connections and channels.
@@ -58,11 +62,13 @@ def _sometimes_paced(step):
         if run.numbers % 2 == 0:
             step(run)
             return
-        budget = run.node.node.broker.budget
-        size, budget.size = budget.size, SHARE_COUNT
+        sizes = {broker.budget: broker.budget.size for broker in run.node.brokers()}
+        for budget in sizes:
+            budget.size = SHARE_COUNT
         step(run)
-        budget.size = size
-        budget.renew()
+        for budget, size in sizes.items():
+            budget.size = size
+            budget.renew()
 
     return paced
 
@@ -123,13 +129,7 @@ def declare(run, name=None):
         queue = Queue(run.model, name, [options], kind in (True, "d"), kind == "auto", owner)
     elif queue.owner not in (None, channel.connection):
         return
-    method = QueueMethod.Declare(
-        queue=name,
-        durable=queue.durable,
-        auto_delete=queue.auto_delete,
-        exclusive=queue.owner is not None,
-        arguments=rules.as_arguments(run.random.choice(queue.history)),
-    )
+    method = declaration(queue, run.random.choice(queue.history))
     ok = run.call(channel, method, QueueMethod.DeclareOk)
     assert (ok.message_count, ok.consumer_count) == (
         len(queue.having(WAITING)),
@@ -137,9 +137,18 @@ def declare(run, name=None):
     )
     if not known:
         run.model.declare(queue)
-        exchange = rules.DEAD_LETTER_EXCHANGE if name in rules.DEAD_QUEUES else "amq.fanout"
-        run.wires[channel].bind(name, exchange, name)
+        run.wires[channel].bind(name, rules.exchange_of(name), name)
     run.follow()
+
+
+def declaration(queue, options):
+    return QueueMethod.Declare(
+        queue=queue.name,
+        durable=queue.durable,
+        auto_delete=queue.auto_delete,
+        exclusive=queue.owner is not None,
+        arguments=rules.as_arguments(options),
+    )
 
 
 def purge(run):
@@ -180,17 +189,22 @@ def delete(run):
 
 def publish(run):
     """Publish some messages to one queue, or to all work queues."""
-    channel, queue = _channel_and_queue(run)
+    publish_to(run, *_channel_and_queue(run))
+
+
+def publish_to(run, channel, queue):
     exchange, key, queues = "", queue.name if queue else "nowhere", [queue] if queue else []
     if run.chance(0.15):
         exchange = "amq.fanout"
         queues = [each for each in run.model.queues.values() if each.name in rules.WORK_QUEUES]
-    contents = [_draw_content(run) for _ in range(run.random.randint(1, 6))]
+    contents = [draw_content(run) for _ in range(run.random.randint(1, 6))]
     one_by_one = any(each.depends_on_turns() for each in queues)
     for some in [[content] for content in contents] if one_by_one else [contents]:
         with run.one_turn():
             for content in some:
-                _send(run, channel, Basic.Publish(exchange=exchange, routing_key=key), content)
+                send_message(
+                    run, channel, Basic.Publish(exchange=exchange, routing_key=key), content
+                )
                 if channel.transaction:
                     channel.transaction.publishes.append((content, [q.name for q in queues]))
                     continue
@@ -201,7 +215,7 @@ def publish(run):
         run.follow()
 
 
-def _draw_content(run):
+def draw_content(run):
     choice = run.random.choice
     # With mixed sizes, a byte limit would depend on the order of requeues within a turn. Also,
     # the size of paged-out messages is only an estimate after a restart.
@@ -220,7 +234,7 @@ def _draw_content(run):
     return replace(content, id=None, link_id=None) if is_doubtful else content
 
 
-def _send(run, channel, method, content):
+def send_message(run, channel, method, content):
     run.tell(f"{channel}: publish to {method.exchange or method.routing_key} {content}")
     headers = {rules.GROUP_HEADER: content.group, rules.ID_HEADER: content.id}
     # Send None as a missing or a null header, and a number in one of two widths.
@@ -282,9 +296,7 @@ def _may_race(queue, transaction):
     uncommitted messages.
     """
     returns = any(outcome in (FAILED, RETURNED) for _, outcome in transaction.settles)
-    return (returns and queue.takers()) or (
-        queue.rules.deduplicates and queue.rules.has_priorities()
-    )
+    return (returns and queue.takers()) or (queue.awaits_commit() and queue.rules.has_priorities())
 
 
 def _may_fit(queue, contents):
@@ -300,10 +312,12 @@ def _may_fit(queue, contents):
 def qos(run, channel=None):
     """Set the prefetch limit of future consumers, or of the whole channel."""
     channel = channel or _channel_and_queue(run)[0]
-    count, is_global = run.random.choice([0, 1, 1, 2, 3, 4]), run.chance(0.25)
+    set_prefetch(run, channel, run.random.choice([0, 1, 1, 2, 3, 4]), is_global=run.chance(0.25))
+
+
+def set_prefetch(run, channel, count, *, is_global):
     run.call(channel, Basic.Qos(prefetch_count=count, global_=is_global), Basic.QosOk)
-    channel.set_limit(count if is_global else 0)
-    channel.prefetch = channel.prefetch if is_global else count
+    channel.set_prefetch(count, is_global)
     run.follow()
 
 
@@ -314,6 +328,12 @@ def consume(run):
         return
     if run.chance(0.6):
         qos(run, channel)
+    start_consumer(run, channel, queue)
+
+
+def start_consumer(run, channel, queue):
+    if queue.is_locked():
+        return
     tag, no_ack, priority = f"c{run.number()}", run.chance(0.1), int(run.chance(0.3))
     arguments = {"x-priority": priority} if priority else {}
     if is_link := rules.LINK_IDS in run.features and run.chance(0.6):
@@ -338,11 +358,11 @@ def cancel(run):
 def _get_after_deliveries(channel, queue, method, answer, _view):
     """Apply a basic.get that the node answered only after other deliveries on the channel."""
     yield
-    expected = _expected_for(queue, answer)
-    assert answer.tag == channel.deliver(queue, expected, None, method.no_ack)
+    expected = expected_for(queue, answer)
+    channel.deliver(queue, expected, None, method.no_ack, answer.tag)
 
 
-def _expected_for(queue, answer):
+def expected_for(queue, answer):
     """Check the answer to a basic.get, and return its message. Groups may be taking turns."""
     shown = Shown.of_delivery(answer)
     allowed = queue.candidates() if queue.rules.takes_turns else ()
@@ -360,10 +380,10 @@ def get(run):
         answer = run.call(channel, method, Basic.GetOk if expected else Basic.GetEmpty)
         if not isinstance(answer, Message):
             return run.follow()
-        expected = _expected_for(queue, answer)
+        expected = expected_for(queue, answer)
         if answer.tag > channel.last_tag + 1:
             return run.follow(partial(_get_after_deliveries, channel, queue, method, answer))
-        assert answer.tag == channel.deliver(queue, expected, None, method.no_ack)
+        channel.deliver(queue, expected, None, method.no_ack, answer.tag)
         at_most = len(queue.having(WAITING))
         queue.apply_rules()
         left, at_least = answer.method.message_count, len(queue.having(WAITING))

@@ -15,13 +15,20 @@ class Driver:
     def __init__(self, random, **node_options):
         self.random = random
         self.pages = random.random() < 0.4
-        self.node = Node(pages=self.pages, **node_options)
+        self.node = self.create_node(**node_options)
         self.view = View()
         self.wires = {}  # the real channel of each channel of the model
         self.answers = {}  # by channel: everything received except deliveries, cancels and confirms
         self.confirms = {}  # by channel: whether each publish was acknowledged
+        self.last_tags = {}  # by channel: the latest delivery tag
         self.numbers = 0
         self.story = [f"{'no' if self.pages else 'enough'} memory"]
+
+    def create_node(self, **options):
+        return Node(pages=self.pages, **options)
+
+    def begin_step(self, seed):
+        self.random.seed(seed)
 
     def tell(self, line):
         """Add a line to the trace of the run."""
@@ -71,11 +78,18 @@ class Driver:
     def hear(self):
         """Run the node until it is idle, and sort what each channel has received."""
         self.node.run()
+        self.sort_received()
+
+    def sort_received(self):
+        """Sort what each channel has received so far, and check the order of its tags."""
         for channel, wire in self.wires.items():
             wire.peer.waiting()
             inbox = wire.peer._inbox[wire.number]
             while inbox:
                 item = inbox.popleft()
+                if isinstance(item, Message):
+                    assert item.tag == self.last_tags.get(wire, 0) + 1, f"wrong tag: {item}"
+                    self.last_tags[wire] = item.tag
                 if isinstance(item, Message) and isinstance(item.method, Basic.Deliver):
                     self.view.deliveries.append((channel, Shown.of_delivery(item)))
                 elif isinstance(item, Basic.Cancel):

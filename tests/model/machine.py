@@ -11,6 +11,7 @@ from random import Random
 
 from tests.model import clients, dead_letter_run, operators, stream_run
 from tests.model.buckets import UndecidableError
+from tests.model.cluster import run as cluster_run
 from tests.model.rules import JITTER, QUEUES, RATE_FEATURES, STRICT_PRIORITIES, UNTIL_FINISHED
 from tests.model.run import Run
 
@@ -69,20 +70,23 @@ class Outcome:
         return "\n".join([*self.story, self.finding])
 
 
-def play(seed, steps=range(STEPS_A_RUN)):
-    """Play the given steps of the run with this seed."""
-    if seed % 20 in DEAD_LETTER_REMAINDERS:
+def play(seed, steps=range(STEPS_A_RUN), *, cluster=False):
+    """Play the given steps of the run with this seed. On a cluster, the subject is always
+    queues.
+    """
+    if not cluster and seed % 20 in DEAD_LETTER_REMAINDERS:
         run, declare = dead_letter_run.DeadLetterRun(Random(seed)), dead_letter_run.declare_all
         opening, weights = dead_letter_run.OPENING, dead_letter_run.WEIGHTS
-    elif seed % 10 in STREAM_DIGITS:
+    elif not cluster and seed % 10 in STREAM_DIGITS:
         run, declare = stream_run.StreamRun(Random(seed)), stream_run.declare
         opening, weights = stream_run.OPENING, stream_run.WEIGHTS
     else:
         extras = JITTER_AND_PRIORITIES if seed % 20 in JITTER_AND_PRIORITY_REMAINDERS else ()
         extras += (UNTIL_FINISHED,) if seed % 20 in UNIQUE_REMAINDERS else ()
-        run = Run(Random(seed), has_link_ids=seed % 10 in LINK_ID_DIGITS, extras=extras)
-        declare = _declare_queues
-        opening, weights = OPENING, WEIGHTS
+        kind = cluster_run.ClusterRun if cluster else Run
+        run = kind(Random(seed), has_link_ids=seed % 10 in LINK_ID_DIGITS, extras=extras)
+        declare = cluster_run.declare_all if cluster else _declare_queues
+        opening, weights = OPENING, WEIGHTS | (cluster_run.WEIGHTS if cluster else {})
         if seed % 20 in SEARCH_REMAINDERS:
             weights = weights | SEARCH_WEIGHTS
         if seed % 7 in RATE_REMAINDERS:
@@ -93,7 +97,7 @@ def play(seed, steps=range(STEPS_A_RUN)):
         declare(run)
         for number in steps:
             outcome.steps.append(number)
-            run.random.seed(f"{seed} {number}")
+            run.begin_step(f"{seed} {number}")
             (drawn,) = run.random.choices(list(weights), list(weights.values()))
             (opening[number] if number < len(opening) else drawn)(run)
     except UndecidableError:
@@ -116,10 +120,12 @@ def _origin(error):
     return traceback.extract_tb(error.__traceback__)[-1].filename
 
 
-def shorten(seed, outcome):
+def shorten(seed, outcome, **options):
     """Remove steps from a failing run for as long as it still fails."""
     for size in (8, 4, 2, 1):
         for end in range(len(outcome.steps) - 1, 0, -size):
-            shorter = play(seed, outcome.steps[: max(0, end - size)] + outcome.steps[end:])
+            shorter = play(
+                seed, outcome.steps[: max(0, end - size)] + outcome.steps[end:], **options
+            )
             outcome = shorter if shorter.finding else outcome
     return outcome

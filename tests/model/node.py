@@ -38,10 +38,10 @@ class Node:
     is_stopping = False
     running_imports = 0
 
-    def __init__(self, *, pages, fan_out_max=FAN_OUT_MAX):
+    def __init__(self, *, pages, fan_out_max=FAN_OUT_MAX, memory_node=None):
         """Start a node. With `pages`, it pages out every message as soon as it can."""
         self._fan_out_max = fan_out_max
-        self.memory_node = LateDiskNode() if pages else MemoryNode()
+        self.memory_node = memory_node or (LateDiskNode() if pages else MemoryNode())
         self._configure()
         self._loop = asyncio.new_event_loop()
         self._tick_at = self.memory_node.now
@@ -64,6 +64,9 @@ class Node:
     def close(self):
         """Close the event loop."""
         self._loop.close()
+
+    def brokers(self):
+        return [self.node.broker]
 
     def _configure(self):
         self.node.broker.context.fan_out_max = self._fan_out_max
@@ -163,8 +166,11 @@ class Node:
     async def wait_turn(self):
         self._turns += 1
         assert self._turns < TURNS_MAX, "a command does not end"
-        self.memory_node._turn()
+        self._turn()
         self.between_turns()
+
+    def _turn(self):
+        self.memory_node._turn()
 
     wait_signal = signals.wait_signal
 

@@ -121,6 +121,8 @@ class Queue:
     auto_delete: bool = False
     owner: int | None = None  # the connection to which it is exclusive
     rules: Rules | None = None
+    leader: str = ""  # its node, in a cluster
+    is_bound: bool = True
     paused: bool = False
     deleted: bool = False
     messages: list[Message] = field(default_factory=list)
@@ -185,6 +187,11 @@ class Queue:
         """Return the first deliverable message, or None."""
         return next(self.candidates(), None)
 
+    def awaits_commit(self):
+        """Return whether the queue delivers a message only once it is stored."""
+        needs_replicas = self.rules.is_quorum or self.rules.has_groups
+        return self.rules.deduplicates or (needs_replicas and self.broker.is_replicated(self))
+
     def depends_on_turns(self):
         """Return whether the result of several publishes depends on whether they share a turn.
 
@@ -192,7 +199,7 @@ class Queue:
         between turns, and only then applies its rules to them. The model learns only between turns
         which messages are blocked, and so which ones can expire behind them.
         """
-        if self.rules.deduplicates:
+        if self.awaits_commit():
             return self.rules.refuses or self.rules.has_priorities()
         return self.rules.refuses and (self.consumers if self.rules.has_groups else self.takers())
 
@@ -276,7 +283,7 @@ class Queue:
         A deduplicating queue without groups may count the free capacity of its consumers as room
         while its messages are uncommitted.
         """
-        counts_on_takers = self.rules.deduplicates and not self.rules.has_groups
+        counts_on_takers = self.awaits_commit() and not self.rules.has_groups
         room = sum(consumer.room() for consumer in self.takers()) if counts_on_takers else 0
         left = [each.content for place, each in enumerate(self.having(WAITING)) if place >= room]
         return self.rules.refuses and self.exceeds_limits([*left, content])
@@ -511,9 +518,16 @@ class Queue:
 
     def takers(self):
         """Return the consumers that can receive a message now."""
-        served = [self.active] if self.rules.single_consumer and self.active else self.consumers
         is_stopped = self.paused or not self.tokens()
-        return [] if is_stopped else [consumer for consumer in served if consumer.room()]
+        return [] if is_stopped else [consumer for consumer in self.eligible() if consumer.room()]
+
+    def eligible(self):
+        """Return the consumers that are not on standby."""
+        return [self.active] if self.rules.single_consumer and self.active else self.consumers
+
+    def is_locked(self):
+        """Return whether the queue has an exclusive consumer."""
+        return any(consumer.exclusive for consumer in self.consumers)
 
     def add(self, consumer):
         """Add a consumer."""

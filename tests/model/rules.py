@@ -66,6 +66,11 @@ OF_OPERATORS |= {*FEATURES["rate"], *FEATURES["group rate"]}
 OF_OPERATORS.add("deduplication-mode")
 
 
+def exchange_of(name):
+    """Return the exchange to which a queue is bound, with its name as the key."""
+    return DEAD_LETTER_EXCHANGE if name in DEAD_QUEUES else "amq.fanout"
+
+
 def draw_options(random, features, chance):
     """Return random options, including each of `features` with probability `chance`."""
     chosen = [FEATURES[name] for name in features if random.random() < chance]

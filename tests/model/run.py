@@ -33,12 +33,15 @@ class Run(Driver):
         self.features += [LINK_IDS] if has_link_ids else []
         self.features += [name for name in extras if name not in self.features]
         super().__init__(random)
-        self.model = Broker(pages=self.pages)
+        self.model = self.create_model()
         self.peers = {}  # by connection number
         self.reports = None, None, None  # the last statistics from ctl, the API and the metrics
         self.link_ids = {}  # the id that links received, by queue and message
         self.tell(f"features: {self.features}")
         self.watch()
+
+    def create_model(self):
+        return Broker(pages=self.pages)
 
     # Connections.
 
@@ -75,7 +78,7 @@ class Run(Driver):
         if view.rows.pop(WITNESS)["messages"]:
             view.deaths = view.messages[WITNESS, WAITING]
             self.node.ctl("purge_queue", name=WITNESS)
-        for channel, wire in self.wires.items():
+        for channel, wire in self.wires.items() if self.model.tick in actions else ():
             unacked = self.node.memory_node.core_channel(wire).unacked
             view.open_tags[channel] = [entry.delivery_tag for entry in unacked.entries()]
         for channel, shown in view.deliveries:
@@ -89,6 +92,7 @@ class Run(Driver):
                 self._check_link_id(channel.unacked[shown.tag], shown.link_id)
         self._adopt_jitter()
         self._compare(view)
+        self.model.served = []
 
     def _adopt_jitter(self):
         """Check that new retry delays are within their bounds, and adopt the node's choices.
@@ -139,6 +143,12 @@ class Run(Driver):
         _, api, metrics = self.reports
         for name, queue in self.model.queues.items():
             view.check_figures(queue, api[name], metrics[name])
+        self._check_clients()
+        self._check_memory()
+
+    def _check_clients(self):
+        """Check the counts that a client sees, and that no reply is missing or unexpected."""
+        for name, queue in self.model.queues.items():
             if queue.owner is None:
                 ok = self.observer.call(Queue.Declare(queue=name, passive=True), Queue.DeclareOk)
                 counts = len(queue.having(WAITING)), len(queue.consumers)
@@ -149,7 +159,6 @@ class Run(Driver):
         for channel in self.model.channels:
             confirms = self.confirms.get(channel, [])
             assert confirms == (channel.confirms or []), f"{channel} has the confirms {confirms}"
-        self._check_memory()
 
     def _check_memory(self):
         """Check the node's memory accounting, and that it keeps no unused segment."""

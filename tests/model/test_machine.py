@@ -57,7 +57,10 @@ LETTERS_RESENT = 3530
 REMOVED_BEFORE_TURN = 12330
 # A message expires behind two that were blocked in the same turn, which makes room in a full queue.
 EXPIRES_BEHIND_NEWLY_BLOCKED = 12722
+# A closing channel's dead letters enter a queue that its later requeues would have filled.
+LETTERS_BEFORE_REQUEUE = 1670, 2417
 RARE_CASES = [
+    *LETTERS_BEFORE_REQUEUE,
     EXPIRES_BEHIND_NEWLY_BLOCKED,
     REMOVED_BEFORE_TURN,
     LETTERS_RESENT,

@@ -84,6 +84,7 @@ class View:
     explains."""
 
     deliveries: list = field(default_factory=list)  # pairs of a channel and a message
+    replies: list = field(default_factory=list)  # pairs of a channel and a reply to a burst
     cancels: list[str] = field(default_factory=list)
     deaths: list[Shown] = field(default_factory=list)
     open_tags: dict = field(default_factory=dict)  # of unacknowledged messages, by channel
@@ -169,7 +170,7 @@ class View:
         groups = Counter(group_name(message.content) for message in blocked)
         assert self.groups[queue.name] == groups, f"the groups are {self.groups[queue.name]}"
 
-    def check_figures(self, queue, api, metrics):
+    def check_figures(self, queue, api=None, metrics=None):
         """Check that the model, ctl, the HTTP API and the metrics report the same counters."""
         by_state = {state: queue.having(state) for state in STATES}
         by_state[BLOCKED] = self.blocked(queue)
@@ -181,15 +182,11 @@ class View:
                 count, size = "messages_ready", "message_bytes"
             expected[count] = len(messages)
             expected[size] = sum(len(message.content.body) for message in messages)
-        metrics = {column: metrics.get(name) for column, name in METRICS.items()}
-        api, ctl = (
-            {key: each.get(key) for key in COLUMNS} for each in (api, self.rows[queue.name])
-        )
-        for source, figures in {
-            "ctl": ctl,
-            "API": api,
-            "metrics": metrics,
-        }.items():
+        sources = {"ctl": {key: self.rows[queue.name].get(key) for key in COLUMNS}}
+        if api is not None:
+            sources["API"] = {key: api.get(key) for key in COLUMNS}
+            sources["metrics"] = {column: metrics.get(name) for column, name in METRICS.items()}
+        for source, figures in sources.items():
             for column, figure in figures.items():
                 wrong = f"{source}: {column} of {queue.name} is {figure}, not {expected[column]}"
                 assert figure == expected[column], wrong

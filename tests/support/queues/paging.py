@@ -16,13 +16,17 @@ class PagingNode(MemoryNode):
 
     def _start(self) -> None:
         super()._start()
-        memory = core(self.node).memory
-        memory.bytes_max = 0
-        memory.read_bytes = 1
-        memory.outbox.messages_max = 3
-        memory.eager_spill_bytes = 0
-        memory.head_eviction_min_bytes = 1
-        memory.segment_messages_min = 2
+        page_out_everything(core(self.node).memory)
+
+
+def page_out_everything(memory) -> None:
+    """Set a node's memory limits so that it pages out every waiting message."""
+    memory.bytes_max = 0
+    memory.read_bytes = 1
+    memory.outbox.messages_max = 3
+    memory.eager_spill_bytes = 0
+    memory.head_eviction_min_bytes = 1
+    memory.segment_messages_min = 2
 
 
 class LateDiskNode(PagingNode):
