@@ -118,7 +118,7 @@ class Broker:
         if any(each.queue.rules.dead_letters_to for each in held):
             # The first requeues may cause dead letters, which can overtake the later requeues.
             late = [each for each in held if each.queue.name in DEAD_QUEUES]
-            self.settlements += [partial(channel.give_back, [each], FAILED) for each in late]
+            self.settlements += [partial(channel.finish, [each], FAILED) for each in late]
             held = [each for each in held if each not in late]
         channel.give_back(held, FAILED)
 
@@ -265,7 +265,9 @@ class Broker:
 
         queues = {*self.queues.values(), *(letter.source for letter in self.letters)}
         messages = [message for queue in queues for message in queue.messages]
-        in_some_order(attempt, [self, view, *queues, *messages, *self.letters, *self.channels])
+        objects = [self, view, *queues, *messages, *self.letters, *self.channels]
+        objects += [delivery for channel in self.channels for delivery in channel.held()]
+        in_some_order(attempt, objects, lambda: len(view.replies + view.deliveries + view.deaths))
 
     def _run_until_idle(self, view, continue_step):
         """Deliver, drop and dead-letter messages, and check that this explains all events."""

@@ -40,10 +40,11 @@ class Order:
                 events = self.arrange(events)
 
 
-def in_some_order(attempt, objects):
+def in_some_order(attempt, objects, unexplained=lambda: 0):
     """Call `attempt` with one `Order` after another, until it raises no AssertionError.
 
-    `objects` are rolled back after each failure. If all orders fail, raise the first error.
+    `objects` are rolled back after each failure. If all orders fail, raise the first of the
+    errors after which the fewest events were `unexplained`.
     """
     saved = [(each, _copy(vars(each))) for each in objects]
     errors = []
@@ -51,10 +52,10 @@ def in_some_order(attempt, objects):
         try:
             return attempt(Order(number))
         except AssertionError as error:
-            errors.append(error)
+            errors.append((unexplained(), number, error))
         for each, attributes in saved:
             vars(each).update(_copy(attributes))
-    raise errors[0]
+    raise min(errors)[-1]
 
 
 def _copy(attributes):

@@ -433,8 +433,9 @@ class Queue:
     def purge(self):
         """Drop the waiting and delayed messages and the refused dead letters, and return their
         number."""
-        purged = self.having(WAITING, DELAYED, DEAD_LETTERING)
-        self.broker.letters = [each for each in self.broker.letters if each.source is not self]
+        refused = [each for each in self.broker.letters if each.source is self and each.target]
+        purged = self.having(WAITING, DELAYED) + [each.message for each in refused]
+        self.broker.letters = [each for each in self.broker.letters if each not in refused]
         for message in purged:
             self.remove(message)
         return len(purged)

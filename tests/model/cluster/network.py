@@ -99,7 +99,7 @@ class Network(MemoryCluster):
                 events[partial(self._receive, *pair)] = speeds[pair]
         if events:
             self.random.choices(list(events), list(events.values()))[0]()
-        return bool(events) or self._send_delayed_settlements()
+        return bool(events) or self._send_delayed_settlements() or self._finish_catch_ups()
 
     def _take_turn(self, node):
         node.is_awake = node.turn()
@@ -118,6 +118,15 @@ class Network(MemoryCluster):
         for node in waiting:
             node.node.cluster.flush_changes()
             node.is_awake = True
+        return bool(waiting)
+
+    def _finish_catch_ups(self):
+        """Write the delayed records for which the catch-up of a new mirror may wait."""
+        if not any(node.broker.cluster.queue_leaders.lagging_queues for node in self.up()):
+            return False
+        waiting = [node for node in self.up() if node.broker.journal.deadline() is not None]
+        for node in waiting:
+            node.broker.journal._settle_deadline, node.is_awake = self.now, True
         return bool(waiting)
 
     def set_clock(self, now):
