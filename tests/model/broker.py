@@ -229,10 +229,12 @@ class Broker:
 
     def _take_back(self, channel, deliveries, view):
         """Requeue deliveries that have timed out, and cancel their consumer."""
+        consumer = deliveries[0].consumer
+        if consumer in channel.consumers.values() and deliveries[0].queue.rules.single_consumer:
+            deliveries = channel.undo_settlements(consumer) + deliveries
         channel.timed_out += [delivery.tag for delivery in deliveries]
         channel.give_back(deliveries, FAILED)
         # Cancel last, so that an auto-delete queue dead-letters before it is deleted.
-        consumer = deliveries[0].consumer
         if consumer in channel.consumers.values() and consumer.tag in view.cancels:
             self.cancels.append(consumer.tag)
             self.cancel(consumer)

@@ -1,6 +1,6 @@
 """The model of channels: consumers, prefetch limits, unacknowledged messages and transactions."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 
 from tests.model.queue import Message, Queue
@@ -172,6 +172,21 @@ class Channel:
                     queue.die(message, "rejected")
                 else:
                     queue.remove(message, is_late=tag != min(tags.values()))
+
+    def undo_settlements(self, consumer):
+        """Make a consumer's deliveries with uncommitted settlements unacknowledged; return them."""
+        if not self.transaction:
+            return []
+        transaction = replace(self.transaction, settles=[])
+        undone = []
+        for deliveries, outcome in self.transaction.settles:
+            own = [each for each in deliveries if each.consumer is consumer]
+            undone += own
+            transaction.settles.append(([each for each in deliveries if each not in own], outcome))
+            transaction.has_lost_input |= bool(own) and outcome in (ACK, REJECT)
+        self.transaction = transaction
+        self.unacked |= {each.tag: each for each in undone}
+        return undone
 
     def give_back(self, deliveries, how):
         """Requeue deliveries immediately, even in a transaction."""

@@ -11,7 +11,7 @@ transaction that acknowledges it fails. If `limits.consumer_timeout_action` is "
 client does not support basic.cancel, the channel is closed with 406 instead, as in RabbitMQ 3.13.
 
 A single active consumer loses all its deliveries at once, because its successor would overtake
-those that are not overdue yet.
+those that are not overdue yet, or whose settlement may still be rolled back.
 
 Deliveries carry no timestamp, so timeouts add no cost per message. Instead, each consumer has one
 timer that records a checkpoint (the time and the next delivery tag) 16 times per timeout period.
@@ -38,6 +38,7 @@ from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.consume.cancels import supports_cancel
+from amqbroker.sessions.transactions.buffer import ACCEPTED
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
@@ -217,7 +218,15 @@ class AckWatch(TimerTarget):
                 overdue.append(entry)
         for entry in overdue:
             self.channel.unacked.take(entry.delivery_tag)
-        return overdue
+        return self._take_uncommitted() + overdue if has_successor and overdue else overdue
+
+    def _take_uncommitted(self) -> list[QueueEntry]:
+        """Remove and return the consumer's deliveries that an open transaction has settled."""
+        transaction = self.channel.transaction
+        if transaction is None or transaction.commit_started or transaction.verdict == ACCEPTED:
+            return []
+        settled = [each for each in transaction.settled_entries() if each.file != ON_REMOTE_NODE]
+        return transaction.revoke([each for each in settled if each.consumer is self.consumer])
 
     def _handle_timeout(self, overdue: list[QueueEntry], limit_ms: i64) -> bool:
         """Requeue overdue deliveries and cancel their consumer, or close the channel.

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import clear_global_prefetch_flags
-from amqbroker.sessions.transactions.buffer import ACCEPTED, ACK, DELIVERY_REVOKED, REJECT
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
@@ -45,19 +44,7 @@ def drop_deliveries(channel: Channel, entries: list[QueueEntry]) -> None:
     if not entries:
         return
     revoked = [entry for entry in entries if channel.unacked.take(entry.delivery_tag) is not None]
-    transaction = channel.transaction
-    if transaction is not None:
-        tags = {int(entry.delivery_tag) for entry in entries}
-        transaction.settlements_changed()
-        for settlement in transaction.settlements:
-            removed = [entry for entry in settlement.entries if entry.delivery_tag in tags]
-            settlement.entries = [
-                entry for entry in settlement.entries if entry.delivery_tag not in tags
-            ]
-            # If the commit has already passed its checks, a revoked delivery can no longer fail it.
-            if removed and transaction.verdict != ACCEPTED:
-                revoked.extend(removed)
-                if settlement.outcome in (ACK, REJECT):
-                    transaction.verdict = DELIVERY_REVOKED
+    if channel.transaction is not None:
+        revoked.extend(channel.transaction.revoke(entries))
     channel.mark_revoked(revoked)
     channel.release_prefetch(clear_global_prefetch_flags(entries))

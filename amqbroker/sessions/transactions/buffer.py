@@ -172,6 +172,24 @@ class Transaction:
         if outcome in (ACK, REJECT):
             self.verdict = DELIVERY_REVOKED
 
+    def revoke(self, entries: list[QueueEntry]) -> list[QueueEntry]:
+        """Remove any settlements of these deliveries, and return the deliveries that had one.
+
+        If the commit has passed its checks, it still succeeds, and nothing is returned.
+        """
+        tags = {int(entry.delivery_tag) for entry in entries}
+        revoked: list[QueueEntry] = []
+        self.settlements_changed()
+        for settlement in self.settlements:
+            removed = [entry for entry in settlement.entries if entry.delivery_tag in tags]
+            settlement.entries = [
+                entry for entry in settlement.entries if entry.delivery_tag not in tags
+            ]
+            if removed and self.verdict != ACCEPTED:
+                revoked.extend(removed)
+                self.settle_revoked(settlement.outcome)
+        return revoked
+
     def settles_for_a_name(self) -> bool:
         """Return whether a delivery to a stream's named consumer is acknowledged or rejected."""
         return self._has_named_deliveries and any(

@@ -67,6 +67,22 @@ def test_the_next_single_active_consumer_gets_all_messages_in_order(node, ch):
     assert [standby.expect_delivery().body for _ in range(4)] == [b"0", b"1", b"2", b"3"]
 
 
+def test_the_next_single_active_consumer_also_gets_messages_with_uncommitted_acks(node, ch):
+    arguments = {"x-single-active-consumer": True, "x-consumer-timeout": TIMEOUT_MS}
+    ch.declare_queue("q", arguments=arguments)
+    ch.fill("q", b"0", b"1", b"2")
+    hung, standby = node.channel(), node.channel()
+    hung.call(Tx.Select(), Tx.SelectOk)
+    hung.consume("q")
+    standby.consume("q", no_ack=True)
+    hung.ack([hung.expect_delivery() for _ in range(3)][1].tag)
+    node.advance(LATE_S)
+    assert [standby.expect_delivery().body for _ in range(3)] == [b"0", b"1", b"2"]
+    hung.expect(Basic.Cancel)
+    hung.send(Tx.Commit())
+    hung.expect_channel_close(406)
+
+
 def test_a_consumer_that_acks_in_time_is_not_cancelled(node: MemoryNode, ch: Channel) -> None:
     _consume(ch, x_consumer_timeout=TIMEOUT_MS)
     for number in range(1, 10):

@@ -194,12 +194,17 @@ class Held(NamedTuple):
 class Worker(Client):
     """Consumes from some queues, and acknowledges, requeues or rejects after a while."""
 
+    # Every other connection limits the whole channel instead of each consumer.
+    shares_prefetch = True
+
     def open(self):
         # Deliveries by tag, queues by consumer tag, and the consumers that the broker cancelled.
         self.held, self.consumers, self.cancelled = {}, {}, set()
         # The last unmarked delivery, by queue, publishing connection and priority.
         self.last_unmarked = {}
-        self.send(Basic.Qos(prefetch_count=self.random.choice((1, 3, 8))))
+        self.shares_prefetch = not self.shares_prefetch
+        limit = self.random.choice((1, 3, 8))
+        self.send(Basic.Qos(prefetch_count=limit, global_=self.shares_prefetch))
         for queue in self.run.work_queues:
             if "workers" in queue.options and self.random.random() < 0.7:
                 self.consume(queue)
