@@ -44,7 +44,6 @@ from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
 from amqbroker.queues.queue import deliver_with_gets, last_served
 from amqbroker.queues.waiting.base import WaitingMessages
-from amqbroker.queues.waiting.saved_state import store_carry_over
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -450,6 +449,8 @@ class Node:
             reduce_memory(broker)
         if broker.channels_to_confirm:
             self._send_confirms()
+        if broker.context.changed_due_times:
+            broker.context.save_due_times()
         if self._gateway is not None:
             self._gateway.end_turn()
 
@@ -625,7 +626,6 @@ class Node:
         redelivered.extend(self._broker.dead_letters.entries())
         for queue in self._broker.all_queues():
             redelivered.extend(queue.loading_dead_letters())
-            store_carry_over(queue)
             if queue.stream is not None:
                 queue.stream.flush()
         self._journal.stop(redelivered)
@@ -715,6 +715,8 @@ class Node:
                 caches, self._broker.context.dirty_caches = self._broker.context.dirty_caches, []
                 for cache in caches:
                     cache.write()
+            if self._broker.context.changed_due_times:
+                self._broker.context.save_due_times()
             self._prepare_batch()
         if not journal.due(now):
             return None

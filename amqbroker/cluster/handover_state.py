@@ -2,7 +2,7 @@
 
 - The index from which each line's messages have not been offered to consumers. The successor offers
   them before they can expire, so that a TTL of 0 drops nothing that a consumer waits for.
-- Retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
+- For release 0.5, retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
 - Leases, whose holders have no connection through which they could claim their messages.
 
 The successor is not known yet, so every in-sync replica gets the state. Only the leader of the very
@@ -23,6 +23,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
+from amqbroker.releases import STORED_STATE_RELEASE
 from amqbroker.transfer.leases import SavedLease, leases_of
 
 
@@ -119,7 +120,8 @@ class HandoverStates:
             for line in queue.lines():
                 if line.ready.count > 0 and line.offered_index < line.next_index:
                     state.offered_indexes[line.id] = line.offered_index
-        state.record = encode_carry_over(queue)
+        if self._nodes.find_older_node(STORED_STATE_RELEASE):
+            state.record = encode_carry_over(queue)
         leases = leases_of(self._broker) if queue.unacked_count > 0 else None
         if leases is not None:
             state.leases = leases.save(queue)

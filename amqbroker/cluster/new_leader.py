@@ -31,6 +31,7 @@ from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
 from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
@@ -39,6 +40,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
+from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
@@ -535,6 +537,8 @@ class NewLeader:
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held)
         queue.role = LEADER
         open_ledger(queue, held_count(queue) + len(entries))
+        restore_tokens(queue)
+        restore_due_times(queue, is_paced=True)
         self._queue_leaders.queues[queue.id].hold_inherited_messages()
         if inheritance is not None:
             inheritance.restore_leases(entries)

@@ -212,6 +212,10 @@ class WallClock:
         source = self.source
         return i64(((now if source is None else source()) + self.offset) * 1000)
 
+    def input_ms(self, now: float) -> i64:
+        """Return the time at `now`, which is earlier than `read_ms` after lengthy work."""
+        return min(self.read_ms(now), i64((now + self._source_lead + self.offset) * 1000) + 1)
+
     def stamp_ms(self, now: float) -> i64:
         """Return the time in Unix milliseconds, for a stamp or a deadline that will be stored."""
         time_ms = self.read_ms(now)

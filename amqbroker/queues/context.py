@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.deduplication.cache import DeduplicationCache
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.traces.recorder import TraceRecorder
+    from amqbroker.queues.waiting.due_times import DueTimes
 
 # A message reaches this many queues at once, so that all of them see the same order.
 FAN_OUT_MAX: Final = 1_024
@@ -82,6 +83,7 @@ class QueueContext:
         self.timers = self.scheduler.timers
         self.disposal = Disposal(self.scheduler.background)
         self.state_writers = StateWriters(self.scheduler.background)
+        self.changed_due_times: list[DueTimes] = []
         self.forwarder: Forwarder | None = None
         # Has the reference cycles of a deleted queue broken (core/topology/cleanup.py).
         self.free_queue = free_queue if free_queue is not None else _leave_to_collector
@@ -120,6 +122,11 @@ class QueueContext:
         self.census = Census()
         self.fan_out_max: i64 = FAN_OUT_MAX
         self.wall_clock = WallClock()
+
+    def save_due_times(self) -> None:
+        """Save the due times that have changed in this turn."""
+        while self.changed_due_times:
+            self.changed_due_times.pop().write_urgent()
 
     def log(self, level: int, text: str, **fields: object) -> None:
         """Queue a line for the I/O layer to log."""

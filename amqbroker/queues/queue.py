@@ -33,6 +33,7 @@ from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE, limit_for
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
 from amqbroker.queues.limits.pruner import DROPS_PER_TURN, Pruner
+from amqbroker.queues.limits.stored_tokens import QUEUE_RATE
 from amqbroker.queues.limits.ttl import drop_expired, is_head_live, trust_earlier_ttls
 from amqbroker.queues.line import Line
 from amqbroker.queues.replication.placement import SOLE_REPLICA, Placement
@@ -45,7 +46,7 @@ from amqbroker.queues.statistics.ledger import Ledger
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.types import QueueType, type_of
 from amqbroker.queues.waiting.groups import groups_for
-from amqbroker.queues.waiting.retries import count_attempts, has_shorter_delay
+from amqbroker.queues.waiting.retries import Retries, count_attempts, has_shorter_delay
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.store.journal.journal import Journal
 from amqbroker.store.line_ids import rank_of
@@ -55,7 +56,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.statistics.totals import Share
     from amqbroker.queues.streams.stream import Stream
     from amqbroker.queues.waiting.base import WaitingMessages
-    from amqbroker.queues.waiting.retries import Retries
+    from amqbroker.queues.waiting.due_times import DueTimes
     from amqbroker.queues.waiting.skipped import SkippedMessages
 
 # Maximum deliveries from one queue in a turn, so that other queues and the sockets are not starved.
@@ -89,6 +90,7 @@ class Queue:
         "dead_letters",
         "deduplication",
         "deleted",
+        "due_times",
         "durable",
         "groups",
         "has_hidden_headers",
@@ -140,16 +142,14 @@ class Queue:
         self.name = name
         self.durable = durable
         self.auto_delete = auto_delete
-        # The connection that an exclusive queue belongs to, or 0.
-        self.owner = owner
+        self.owner = owner  # The connection that an exclusive queue belongs to, or 0.
         self._settings = Settings(arguments)
         self.rules = rules_of(arguments)
         # True for the internal queues that store the messages of a delayed exchange.
         self.is_delay_queue = False
         self.is_closed = self.deleted = False
 
-        # The id of the node that leads the queue; empty outside a cluster.
-        self.leader = ""
+        self.leader = ""  # The id of the node that leads the queue; empty outside a cluster.
         self.role: i64 = SOLE_REPLICA
         self.placement: Placement | None = None
         # On the leader of a replicated queue, sends changes to the mirrors.
@@ -175,6 +175,7 @@ class Queue:
 
         # Optional features.
         self.dead_letters: DeadLetterBacklog | None = None
+        self.due_times: DueTimes | None = None
         self.idle_timeout: IdleTimeout | None = None
         self.pruner: Pruner | None = None
         self.retries: Retries | None = None
@@ -183,7 +184,7 @@ class Queue:
         self.watermark: Watermark | None = None
         self.deduplication = create_deduplication_cache(self, None)
         self.groups = groups_for(self, None)
-        self.rate_limit = limit_for(self, None, self.rules.delivery_rate)
+        self.rate_limit = limit_for(self, QUEUE_RATE, None, self.rules.delivery_rate)
 
         # Whether each message must be checked, because of the queue's options or because some
         # message has its own expiration.
@@ -217,6 +218,10 @@ class Queue:
             self.dead_letters = DeadLetterBacklog(self)
         return self.dead_letters
 
+    def ensure_retries(self) -> Retries:
+        """Return the delayed messages. After adding any, call their `update_timer`."""
+        return self.retries or Retries(self)
+
     def _journal(self) -> Journal | None:
         log = self.line.log
         return None if log is None else log.journal
@@ -225,17 +230,19 @@ class Queue:
         """Replace the queue's effective options. They apply to existing messages at the end of the
         turn.
 
-        Existing messages keep their expiry deadlines. If the new backoff is shorter, all current
-        retry delays end.
+        Existing messages keep their expiry deadlines. A lower maximum backoff caps the current
+        retry delays, and a backoff that is shorter in any other way ends them.
         """
         if self.retries is not None and has_shorter_delay(rules.backoff, self.rules.backoff):
             self.retries.make_all_due()
         trust_earlier_ttls(self, rules)
         self.rules = rules
+        if self.retries is not None:
+            self.retries.apply_maximum()
         if rules.has_strict_priorities:
             self._ensure_priority_lines()
         self.groups = groups_for(self, self.groups)
-        self.rate_limit = limit_for(self, self.rate_limit, rules.delivery_rate)
+        self.rate_limit = limit_for(self, QUEUE_RATE, self.rate_limit, rules.delivery_rate)
         self.has_hidden_headers = self.has_hidden_headers or rules.has_link_ids
         self.rewrites_headers = rules.counts_deliveries or self.has_hidden_headers
         if self.deduplication is None:
@@ -788,6 +795,8 @@ class Queue:
         """Stop timers and abandon pending work, because another node now leads the queue."""
         if self.stream is not None:
             self.stream.step_down()
+        if self.due_times is not None:
+            self.due_times.close()
         if self.pruner is not None:
             self.pruner.reset()
         if self.idle_timeout is not None:
@@ -866,7 +875,7 @@ class Queue:
             self.idle_timeout.cancel()
         if self.pruner is not None:
             self.pruner.cancel_timer()
-        self.rate_limit = limit_for(self, self.rate_limit, None)
+        self.rate_limit = limit_for(self, QUEUE_RATE, self.rate_limit, None)
         if self.groups is not None:
             self.groups.set_rate(None)
         if self.dead_letters is not None and self.dead_letters.loader is not None:
@@ -881,6 +890,8 @@ class Queue:
             self._charge_for_dropping(line)
             line.close()
         self.context.state_writers.forget(self)
+        if self.due_times is not None:
+            self.due_times.close()
         self._drop_waiting_messages(reasons.QUEUE_DELETED)
         if self.deduplication is not None:
             self.deduplication.close()

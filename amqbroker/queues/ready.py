@@ -337,6 +337,22 @@ class ReadyList:
         self.count += count
         self.first_disk_index = disk_next
 
+    def requeue_through(self, index: i64) -> None:
+        """Treat the entries up to this index as requeued, so that any of them may be taken and
+        held. A gap in the front or the tail would count as settled once they are paged out.
+        """
+        end = _bisect(self._entries, self._head, index + 1)
+        for entry in _first_entries(self._entries, self._head, end - self._head):
+            self._requeued.add(entry)
+            self._requeued_bytes += entry.message.cost
+            self._front_bytes -= entry.message.cost
+        del self._entries[:end]
+        self._head = 0
+        if self.is_paged:
+            self._move_tail_to_requeued(index)
+            if self.on_disk_count == 0 and not self._entries:
+                self._end_paging()
+
     def _move_tail_to_requeued(self, index: i64) -> None:
         """Move the tail's entries up to this index to the requeued list, so that everything on disk
         still precedes the tail.

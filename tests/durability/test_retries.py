@@ -13,11 +13,14 @@ COUNT = 5
 ARGUMENTS = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}
 
 
-def test_a_kill_ends_retry_delays_but_keeps_delivery_counts(tmp_path):
+def test_a_kill_keeps_retry_delays_and_delivery_counts(tmp_path):
     for attempt in range(2):
         with broker_process(tmp_path) as process:
             parameters = pika.ConnectionParameters(process.host, process.port)
             connection = pika.BlockingConnection(parameters)
+            if attempt > 0:
+                assert connection.channel().basic_get("work") == (None, None, None)
+                process.control("retry_now", "work")
             requeue_all(connection.channel(), attempt)
             process.send_signal(signal.SIGKILL)
             process.wait()

@@ -141,15 +141,13 @@ class Broker:
     def restart(self, view, *, clean):
         """Model a restart: only durable queues and messages survive.
 
-        A crash also ends retry delays, refills rate limits and marks the messages redelivered.
+        A crash also marks the messages redelivered.
         """
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
             queue.consumers, queue.active = [], None
             queue.passed_over = {}
-            if not clean:
-                queue.refill_buckets()
             queue.ids = {id: known for id, known in queue.ids.items() if known[1]}
             self.doubtful_ids += [id for id, known in queue.ids.items() if known[1] == MAYBE]
             self.doubtful_ids += queue.cleared_ids
@@ -168,7 +166,7 @@ class Broker:
                 message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
                 message.offered = True
-                if not (clean and message.state == DELAYED and message.due_at > self.now):
+                if not (message.state == DELAYED and message.due_at > self.now):
                     message.state, message.has_slot = WAITING, False
         self.forget_returns(view)
 

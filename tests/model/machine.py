@@ -12,12 +12,21 @@ from random import Random
 from tests.model import clients, dead_letter_run, operators, stream_run
 from tests.model.buckets import UndecidableError
 from tests.model.cluster import run as cluster_run
-from tests.model.rules import JITTER, QUEUES, RATE_FEATURES, STRICT_PRIORITIES, UNTIL_FINISHED
+from tests.model.rules import (
+    JITTER,
+    LONG_RETRIES,
+    QUEUES,
+    RATE_FEATURES,
+    STRICT_PRIORITIES,
+    UNTIL_FINISHED,
+)
 from tests.model.run import Run
 
 STEPS_A_RUN = 100
 # These remainders by 7 add rate limits to a run with queues, whatever else its seed selects.
 RATE_REMAINDERS = (3, 6)
+# These remainders by 11 add long retry delays, and more restarts.
+LONG_RETRY_REMAINDERS = (7, 10)
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
 DEAD_LETTER_REMAINDERS = (8, 9)
 # In these runs, the operator also counts, deletes and releases selected messages.
@@ -92,6 +101,9 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False):
         if seed % 7 in RATE_REMAINDERS:
             run.features += RATE_FEATURES
             weights = weights | {operators.wait: 14}
+        if seed % 11 in LONG_RETRY_REMAINDERS:
+            run.features.append(LONG_RETRIES)
+            weights = weights | {operators.restart: 4 * weights[operators.restart]}
     outcome = Outcome([], run.story)
     try:
         declare(run)

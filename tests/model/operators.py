@@ -53,15 +53,21 @@ def restart(run):
             run.model.close_connection(connection)
         run.watch()
         run.follow()
-    # Wait until all acks are on disk. tests/durability covers crashes before that.
+    # Wait until acks and used tokens are on disk. tests/durability covers crashes before that.
     _tick(run)
-    while run.node.node.broker.journal.pending_ranges:
+    while run.node.node.broker.journal.pending_ranges or (not clean and _has_unsaved_tokens(run)):
         _tick(run)
     run.tell("the node stops" if clean else "the node crashes")
     run.node.restart(clean=clean)
     run.watch()
     run.model.now += 1000
     run.follow(lambda view: run.model.restart(view, clean=clean))
+
+
+def _has_unsaved_tokens(run):
+    queues = run.node.node.broker.all_queues()
+    limits = [part.rate_limit for queue in queues for part in (queue, queue.groups) if part]
+    return any(limit.stored().is_changed for limit in limits if limit)
 
 
 # Settings.

@@ -232,12 +232,6 @@ class Queue:
             counts[served] += 1
             assert counts[served] <= 2, f"group {group!r} starves behind group {served!r}"
 
-    def refill_buckets(self):
-        self.buckets, self.group_buckets = (
-            Buckets(*self.rules.rate),
-            Buckets(*self.rules.group_rate),
-        )
-
     # Enqueueing.
 
     def is_duplicate(self, content, held=()):
@@ -406,12 +400,15 @@ class Queue:
                 continue
             message.saved_returns = message.returns if self.rules.counts_returns else 0
             if delay := self.rules.delay(message.returns, how):
-                shortest, longest = self.rules.delay_range(delay)
-                message.state, message.due_at = DELAYED, self.broker.now + longest
-                message.jitter = longest - shortest
+                self._delay(message, delay)
             else:
                 at_once.append(message)
         self.put_back(at_once)
+
+    def _delay(self, message, delay):
+        shortest, longest = self.rules.delay_range(delay)
+        message.state, message.due_at = DELAYED, self.broker.now + longest
+        message.jitter = longest - shortest
 
     def put_back(self, messages):
         """Requeue messages at their original positions. Each may overflow a drop-head queue."""
@@ -461,6 +458,9 @@ class Queue:
             message.saved_returns *= rules.counts_returns
             message.window_ids = message.window_ids if rules.deduplicates else {}
         self.has_shorter_delays |= rules.shortens_delays_of(before)
+        for message in self.having(DELAYED):
+            if message.due_at > self.broker.now + rules.jitter_max:
+                self._delay(message, rules.retry_max)
         if rules.has_groups and not before.has_groups:
             self.end_delays()
 

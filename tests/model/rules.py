@@ -21,6 +21,7 @@ ID_HEADER = "x-deduplication-header"
 LINK_ID_HEADER = "x-link-id"
 LINK_IDS = "link ids"
 JITTER = "jitter"
+LONG_RETRIES = "long retries"
 STRICT_PRIORITIES = "strict priorities"
 UNTIL_FINISHED = "until-finished"
 UNLIMITED = float("inf")
@@ -50,6 +51,13 @@ FEATURES = {
     "priorities": {"max-priority": [1, 3]},
     "single consumer": {"single-active-consumer": [True]},
     "quorum": {"queue-type": ["quorum"]},
+    # These delays outlast a restart.
+    LONG_RETRIES: {
+        "delayed-retry-type": ["all"],
+        "delayed-retry-min": [1510],
+        "delayed-retry-max": [1750, 3950, 9950],
+        "delayed-retry-multiplier": [2],
+    },
     LINK_IDS: {"link-ids": [True]},
     JITTER: {"delayed-retry-jitter": [0, 30, 100, 100]},
     STRICT_PRIORITIES: {"strict-priorities": [True, True, True, False]},
@@ -59,7 +67,7 @@ FEATURES = {
     },
 }
 # The features that only some seeds select (machine.py).
-EXTRAS = (LINK_IDS, *RATE_FEATURES, JITTER, STRICT_PRIORITIES, UNTIL_FINISHED)
+EXTRAS = (LINK_IDS, *RATE_FEATURES, JITTER, STRICT_PRIORITIES, UNTIL_FINISHED, LONG_RETRIES)
 ONLY_ARGUMENTS = {"group-header", "max-priority", "single-active-consumer", "queue-type"}
 OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit"}
 OF_OPERATORS |= {*FEATURES["rate"], *FEATURES["group rate"]}
@@ -224,10 +232,11 @@ class Rules:
         return shortest, min(shortest + width, self.jitter_max)
 
     def shortens_delays_of(self, before):
-        """Return whether any retry delay is shorter than under the rules `before`."""
+        """Return whether any retry delay is shorter than under the rules `before`, other than
+        by a lower maximum."""
         cases = [(returns, how) for returns in range(1, 30) for how in ("failed", "returned")]
         return any(
-            self.delay(*case) < delay or self.jitter_max < before.delay_range(delay)[1]
+            self.delay(*case) < min(delay, self.jitter_max) or self.retry_min < before.retry_min
             for case in cases
             if (delay := before.delay(*case))
         )

@@ -6,7 +6,7 @@ They monkeypatch the package, so they need the interpreted build.
 from contextlib import contextmanager
 from functools import cache, partial
 
-from amqbroker.cluster import broker, failover
+from amqbroker.cluster import broker, failover, new_leader
 from amqbroker.cluster.clients import deleted_queues, forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.membership import election, in_sync
@@ -24,7 +24,7 @@ from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, Placem
 from amqbroker.queues.waiting import groups
 from amqbroker.sessions.publish import fan_out
 from amqbroker.sessions.transactions import tx_methods
-from tests.sim import fan_outs, local_clients, members, messages, mixed, operators
+from tests.sim import fan_outs, jobs, local_clients, members, messages, mixed, operators
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.features import runs
 from tests.sim.features import runs as feature_runs
@@ -402,6 +402,16 @@ def _forget_token_timer(patch):
     patch(delivery_rate.RateLimit, "wait", lambda self, key: None)
 
 
+def _forget_due_times(patch):
+    """A new leader ignores the stored due times."""
+    patch(new_leader, "restore_due_times", lambda queue, is_paced: None)
+
+
+def _forget_tokens(patch):
+    """A new leader ignores the stored buckets."""
+    patch(new_leader, "restore_tokens", lambda queue: None)
+
+
 def _two_of_a_key(patch):
     """A new leader does not block the groups of the messages that clients still hold."""
     patch(groups.MessageGroups, "assign_slot", lambda self, entry, key: None)
@@ -540,6 +550,8 @@ BREAKS = {
     "restart-id-ttls": _restart_id_ttls,
     "lead-without-ids": _lead_without_ids,
     "two-of-a-key": _two_of_a_key,
+    "state-without-delays": _forget_due_times,
+    "state-without-tokens": _forget_tokens,
     "rate-refills": _refill_on_change,
     "rate-never-wakes": _forget_token_timer,
     "omit-unsettled": _omit_unsettled,
@@ -610,6 +622,8 @@ def find(name, seeds):
         play = operators.play_restores
     elif name == "omit-unsettled":
         play = local_clients.play
+    elif name.startswith("state-"):
+        play = jobs.fail_over
     elif name.startswith("rate-"):
         play = partial(feature_runs.play, "rate-limits")
     elif name.startswith("fan-out-"):

@@ -25,6 +25,10 @@ GROUPS = {"x-group-header": "customer"}
 PER_SECOND, GROUP_PER_SECOND, BURST = 4, 1, 5
 RATE = {"x-delivery-rate": f"{PER_SECOND}/s", "x-delivery-burst": BURST}
 GROUP_RATE = {"x-group-delivery-rate": f"{GROUP_PER_SECOND}/s", "x-group-delivery-burst": BURST}
+# These delays outlast a failover.
+LONG_RETRIES = RETRIES | {"x-delayed-retry-min": 4000}
+QUOTA_BURST = 60
+QUOTA = {"x-delivery-rate": "1/d", "x-delivery-burst": QUOTA_BURST}
 FEATURES = (RETRIES, GROUPS | RETRIES, RATE | RETRIES, GROUPS | GROUP_RATE | RATE | RETRIES)
 # Rate limits make up for late timers, and wall-clock times are rounded.
 TOLERANCE_S = 0.06
@@ -112,14 +116,15 @@ class InstantJobs(Jobs):
 class RetriedJobs(Jobs):
     """A backlog of jobs that fail most of their attempts.
 
-    No attempt may count twice. Unless nodes fail, retry delays, rate limits and the order within
-    groups hold too.
+    No attempt may count twice. One that has been counted keeps its retry delay, and a quota stays
+    spent. Unless nodes fail, all rate limits and the order within groups hold too.
     """
 
     def __init__(self, run, arguments):
         super().__init__(run)
         self.arguments = arguments
         self.attempts, self.failed_at = Counter(), {}
+        self.delivered_at, self.crashed_at = [], []
         # By customer: the unfinished jobs in order, and the number of deliveries.
         self.unfinished, self.deliveries = defaultdict(list), Counter()
 
@@ -141,12 +146,24 @@ class RetriedJobs(Jobs):
         if self.run.is_calm:
             assert count == self.attempts[body], f"an attempt of {body} was not counted"
             self._check_order_and_pace(body)
+        if body in self.failed_at and count == self.attempts[body]:
+            due_at = self.failed_at[body] + self.arguments.get("x-delayed-retry-min", 0) / 1000
+            assert self.cluster.now + TOLERANCE_S >= due_at, f"{body} was retried early"
+        if self.arguments == QUOTA:
+            self._check_quota()
         self.attempts[body] += 1
+
+    def _check_quota(self):
+        """Check that a crash has refunded only the deliveries of its last second."""
+        self.delivered_at.append(self.cluster.now)
+        refunded = sum(
+            any(crash - 1 <= each <= crash + TOLERANCE_S for crash in self.crashed_at)
+            for each in self.delivered_at
+        )
+        assert len(self.delivered_at) - refunded <= QUOTA_BURST, "the quota is exceeded"
 
     def _check_order_and_pace(self, body):
         now, customer = self.cluster.now + TOLERANCE_S, body.split(b" ")[0]
-        if "x-delayed-retry-min" in self.arguments and body in self.failed_at:
-            assert now >= self.failed_at[body] + DELAY_S, f"{body} was retried early"
         if "x-group-header" in self.arguments and customer:
             assert body == self.unfinished[customer][0], f"{body} has overtaken its group"
         self.deliveries[customer] += 1
@@ -208,7 +225,7 @@ class LeasedJobs(Jobs):
 
 def fail_over(seed):
     """Retry jobs while nodes crash and connections break. Return the number of deliveries."""
-    arguments = ({}, RETRIES, GROUPS)[seed // 3 % 3]
+    arguments = ({}, RETRIES, GROUPS, LONG_RETRIES, QUOTA)[seed // 3 % 5]
     run = messages.Run(seed, parts=[lambda run: RetriedJobs(run, arguments)])
     cluster, (jobs,) = run.cluster, run.parts
     run.clients = jobs.clients()
@@ -216,6 +233,7 @@ def fail_over(seed):
     def crash_leader(cluster, node):
         leader = cluster.nodes[cluster.nodes["a"].node.broker.vhosts["/"].queues[JOBS].leader]
         if leader.name != "a" and len(cluster.up()) == len(cluster.nodes):
+            jobs.crashed_at.append(cluster.now)
             leader.stop()
 
     def reset_connection(cluster, node):

@@ -45,6 +45,8 @@ SEEDS = {
     "restart-id-ttls": 3,
     "lead-without-ids": 301,
     "two-of-a-key": 330,
+    "state-without-delays": 9,
+    "state-without-tokens": 12,
     "rate-refills": 6,
     "rate-never-wakes": 0,
     "omit-unsettled": 5,

@@ -79,12 +79,12 @@ def _check_clients(broker: Broker) -> None:
 
 def _durable_definitions(broker: Broker) -> dict[bytes, bytes]:
     """Return the durable definitions, except those that the configuration recreates and the
-    checkpoints of dead letters, which a restart prunes.
+    checkpoints of dead letters and state records, which a restart prunes.
     """
     return {
         key: value
         for key, value in broker.journal.definitions.items()
-        if key[:1] not in (b"v", b"u") and not key.startswith(b"dead-letters.", 2)
+        if key[:1] not in (b"v", b"u") and not key.startswith((b"dead-letters.", b"state"), 2)
     }
 
 

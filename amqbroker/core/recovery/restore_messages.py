@@ -5,6 +5,7 @@ from __future__ import annotations
 from amqbroker.message import Entry
 from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.limits.ttl import trust_stored_deadline
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.damage import has_other_source
@@ -12,6 +13,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
+from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
 
 
@@ -46,6 +48,9 @@ def restore_messages(
             queue.stream.recover(entries, must_skip, was_clean=was_clean)
         if queue.needs_message_checks:
             queue.wake()
+    if queue.placement is None:
+        restore_tokens(queue)
+        restore_due_times(queue, is_paced=False)
     carry_over.restore(delayed)
     open_ledger(queue, held_count(queue))
     if queue.placement is None:

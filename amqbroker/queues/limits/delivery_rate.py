@@ -1,8 +1,7 @@
 """Delivery rate limits: a token bucket for a whole queue, or one for each of its message groups.
 
-A delivery takes a token. A bucket holds up to `burst` tokens, and is refilled at the rate. Buckets
-exist only in the leader's memory. They outlast a handover or a clean restart
-(queues/waiting/saved_state.py), but are full after a failure.
+A delivery takes a token. A bucket holds up to `burst` tokens, and is refilled at the rate. The
+buckets are stored and replicated twice a second (stored_tokens.py).
 
 Time is measured in tokens: the *clock* counts the tokens that the rate has produced. A bucket is
 then a single number, the clock reading at which it is full again, and a change of the rate touches
@@ -23,6 +22,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queue_options import per_second
+from amqbroker.queues.limits.stored_tokens import StoredTokens
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -65,14 +65,19 @@ def read_rate(text: str, burst: i64) -> Rate | None:
     return None if per_second(text) == 0.0 else Rate(text, max(burst, 1))
 
 
-def limit_for(queue: Queue, limit: RateLimit | None, rate: Rate | None) -> RateLimit | None:
-    """Return the limit that enforces `rate`. It keeps the tokens of `limit`."""
+def limit_for(
+    queue: Queue, name: str, limit: RateLimit | None, rate: Rate | None
+) -> RateLimit | None:
+    """Return the limit that enforces `rate`. It keeps the tokens of `limit`.
+
+    `name` is QUEUE_RATE or GROUP_RATE (stored_tokens.py).
+    """
     if limit is not None:
         if rate is not None:
             limit.change(rate)
             return limit
-        limit.stop_waiting()
-    return None if rate is None else RateLimit(queue, rate)
+        limit.remove()
+    return None if rate is None else RateLimit(queue, name, rate)
 
 
 @final
@@ -92,7 +97,7 @@ class Bucket:
 class RateLimit(Job):
     """The buckets of one rate limit. A key without a bucket has all its tokens."""
 
-    def __init__(self, queue: Queue, rate: Rate) -> None:
+    def __init__(self, queue: Queue, name: str, rate: Rate) -> None:
         super().__init__(queue.context.scheduler.background)
         self._queue = queue
         self.rate = rate
@@ -106,6 +111,20 @@ class RateLimit(Job):
         self._arrivals: list[tuple[float, bytes]] = []
         self._holds_back_until = -1.0
         self._has_warned = False
+        self._name = name
+        self._stored: StoredTokens | None = None
+
+    def stored(self) -> StoredTokens:
+        """Return the object that stores the buckets, creating it on first use."""
+        if self._stored is None:
+            self._stored = StoredTokens(self._queue, self._name, self)
+        return self._stored
+
+    def remove(self) -> None:
+        """End the limit, and delete its stored buckets."""
+        self.stop_waiting()
+        self.stored().delete()
+        self._stored = None
 
     def change(self, rate: Rate) -> None:
         """Refill the buckets at another rate from now on.
@@ -113,12 +132,14 @@ class RateLimit(Job):
         A smaller burst size takes away the tokens that exceed it. A larger one adds the difference.
         After a change of the size, the caller must try all waiting messages again.
         """
+        if self._buckets and (rate.burst, rate.text) != (self.rate.burst, self.rate.text):
+            self.stored().mark_changed()
         if rate.burst != self.rate.burst:
             self.stop_waiting()
             # A smaller bucket with the same tokens is full that much earlier.
             self._clock_base += float(max(self.rate.burst - rate.burst, 0))
         if rate.per_second != self.rate.per_second:
-            self._clock_base, self._clock_since = self._clock(), self._queue.context.now
+            self._clock_base, self._clock_since = self.clock(), self._queue.context.now
             self._holds_back_until = -1.0
         self.rate = rate
         self._set_timer()
@@ -131,16 +152,17 @@ class RateLimit(Job):
     def tokens(self, key: bytes) -> i64:
         """Return how many messages with this key may be delivered now."""
         bucket = self._buckets.get(key)
-        return self.rate.burst if bucket is None else self._tokens_in(bucket, self._clock())
+        return self.rate.burst if bucket is None else self._tokens_in(bucket, self.clock())
 
     def take(self, key: bytes) -> bool:
         """Take a token for a delivery. Return False if there is none."""
-        clock = self._clock()
+        clock = self.clock()
         bucket = self._buckets.get(key)
         if bucket is None:
             self._make_room(clock)
             self._buckets[key] = Bucket(clock + 1.0)
             self._bytes += BUCKET_BYTES + len(key)
+            self.stored().bucket_changed(key)
             return True
         if self._tokens_in(bucket, clock) == 0:
             self._holds_back_until = self._queue.context.now + max(
@@ -149,6 +171,7 @@ class RateLimit(Job):
             return False
         bucket.full_at = clock + self._missing(bucket, clock) + 1.0
         self._buckets.move_to_end(key)
+        self.stored().bucket_changed(key)
         return True
 
     def wait(self, key: bytes) -> None:
@@ -156,7 +179,7 @@ class RateLimit(Job):
         bucket = self._buckets.get(key)
         if bucket is None or bucket.is_awaited:
             return
-        absent = self.rate.burst - self._tokens_in(bucket, self._clock())
+        absent = self.rate.burst - self._tokens_in(bucket, self.clock())
         if absent > 0:
             bucket.is_awaited = True
             heapq.heappush(self._arrivals, (bucket.full_at - float(absent - 1), key))
@@ -164,7 +187,7 @@ class RateLimit(Job):
 
     def missing_tokens(self) -> list[tuple[bytes, float]]:
         """Return the keys whose buckets are not full, each with the number of tokens it lacks."""
-        clock = self._clock()
+        clock = self.clock()
         return [(key, b.full_at - clock) for key, b in self._buckets.items() if b.full_at > clock]
 
     def restore(self, key: bytes, missing: float, elapsed_s: float) -> None:
@@ -173,7 +196,23 @@ class RateLimit(Job):
         if missing > 0:
             if self._buckets.pop(key, None) is None:
                 self._bytes += BUCKET_BYTES + len(key)
-            self._buckets[key] = Bucket(self._clock() + missing)
+            self._buckets[key] = Bucket(self.clock() + missing)
+            self.stored().bucket_changed(key)
+
+    def full_at(self, key: bytes) -> float:
+        """Return the clock reading from which a key has all its tokens."""
+        bucket = self._buckets.get(key)
+        return -1.0 if bucket is None else bucket.full_at
+
+    def replace_buckets(self, clock: float, buckets: list[tuple[float, bytes]]) -> None:
+        """Set the clock and all buckets, each of which is given by its `full_at` and its key."""
+        self.stop_waiting()
+        self._clock_base, self._clock_since = clock, self._queue.context.now
+        self._buckets.clear()
+        self._bytes = 0
+        for full_at, key in buckets:
+            self._buckets[key] = Bucket(full_at)
+            self._bytes += BUCKET_BYTES + len(key)
 
     def holds_back(self) -> bool:
         """Return whether a message has lately found no token."""
@@ -188,7 +227,7 @@ class RateLimit(Job):
 
     def step(self, budget: Budget) -> bool:
         """Wake the queue and the groups whose tokens have arrived."""
-        clock = self._clock()
+        clock = self.clock()
         while self._arrivals and self._arrivals[0][0] <= clock + ROUNDING:
             if not budget.take_one(WAKE_COST):
                 return True
@@ -196,7 +235,8 @@ class RateLimit(Job):
         self._set_timer()
         return False
 
-    def _clock(self) -> float:
+    def clock(self) -> float:
+        """Return the number of tokens that the rate has produced."""
         return (
             self._clock_base + (self._queue.context.now - self._clock_since) * self.rate.per_second
         )
@@ -225,7 +265,7 @@ class RateLimit(Job):
     def _set_timer(self) -> None:
         """Set the timer for the next awaited token. Keep a timer that fires earlier."""
         if self._arrivals:
-            delay_s = (self._arrivals[0][0] - self._clock()) / self.rate.per_second
+            delay_s = (self._arrivals[0][0] - self.clock()) / self.rate.per_second
             self.schedule_at(self._queue.context.now + max(delay_s, TIMER_DELAY_MIN_S))
         else:
             self.cancel()
@@ -247,6 +287,7 @@ class RateLimit(Job):
                     # Only the first entry can leave the heap. It is the closest to its next token.
                     key = self._wake_next(clock)
             del self._buckets[key]
+            self.stored().bucket_changed(key)
             self._bytes -= BUCKET_BYTES + len(key)
             forgotten += 1
 

@@ -38,6 +38,7 @@ from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
+from amqbroker.queues.waiting.due_times import is_restoring
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -283,7 +284,7 @@ def _drop_until_within_limits(
     reason = MAXLEN
     wall_ms = queue.context.wall_ms()
     drops: i64 = 0
-    while True:
+    while not is_restoring(queue):
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:
             # Restored dead letters must not be mistaken for an excess of ready messages.
             drops += queue.dead_letters.resume(drops_max - drops)

@@ -124,6 +124,30 @@ def unread_segment_of(line: Line, index: i64) -> Segment | None:
     return None if segment.was_read(index) and not segment.evicted.contains(index) else segment
 
 
+def take_unread(line: Line, index: i64, size: i64) -> QueueEntry | None:
+    """Take a durable message out of the ready list without reading it, if it is only on disk.
+
+    The caller must know its body size, and must set the entry's deadline.
+    """
+    backlog, segment = line.backlog, unread_segment_of(line, index)
+    if backlog is None or segment is None or segment.settled.contains(index):
+        return None
+    if not segment.was_read(index):
+        if not (segment.recovered or segment.knows_holes()):
+            # Only a read can tell its transient messages from the others.
+            return None
+        backlog.pass_over_rest(segment)
+    entry = QueueEntry(line.memory.placeholder(size), line, index)
+    entry.state = WRITTEN
+    entry.file = IN_SEGMENT
+    entry.deliveries = line.unread_delivery_count(index, 0)
+    entry.redelivered = backlog.redelivered.contains(index)
+    backlog.take_evicted(segment, entry)
+    line.ready.load([], 0, 0, 1, backlog.next_index)
+    line.memory.evicted_unacked_count += 1
+    return entry
+
+
 @final
 class UnreadLoader(ReadHandler):
     """Loads single messages into their ready lists. It is fastest in index order."""

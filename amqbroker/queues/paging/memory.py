@@ -212,15 +212,18 @@ class Memory:
         must be on disk.
         """
         message = entry.message
-        size: i64 = len(message.body)
+        self.release(message)
+        entry.message = self.placeholder(len(message.body))
+        self.evicted_unacked_count += 1
+
+    def placeholder(self, size: i64) -> Message:
+        """Return a placeholder for a paged-out message with this body size."""
         placeholder = self._placeholders.get(size)
         if placeholder is None:
             placeholder = evicted_message(size)
             if size <= SHARED_PLACEHOLDER_SIZE_MAX:
                 self._placeholders[size] = placeholder
-        self.release(message)
-        entry.message = placeholder
-        self.evicted_unacked_count += 1
+        return placeholder
 
     # Choosing what to page out.
 

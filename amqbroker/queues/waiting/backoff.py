@@ -90,6 +90,11 @@ class Backoff:
             return 0
         return min(max(delay_ms, self.min_ms + self._spread_ms(delay_ms)), self.limit_ms)
 
+    def longest_after_ms(self, requeues: i64) -> i64:
+        """Return the longest delay of a message that has been requeued this often."""
+        count = max(requeues, 1)
+        return self.longest_ms(max(self.delay_ms(count, True), self.delay_ms(count, False)))
+
     def with_jitter(self, delay_ms: i64, line_id: i64, index: i64, requeues: i64) -> i64:
         """Vary a delay by an amount that depends only on the message and its number of requeues,
         and so is the same on every node. The result is between the minimum and the maximum.

@@ -38,6 +38,7 @@ from amqbroker.message import RELEASED_MESSAGE, Message
 from amqbroker.queues.deduplication.message_ids import find_value
 from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.limits.delivery_rate import Rate, RateLimit, limit_for
+from amqbroker.queues.limits.stored_tokens import GROUP_RATE
 from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.skipped import return_gradually
@@ -512,7 +513,7 @@ class MessageGroups(WaitingMessages):
 
     def set_rate(self, rate: Rate | None) -> None:
         """Change or remove the rate limit of each group."""
-        self.rate_limit = limit_for(self._queue, self.rate_limit, rate)
+        self.rate_limit = limit_for(self._queue, GROUP_RATE, self.rate_limit, rate)
         if rate is None or self._queue.rules.delivery_rate is None:
             self._round = None
         elif self._round is None:

@@ -23,6 +23,7 @@ from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.sorted_entries import precedes
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.due_times import is_restoring
 from amqbroker.queues.waiting.retries import delay_again
 from amqbroker.queues.waiting.skipped import skip
 from amqbroker.store.line_ids import rank_of
@@ -97,6 +98,8 @@ class QueueScan(ReadHandler):
         `revisit` immediately.
         """
         queue = self._queue
+        if is_restoring(queue):
+            return AWAITING_HEAD
         if queue.skipped is not None and queue.skipped.is_returning:
             # The scan does not visit skipped messages.
             queue.skipped.restore_some()
@@ -195,6 +198,8 @@ class QueueScan(ReadHandler):
 
     def is_head_known(self) -> bool:
         """Return whether the scan can continue after returning AWAITING_HEAD."""
+        if is_restoring(self._queue):
+            return False
         return not self._awaits_commit() and self._queue.first_line().is_head_loaded()
 
     def is_reading(self) -> bool:

@@ -2,8 +2,7 @@
 
 A delayed message is neither ready nor unacknowledged. Other messages overtake it, and it does not
 count towards length limits. When its delay ends it returns to its original position, unless its TTL
-runs out first. The requeue is persisted, but the delay outlasts only a handover or a clean restart
-(saved_state.py). A crash or failover ends all delays.
+runs out first. The delay is stored and replicated together with the requeue (due_times.py).
 
 Delays use the monotonic clock. If the wall clock jumps forward, they are shortened by the same
 amount, to stay consistent with TTLs.
@@ -24,6 +23,7 @@ from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.due_times import due_times_of
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 # Delays that end within this time of each other share a turn.
 RESOLUTION_S: Final = 0.001
+# The work of moving a delay to another time.
+CAP_COST: Final = 4
 MICROSECONDS_PER_SECOND: Final = 1_000_000
 # Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
 # its maximum delay within 64 requeues, and a linear one within 2**40.
@@ -108,7 +110,7 @@ def _apply_backoff(
     queue: Queue, entries: list[QueueEntry], backoff: Backoff, failed: bool
 ) -> list[QueueEntry]:
     """Delay entries according to the backoff, and return those that need no delay."""
-    retries = queue.retries or Retries(queue)
+    retries = queue.ensure_retries()
     groups = queue.groups
     immediate: list[QueueEntry] = []
     for entry in entries:
@@ -129,22 +131,24 @@ def _apply_backoff(
 
 def has_shorter_delay(new: Backoff | None, old: Backoff | None) -> bool:
     """Return whether any message would have a shorter delay under the new backoff than under the
-    old. Jitter counts only if a current delay may exceed the new maximum, because ending all delays
-    makes the messages return together.
+    old. Neither jitter nor a lower maximum counts, because ending all delays makes the messages
+    return together.
     """
     if old is None or new is None:
         return old is not None
+    if new.min_ms < old.min_ms:
+        return True
     for requeues in COMPARED_REQUEUE_COUNTS:
         for failed in (False, True):
             delay_ms = old.delay_ms(requeues, failed)
-            if new.delay_ms(requeues, failed) < delay_ms or new.limit_ms < old.longest_ms(delay_ms):
+            if new.delay_ms(requeues, failed) < min(delay_ms, new.limit_ms):
                 return True
     return False
 
 
 def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
     """Delay a message again until `due_at`, the time at which it was originally due."""
-    retries = queue.retries or Retries(queue)
+    retries = queue.ensure_retries()
     retries.add(entry, due_at)
     retries.update_timer()
 
@@ -181,6 +185,11 @@ class Retries(WaitingMessages):
 
     def add(self, entry: QueueEntry, due_at: float) -> None:
         """Delay a message until this monotonic time. The caller must then update the timer."""
+        self.restore(entry, due_at)
+        self._store(entry)
+
+    def restore(self, entry: QueueEntry, due_at: float) -> None:
+        """Like `add`, for a delay that is stored already."""
         self.add_with_tag(entry, int((due_at + self._clock_offset_s) * MICROSECONDS_PER_SECOND))
 
     def add_with_tag(self, entry: QueueEntry, tag: i64) -> None:
@@ -250,12 +259,52 @@ class Retries(WaitingMessages):
         expired: list[QueueEntry] = []
         while (entry := self._first_due(now, wall_ms)) is not None and budget.take_one():
             self._remove(entry)
+            if queue.due_times is not None:
+                queue.due_times.elapsed(entry)
             (expired if self._has_expired(entry, wall_ms) else due).append(entry)
+        has_more = self._cap_delays(budget) or entry is not None
         self.update_timer(now + RESOLUTION_S)
         if expired:
             queue.discard(expired, EXPIRED)
         queue.make_ready(due)
-        return entry is not None
+        return has_more
+
+    def apply_maximum(self) -> None:
+        """Begin to shorten the delays that would outlast the queue's maximum backoff."""
+        if self._job is not None and self._last_beyond_maximum() is not None:
+            self._job.schedule()
+
+    def _last_beyond_maximum(self) -> QueueEntry | None:
+        last, backoff = self._by_due_time.last(), self._queue.rules.backoff
+        if last is None or backoff is None:
+            return None
+        latest = self._queue.context.now + float(backoff.limit_ms) / 1000 + RESOLUTION_S
+        return last if self.due_at(last) > latest else None
+
+    def _cap_delays(self, budget: Budget) -> bool:
+        """Replace each delay beyond the maximum with the maximum and its jitter. Return whether
+        more remain.
+        """
+        backoff = self._queue.rules.backoff
+        while backoff is not None and (entry := self._last_beyond_maximum()) is not None:
+            if not budget.take_one(CAP_COST):
+                return True
+            self._remove(entry)
+            ms = backoff.with_jitter(backoff.max_ms, entry.queue_id, entry.index, entry.deliveries)
+            self.add(entry, self._queue.context.now + float(ms) / 1000)
+        return False
+
+    def _store(self, entry: QueueEntry) -> None:
+        times = due_times_of(self._queue)
+        if times is not None:
+            times.changed(entry)
+
+    def _store_end_of_all(self) -> None:
+        times = self._queue.due_times
+        if times is not None:
+            times.all_changed()
+            if times.loader is not None:
+                times.loader.keeps_delays = False
 
     def _first_due(self, now: float, wall_ms: i64) -> QueueEntry | None:
         entry = self._next_due()
@@ -275,6 +324,7 @@ class Retries(WaitingMessages):
         self._hastened = self.entries.copy()
         self._hastened_at = self._queue.context.now
         self._by_due_time = SortedEntries(BY_TAG)
+        self._store_end_of_all()
         self.update_timer()
 
     def take_by_index(self, line_id: i64, index: i64) -> QueueEntry | None:
@@ -285,12 +335,14 @@ class Retries(WaitingMessages):
         if entry is None or entry.queue_id != line_id or entry.index != index:
             return None
         self._remove(entry)
+        self._store(entry)
         self.update_timer()
         return entry
 
     def detach_entries(self) -> SortedEntries:
         self._clear_indexes()
         entries = super().detach_entries()
+        self._store_end_of_all()
         self.update_timer()
         return entries
 

@@ -1,9 +1,11 @@
-"""The retry delays and used tokens that a queue carries over a handover or a clean restart.
+"""The record in which release 0.5 carries over retry delays and used tokens.
 
-Both exist only in the memory of the node that serves the queue. When that node stops serving in an
-orderly way, it encodes them in a record, which goes to the next leader (cluster/handover_state.py)
-or into a node-local record. Times are relative to the record's wall-clock time, so the interval
-without service counts as waiting. Without the record, the delays end and the buckets are full.
+That release stores neither (queues/stored_state.py). It writes this record at a clean shutdown, and
+sends it to the next leader at a handover (cluster/handover_state.py). The current release reads the
+record in both cases, and sends one only while an older node may become the next leader. Times are
+relative to the record's wall-clock time, so the interval without service counts as waiting.
+
+Leases share the encoding of a held message.
 """
 
 from __future__ import annotations
@@ -16,9 +18,7 @@ from mypy_extensions import i64
 from amqbroker.message import evicted_message
 from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
 from amqbroker.queues.record import QueueRecord
-from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.waiting.groups import NO_KEY
-from amqbroker.queues.waiting.retries import Retries
 from amqbroker.runtime.log import WARNING
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ def encode_carry_over(queue: Queue) -> bytes:
             context.log(
                 WARNING,
                 f"queue '{queue.name}' keeps only {DELAYS_MAX} of its {retries.entries.count} "
-                "retry delays across a handover or restart: the other messages are retried early",
+                "retry delays if an older node takes over: the other messages are retried early",
                 queue=queue.name,
             )
     delay_count = len(rows)
@@ -139,9 +139,7 @@ class CarryOver:
         backoff = self._queue.rules.backoff
         if backoff is None:
             return 0
-        count = max(held.deliveries, 1)
-        delay_ms = max(backoff.delay_ms(count, True), backoff.delay_ms(count, False))
-        return min(held.value - self._elapsed_ms, backoff.longest_ms(delay_ms))
+        return min(held.value - self._elapsed_ms, backoff.longest_after_ms(held.deliveries))
 
     def restore(self, entries: dict[tuple[int, int], QueueEntry]) -> None:
         """Take the tokens again, and delay those of the record's messages that are in `entries`."""
@@ -153,21 +151,13 @@ class CarryOver:
                 limit.restore(key, missing, float(self._elapsed_ms) / 1000)
         if not self.delays:
             return
-        retries = queue.retries or Retries(queue)
+        retries = queue.ensure_retries()
         for held in self.delays:
             entry = held.take_from(entries)
             if entry is not None:
                 entry.redelivered = True
                 retries.add(entry, queue.context.now + float(self._remaining_ms(held)) / 1000)
         retries.update_timer()
-
-
-def store_carry_over(queue: Queue) -> None:
-    """Store the record of a queue that this node serves, because the node is stopping."""
-    if queue.line.log is not None and queue.role != REMOTE_LEADER:
-        record = encode_carry_over(queue)
-        if record:
-            _record(queue).save(record)
 
 
 def take_stored_record(queue: Queue) -> bytes:

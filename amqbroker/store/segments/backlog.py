@@ -437,11 +437,10 @@ class Backlog:
         segment = self._segment_being_read
         assert segment is not None
         first, last = reader.first, reader.last
+        self.wanted_flags = FLAG_DURABLE if segment.recovered else 0
         if self._is_rereading:
-            self.wanted_flags = 0
             self.is_partial_block = not segment.evicted.covers(first, last)
             return segment.evicted.overlaps(first, last)
-        self.wanted_flags = FLAG_DURABLE if segment.recovered else 0
         self.is_partial_block = segment.recovered and segment.settled.overlaps(first, last)
         return not self.is_partial_block or not segment.settled.covers(first, last)
 
@@ -574,6 +573,14 @@ class Backlog:
     def pass_over(self, segment: Segment, reader: SegmentReader) -> None:
         """Mark the next unread blocks of any segment as evicted, so that `take_evicted` applies."""
         segment.pass_over(reader)
+        if segment is self.next_segment():
+            self._restart_reading()
+
+    def pass_over_rest(self, segment: Segment) -> None:
+        """Like `pass_over` for all of a segment, whose unread messages must all be durable."""
+        if segment is self._open_segment:
+            self._open_segment = None
+        segment.pass_over_rest()
         if segment is self.next_segment():
             self._restart_reading()
 

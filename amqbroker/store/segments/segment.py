@@ -41,13 +41,15 @@ class Segment:
     - `settled_at_recovery` messages were already settled at recovery.
     - The part that was never read starts at index `next_read_index` and byte `offset`.
     - Below that index, only the messages in `evicted` are unread. `evicted_transient` is the subset
-      that is not durable.
+      that is not durable. `evicted` may also list `absent_count` indexes whose transient messages
+      a restart has dropped.
     - `unacked_transient_count` transient messages are unacknowledged and exist only in this file.
     """
 
     __slots__ = (
         "_seek_indexes",
         "_seek_offsets",
+        "absent_count",
         "body_bytes",
         "count",
         "crc",
@@ -112,6 +114,7 @@ class Segment:
         self.is_searching_for_block = False
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
+        self.absent_count: i64 = 0
         self.unacked_transient_count: i64 = 0
         # The message index at which each earlier read started, used to seek when rereading.
         self._seek_indexes: list[int] = []
@@ -264,6 +267,7 @@ class Segment:
         self.is_searching_for_block = False
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
+        self.absent_count = 0
         self.unacked_transient_count = 0
         self._seek_indexes = []
         self._seek_offsets = []
@@ -304,11 +308,11 @@ class Segment:
 
     def has_unread(self, index: i64, flags: i64) -> bool:
         """Return whether message `index`, whose record has `flags`, is ready and not in memory."""
+        if self.recovered and flags & FLAG_DURABLE == 0:
+            return False
         if index < self.next_read_index:
             return self.evicted.contains(index)
-        return not self.recovered or (
-            flags & FLAG_DURABLE != 0 and not self.settled.contains(index)
-        )
+        return not (self.recovered and self.settled.contains(index))
 
     def unread_ranges(self) -> list[tuple[int, int]]:
         """Return the indexes of the messages that are ready and not in memory.
@@ -370,6 +374,16 @@ class Segment:
             self.offset = reader.offset
             self.next_read_index = next_index
 
+    def pass_over_rest(self) -> None:
+        """Mark all messages that were never read as read and evicted, without reading them."""
+        rest = [(int(self.next_read_index), int(self.last))]
+        for first, last in difference(rest, self.settled.items()):
+            self.evicted.add(first, last)
+        self.absent_count = self.evicted.total - self.unread
+        self.add_seek_point()
+        self.offset = self.size
+        self.next_read_index = self.last + 1
+
     def finish_reread(self, last: i64, durable: i64) -> i64:
         """Clear the evicted messages up to index `last` after a reread. Return their number.
 
@@ -377,6 +391,9 @@ class Segment:
         found are lost to damage, and are subtracted from `count`.
         """
         expected = self.evicted.remove_through(last)
+        absent = min(expected - durable, self.absent_count)
+        self.absent_count -= absent
+        expected -= absent
         self.count -= expected - self.evicted_transient.remove_through(last) - durable
         return expected
 
@@ -388,7 +405,8 @@ class Segment:
         durable = difference(self.evicted.items(), self.evicted_transient.items())
         if durable:
             self.durable_read_count += self.evicted.total - self.evicted_transient.total
-        self.unread -= self.evicted.total
+        self.unread -= self.evicted.total - self.absent_count
+        self.absent_count = 0
         self.evicted = Ranges()
         self.evicted_transient = Ranges()
         return durable

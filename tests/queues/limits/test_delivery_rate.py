@@ -237,6 +237,7 @@ def test_many_groups_are_woken_in_batches(node, ch, is_lifted):
     tag = ch.consume("q", no_ack=True)
     assert len(taken(ch)) == 30
     ch.cancel(tag)
+    node.advance(0.6)
     node.broker.budget.size = 4 * SHARE_COUNT
     if is_lifted:
         change_queue(node.broker, "/", "q", {"x-group-delivery-rate": None})
@@ -327,7 +328,7 @@ def test_a_handover_grants_no_burst(option):
 
 @pytest.mark.parametrize("clean", [True, False])
 @pytest.mark.parametrize("option", ["delivery", "group_delivery"])
-def test_a_crash_grants_one_burst_and_a_clean_restart_none(node, ch, option, clean):
+def test_a_restart_grants_no_tokens(node, ch, option, clean):
     declare(ch, **{f"{option}_rate": "1/h", f"{option}_burst": 2})
     publish(ch, *[b"a%d" % number for number in range(9)])
     counts = []
@@ -337,7 +338,7 @@ def test_a_crash_grants_one_burst_and_a_clean_restart_none(node, ch, option, cle
         node.advance(5.0)
         counts.append(len(taken(worker)))
         node.restart(clean=clean)
-    assert counts == ([2, 0, 0] if clean else [2, 2, 2])
+    assert counts == [2, 0, 0]
 
 
 # Refusals.

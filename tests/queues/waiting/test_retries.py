@@ -40,6 +40,7 @@ def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     node.advance(1.1)
     assert (queue.ready_count(), queue.retrying_count()) == (3, 0)
     assert (queue.retries, waiting_lists(node)) == (None, [])
+    node.advance(1.0)
     assert node.broker.timers.next_deadline() is None
 
 
@@ -160,13 +161,15 @@ def test_delayed_messages_are_evicted_and_redelivered_in_order():
     ("change", "ends"),
     [
         ({"delayed_retry_min": 2000}, True),
-        ({"delayed_retry_max": 50_000}, True),
+        ({"delayed_retry_max": 50_000}, False),
         ({"delayed_retry_multiplier": 2}, True),
         ({"delayed_retry_type": "failed"}, True),
         ({"delayed_retry_min": 6000, "delayed_retry_max": 70_000}, False),
     ],
 )
-def test_a_policy_that_shortens_any_retry_delay_ends_the_current_delays(node, ch, change, ends):
+def test_a_shorter_backoff_ends_the_current_delays_unless_only_its_maximum_is_lower(
+    node, ch, change, ends
+):
     settings = {
         "delayed_retry_type": "all",
         "delayed_retry_min": 5000,
@@ -246,14 +249,15 @@ def test_adding_jitter_does_not_end_the_current_delays(node, ch):
     assert node.queue("q").retrying_count() == 3
 
 
-@pytest.mark.parametrize(("max_ms", "delayed"), [(1500, 3), (1499, 0)])
-def test_a_new_maximum_ends_the_delays_that_jitter_may_have_put_beyond_it(
-    node, ch, max_ms, delayed
-):
-    fail(node, ch, 3, WAITING | {"x-delayed-retry-multiplier": 1, "x-delayed-retry-jitter": 50})
-    policy(node, delayed_retry_max=max_ms)
-    node.advance(0.1)
-    assert node.queue("q").retrying_count() == delayed
+def test_a_new_maximum_caps_the_delays_that_jitter_has_put_beyond_it(node, ch):
+    fail(node, ch, 30, WAITING | {"x-delayed-retry-multiplier": 1, "x-delayed-retry-jitter": 50})
+    policy(node, delayed_retry_max=1100)
+    node.advance(0.99)
+    assert node.queue("q").retrying_count() == 30
+    node.advance(0.06)
+    assert 5 < node.queue("q").retrying_count() < 25
+    node.advance(0.06)
+    assert node.queue("q").retrying_count() == 0
 
 
 @pytest.mark.parametrize(

@@ -1,56 +1,35 @@
-"""Retry delays outlast a clean restart and a handover, but not a crash."""
+"""Retry delays and used tokens are exchanged with release 0.5 in that release's record."""
 
-import pytest
-
+from amqbroker.queues.stored_state import delete_state
 from amqbroker.queues.waiting import saved_state
-from tests.queues.waiting.groups import GROUPS, bodies, publish
+from amqbroker.store.journal.local_records import write_local_record
+from tests.queues.waiting.groups import bodies, publish
+from tests.queues.waiting.retries import RETRIES, consumer, fail_all
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
+from tests.support.cluster.versions import run_version
 from tests.support.interpreted import needs_interpreted
-from tests.support.queues.paging import PagingNode
-
-RETRIES = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000}
 
 
-def fail_all(ch, worker, *names):
-    """Publish messages, and requeue those that the worker receives."""
-    publish(ch, *names)
-    worker.consume("q", "c")
-    worker.cancel("c")
-    worker.nack(0, multiple=True)
-
-
-def consumer(node):
-    worker = node.channel()
-    worker.consume("q")
-    return worker
-
-
-@pytest.mark.parametrize("is_paged", [False, True])
-def test_a_delayed_message_keeps_its_group_blocked_after_a_clean_restart(node, is_paged):
-    node = PagingNode() if is_paged else node
-    ch = node.channel()
-    ch.declare_queue("q", durable=True, arguments=RETRIES | GROUPS)
-    fail_all(ch, node.channel(), *[b"a%d" % number for number in range(300)])
-    publish(ch, b"b0")
-    node.advance(20.0)
+def upgrade(node):
+    """Restart from a directory that has the old record, and no state records."""
+    node.advance(1.0)
+    stopped = node.queue("q")
+    record = saved_state.encode_carry_over(stopped)
+    write_local_record(node.broker.journal, f"carry-over.{stopped.id}", record)
+    delete_state(stopped)
     node.restart(clean=True)
-    worker = consumer(node)
-    node.advance(37.0)
-    assert list(bodies(worker)) == [b"b0"]
-    node.advance(2.0)
-    assert list(bodies(worker)) == [b"a0"]
 
 
-def test_a_crash_after_a_clean_restart_does_not_delay_messages_again(node, ch):
-    ch.declare_queue("q", durable=True, arguments=RETRIES)
+def test_an_upgrade_makes_the_delays_and_tokens_durable(node, ch):
+    ch.declare_queue("q", durable=True, arguments=RETRIES | {"x-delivery-rate": "1/d"})
     fail_all(ch, node.channel(), b"a0")
-    node.restart(clean=True)
-    node.queue("q").retries.make_all_due()
+    publish(ch, b"a1")
+    upgrade(node)
     node.advance(1.0)
     node.restart(clean=False)
-    assert list(bodies(consumer(node))) == [b"a0"]
+    assert (node.queue("q").retrying_count(), bodies(consumer(node))) == (1, {})
 
 
 @needs_interpreted
@@ -58,34 +37,18 @@ def test_the_delays_beyond_the_limit_end_early(node, ch, monkeypatch):
     monkeypatch.setattr(saved_state, "DELAYS_MAX", 2)
     ch.declare_queue("q", durable=True, arguments=RETRIES)
     fail_all(ch, node.channel(), b"a0", b"a1", b"a2")
-    node.restart(clean=True)
+    upgrade(node)
     assert any("keeps only 2 of its 3 retry delays" in line for line in node.log_lines)
-    worker = consumer(node)
-    assert list(bodies(worker)) == [b"a2"]
-    node.advance(61.0)
-    assert list(bodies(worker)) == [b"a0", b"a1"]
+    assert list(bodies(consumer(node))) == [b"a2"]
 
 
-def test_a_handover_keeps_the_remaining_delay():
+def test_a_handover_to_an_older_node_keeps_the_delay():
     cluster = MemoryCluster()
-    ch, worker = declared(cluster, "b", **RETRIES), channel(cluster, "c")
+    ch = declared(cluster, "b", **RETRIES)
+    run_version(cluster, "c", "0.5.0")
     fail_all(ch, channel(cluster, "a"), b"a0")
-    worker.consume("q")
-    cluster.advance(20.0)
+    cluster.advance(1.0)
+    delete_state(queue(cluster, "c"))
     broker(cluster, "a").cluster.handovers.move(queue(cluster, "a"), "c")
-    cluster.advance(39.0)
-    assert (queue(cluster, "c").leader, bodies(worker)) == ("c", {})
-    cluster.advance(2.0)
-    assert list(bodies(worker)) == [b"a0"]
-
-
-def test_a_leader_that_restarts_and_leads_again_keeps_the_delay():
-    cluster = MemoryCluster()
-    ch = declared(cluster, "a", **RETRIES, **{"x-quorum-initial-group-size": 1})
-    fail_all(ch, channel(cluster, "a"), b"a0")
-    cluster.restart(clean=True)
-    worker = channel(cluster, "b")
-    worker.consume("q")
-    assert bodies(worker) == {}
-    cluster.advance(61.0)
-    assert list(bodies(worker)) == [b"a0"]
+    cluster.advance(5.0)
+    assert queue(cluster, "c").retrying_count() == 1
