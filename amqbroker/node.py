@@ -43,7 +43,6 @@ from amqbroker.queues.paging.damage import report_repaired_journal
 from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
 from amqbroker.queues.queue import deliver_with_gets, last_served
-from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -579,16 +578,38 @@ class Node:
         work_max = budget.used + budget.share()
         self._broker.timers.fire(now, lambda: budget.used >= work_max)
 
-    def shut_down(self, reason: str, now: float) -> None:
-        """Close every connection with 320 (CONNECTION_FORCED). That may take several turns."""
+    def shut_down(self, reason: str, now: float, *, is_stopping: bool = True) -> None:
+        """Close every connection with 320 (CONNECTION_FORCED). That may take several turns.
+
+        A clean stop continues with `wind_down` and `stop`.
+        """
         self._broker.now = now
         self.relay.abort()
         read_ahead.flush_all(self._broker)
         connection_ids = [client.id for client in self._broker.local_clients()]
         explanation = f"broker forced connection closure with reason '{reason}'"
-        self._broker.cleanup.close_connections(connection_ids, explanation)
-        # The mirrors may be out of reach by the time of `stop`.
-        self._broker.context.state_writers.flush_all()
+        if not is_stopping:
+            self._broker.cleanup.close_connections(connection_ids, explanation)
+            return
+        self._broker.cleanup.dismiss(connection_ids, explanation)
+        if self._gateway is not None:
+            self._gateway.departure.begin()
+
+    def wind_down(self, now: float) -> bool:
+        """Finish the work in flight, which a restart would repeat. Call this between turns until it
+        returns True, which it may never do if a disk or a peer has failed.
+        """
+        broker = self._broker
+        broker.now = now
+        if self._journal.broken or self._journal.is_disk_full():
+            return True
+        if not broker.cleanup.is_idle() or broker.closing_channels:
+            return False
+        if self._gateway is None:
+            return broker.dead_letters.drain_all()
+        if not self._gateway.nodes.is_ready and not self._gateway.nodes.connections:
+            return True
+        return broker.dead_letters.drain_all() and self._gateway.departure.advance()
 
     def stop(self, now: float) -> bool:
         """Queue the final journal records of a clean shutdown, after all connections have closed.
@@ -615,17 +636,13 @@ class Node:
             if line.log is not None:
                 redelivered.extend([entry for entry in line.ready.entries() if entry.redelivered])
         for holder in self._broker.holders():
-            if isinstance(holder, WaitingMessages):
-                redelivered.extend(
-                    [
-                        entry
-                        for entry in holder.held_entries()
-                        if entry.redelivered or entry.is_dead_lettering
-                    ]
-                )
-        redelivered.extend(self._broker.dead_letters.entries())
+            redelivered.extend(holder.redelivered_entries())
+        if self._gateway is not None:
+            self._gateway.new_leader.handover_states.store_all()
+            self._gateway.departure.stop()
         for queue in self._broker.all_queues():
-            redelivered.extend(queue.loading_dead_letters())
+            if queue.dead_letters is not None:
+                redelivered.extend(queue.dead_letters.redelivered_entries())
             if queue.stream is not None:
                 queue.stream.flush()
         self._journal.stop(redelivered)

@@ -252,8 +252,9 @@ class BrokerHost(ClusterHost):
         While this node was not a member, other nodes may have nacked the publishes of these
         messages, and the publishers may have sent them again.
         """
+        is_doubtful = self.gateway.departure.may_have_nacked_messages()
         for queue in self._broker.queues_by_id.values():
-            if queue.role != REMOTE_LEADER:
+            if queue.role != REMOTE_LEADER and (is_doubtful or queue.placement is not None):
                 for line in queue.lines():
                     line.mark_all_redelivered()
 

@@ -156,6 +156,13 @@ class Claims:
         while settlements and settlements[0].position <= position:
             settlements.popleft()
 
+    def has_unacked_settlements(self) -> bool:
+        """Return whether a settlement has yet to reach a leader that is running or taking over."""
+        return any(ignored for _, ignored in self._ignored_settlements.values()) or any(
+            settlements and self._nodes.is_member(node)
+            for node, settlements in self._unacked_settlements.items()
+        )
+
     def record_settlement(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
     ) -> None:

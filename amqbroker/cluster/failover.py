@@ -233,6 +233,9 @@ class Failover:
             replica = attach(line, None)
             replica.start_replicating([])
             replica.step_down([])
+            for entry in replica.entries.values():
+                # A promotion decides the flags, and could not clear those in segments.
+                entry.redelivered = False
 
     def queue_created(self, queue: Queue) -> None:
         """Set up a new queue. It is empty, so all its replicas start in sync.
@@ -348,7 +351,7 @@ class Failover:
         assert queue.placement is not None, queue.name
         self._broker.dead_letters.save_checkpoints()
         queue.context.state_writers.flush(queue)
-        self._new_leader.handover_states.send(queue, queue.placement)
+        self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])
         queue.touch()
         queue.role = REMOTE_LEADER
         self._forwarding.stop_accepting(queue)

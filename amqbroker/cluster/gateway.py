@@ -16,6 +16,7 @@ from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
 from amqbroker.cluster.cluster import Cluster, min_position
 from amqbroker.cluster.definitions.deletions import Deletions
+from amqbroker.cluster.departure import Departure
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.handover import Handovers
 from amqbroker.cluster.membership.slow_disks import SlowDisks
@@ -115,6 +116,7 @@ class ClusterGateway(ClusterApi):
         self.handovers = Handovers(
             broker, nodes, self.queue_leaders, self.placements, self.leader_counts, self.failover
         )
+        self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)
         self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
         self._replaced_node_reports = ReplacedNodeReports(broker, nodes, self.placements)
         # Whether an administrator is draining this node. A draining node should lead no queues.
@@ -163,6 +165,7 @@ class ClusterGateway(ClusterApi):
             protocol.SESSION_PREFETCH: self.sessions.on_session_prefetch,
             protocol.SESSION_END: self.sessions.on_session_end,
             protocol.SESSION_DELAY: self._on_session_delay,
+            protocol.SESSION_DISMISSED: self.sessions.on_session_dismissed,
             protocol.SESSION_WORKER: self.sessions.on_session_worker,
             protocol.REVOKED: self.sessions.on_revoked,
             protocol.CHECK_COMMIT: self.commit_checks.on_check_request,
@@ -172,6 +175,8 @@ class ClusterGateway(ClusterApi):
             protocol.RESEND_REQUIRED: self.forwarding.on_resend_required,
             protocol.TOO_FEW_REPLICAS: self.forwarding.on_too_few_replicas,
             protocol.PUBLISHES_STORED: self.forwarding.on_publishes_stored,
+            protocol.FIRST_TERM: self.forwarding.on_first_term,
+            protocol.STOPPING: self.departure.on_stopping,
             protocol.DISK_SPEED: self._on_disk_speed,
             protocol.CLAIM: self.new_leader.on_claim,
             protocol.SETTLE: self.new_leader.on_settle,
@@ -212,7 +217,7 @@ class ClusterGateway(ClusterApi):
         """Return whether clients must wait because this node's definitions may be out of date."""
         if not self.nodes.is_ready or self.cluster.peers_with_unread_news:
             return True
-        return self.nodes.election.is_cut_off(self._broker.now)
+        return self.departure.has_stopped or self.nodes.election.is_cut_off(self._broker.now)
 
     def only_mirrors(self) -> bool:
         """Return whether this node has no clients, and leads neither the cluster nor a replicated
@@ -432,6 +437,11 @@ class ClusterGateway(ClusterApi):
         """Send a direct reply to a requester connected to `node`."""
         self.sessions.reply(node, key, message)
 
+    def dismiss_session(self, node: str, client_id: int) -> None:
+        packer = Packer()
+        packer.number(client_id)
+        self.nodes.send(node, protocol.SESSION_DISMISSED, packer)
+
     def name_worker(self, node: str, client_id: int, name: str) -> None:
         self.sessions.name_worker(node, client_id, name)
 
@@ -629,6 +639,7 @@ class ClusterGateway(ClusterApi):
         self.slow_disks.send_to(connection)
         self.lost_writes.remind(connection)
         self._upkeep.connection_established()
+        self.departure.connection_established(node)
         self.new_leader.connection_changed(node)
         self.failover.connection_established(node)
         self.claims.connection_established(node)
@@ -643,6 +654,7 @@ class ClusterGateway(ClusterApi):
         self.forwarding.connection_lost(node)
         self.commit_checks.connection_lost(node)
         self._upkeep.connection_lost(node)
+        self.departure.connection_lost(node)
         self.mirrored_queues.connection_lost(node)
         self.replica_states.connection_lost(node)
         self.claims.connection_lost(node)

@@ -6,7 +6,8 @@
     controller    appoints the next leader, as in a failover
 
 The leader first drains the queue's dead letters (queues/dead_letters/backlog.py). The next leader
-would otherwise deliver rejected messages again, and duplicate dead letters.
+would otherwise deliver rejected messages again, and duplicate dead letters. A move likewise
+finishes its current batch.
 
 The leader also waits until its last deliveries have reached the consumers' nodes, which could not
 claim them otherwise. handover_state.py passes on the state that is not replicated.
@@ -82,7 +83,7 @@ class Resignation:
 
 @final
 class DeadLetterWait:
-    """A resignation that waits for the queue's dead letters in flight."""
+    """A resignation that waits for the queue's dead letters and moved messages in flight."""
 
     def __init__(self, broker: Broker, queue: Queue, version: int) -> None:
         self._broker = broker
@@ -91,10 +92,14 @@ class DeadLetterWait:
         self._fewest_unsettled = self._count_unsettled()
         self._deadline = broker.now + DEAD_LETTER_WAIT_S
 
+    def _count_in_flight(self) -> int:
+        broker, queue = self._broker, self._queue
+        moved = sum([each.count_in_flight(queue) for each in broker.context.holders.external])
+        return moved + broker.dead_letters.count_in_flight(queue)
+
     def _count_unsettled(self) -> int:
-        """Count the dead letters in flight, and the deliveries that may still be rejected."""
-        queue = self._queue
-        return self._broker.dead_letters.count_in_flight(queue) + int(queue.unacked_count)
+        """Count the messages in flight, and the deliveries that may still be rejected."""
+        return self._count_in_flight() + int(self._queue.unacked_count)
 
     def is_over(self) -> bool:
         """Note any progress, and return whether to resign now."""
@@ -104,7 +109,7 @@ class DeadLetterWait:
         if unsettled < self._fewest_unsettled:
             self._fewest_unsettled = unsettled
             self._deadline = now + DEAD_LETTER_WAIT_S
-        return self._broker.dead_letters.count_in_flight(self._queue) == 0
+        return self._count_in_flight() == 0
 
 
 @final
@@ -328,6 +333,20 @@ class Handovers:
             if connection.id not in placement.in_sync:
                 connection.send(protocol.STORAGE_ACK_REQUEST, b"")
         self._resignations[queue.id] = Resignation(queue, placement, receivers)
+
+    def resign_all(self) -> bool:
+        """Stop serving all queues without asking for successors, because this node is stopping.
+        Return False if some must first be taken over, or wait for a later turn's budget.
+        """
+        leaders, pace = self._queue_leaders.queues.values(), self._nodes.pace
+        for led in leaders:
+            if led.queue.role != REMOTE_LEADER:
+                if pace.is_used_up():
+                    return False
+                pace.spend(1)
+                self._failover.stop_serving(led.queue)
+                led.flush_for_handover()
+        return not any(led.is_awaiting_claims for led in leaders)
 
     def _receivers_of(self, queue: Queue) -> list[PeerLink]:
         """Return the connections to the nodes that have consumers of a queue, or may publish a

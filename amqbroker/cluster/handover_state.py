@@ -3,10 +3,13 @@
 - The index from which each line's messages have not been offered to consumers. The successor offers
   them before they can expire, so that a TTL of 0 drops nothing that a consumer waits for.
 - For release 0.5, retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
+- The `redelivered` flags (queues/replication/marks.py), and the publish numbers. If the successor
+  has these numbers, it recognises every resent publish, and need not mark the others.
 - Leases, whose holders have no connection through which they could claim their messages.
 
-The successor is not known yet, so every in-sync replica gets the state. Only the leader of the very
-next term uses it, because an intermediate leader may have served the queue.
+The successor is not known yet, so every replica gets the state, and keeps it over a clean restart.
+Only the leader of the very next term uses it, because an intermediate leader may have served the
+queue.
 """
 
 from __future__ import annotations
@@ -16,14 +19,21 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.replication.leader import QueueLeader
+from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
+from amqbroker.message import TERM_BITS
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.record import QueueRecord
+from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
+from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
 from amqbroker.releases import STORED_STATE_RELEASE
+from amqbroker.sessions.remote.leader_changes import holders_of
 from amqbroker.transfer.leases import SavedLease, leases_of
 
 
@@ -36,6 +46,12 @@ class HandoverState:
         self.offered_indexes: dict[int, int] = {}
         self.record = b""
         self.leases: list[SavedLease] = []
+        # By line id. Empty if the state comes from release 0.5.
+        self.marks: dict[int, Marks] = {}
+        # In a stream, the offset from which no message has been delivered, by consumer name.
+        self.delivered_offsets: dict[str, int] = {}
+        self.exact_since_term: i64 = term + 1
+        self.publish_numbers: dict[int, int] = {}
 
     def pack(self, queue_id: i64) -> Packer:
         """Encode a HANDOVER_STATE message."""
@@ -54,7 +70,51 @@ class HandoverState:
             packer.text(lease.user)
             packer.number(lease.login_expires_at_ms)
             packer.blob(lease.rows)
+        self.pack_history(packer)
         return packer
+
+    def pack_history(self, packer: Packer) -> None:
+        packer.number(self.exact_since_term)
+        _pack_pairs(packer, list(self.publish_numbers.items()))
+        packer.number(len(self.marks))
+        for line_id, marks in self.marks.items():
+            packer.number(line_id)
+            _pack_pairs(packer, marks.held)
+            _pack_pairs(packer, marks.unmarked)
+            packer.number(marks.doubtful_until)
+        packer.number(len(self.delivered_offsets))
+        for name, offset in self.delivered_offsets.items():
+            packer.text(name)
+            packer.number(offset)
+
+    def read_history(self, unpacker: Unpacker) -> None:
+        self.exact_since_term = unpacker.number()
+        self.publish_numbers = dict(_read_pairs(unpacker))
+        for _ in range(unpacker.number()):
+            line_id, held, unmarked = (
+                unpacker.number(),
+                _read_pairs(unpacker),
+                _read_pairs(unpacker),
+            )
+            self.marks[line_id] = Marks(held, unmarked, unpacker.number())
+        for _ in range(unpacker.number()):
+            name = unpacker.text()
+            self.delivered_offsets[name] = unpacker.number()
+
+
+def _pack_pairs(packer: Packer, pairs: list[tuple[int, int]]) -> None:
+    packer.number(len(pairs))
+    for first, second in pairs:
+        packer.number(first)
+        packer.number(second)
+
+
+def _read_pairs(unpacker: Unpacker) -> list[tuple[int, int]]:
+    return [(int(unpacker.number()), int(unpacker.number())) for _ in range(unpacker.number())]
+
+
+def _stored_state(queue: Queue) -> QueueRecord:
+    return QueueRecord(queue, "handover", is_replicated=False)
 
 
 def _read_state(unpacker: Unpacker) -> HandoverState:
@@ -67,6 +127,8 @@ def _read_state(unpacker: Unpacker) -> HandoverState:
         name, remaining_ms, user = unpacker.text(), unpacker.number(), unpacker.text()
         expires_at_ms = unpacker.number()
         state.leases.append(SavedLease(name, remaining_ms, user, expires_at_ms, unpacker.blob()))
+    if unpacker.has_more():
+        state.read_history(unpacker)
     return state
 
 
@@ -86,6 +148,26 @@ class Inheritance:
         for lease in self._state.leases:
             keys.extend([held.key for held in lease.messages()])
         return keys
+
+    def inherit_marks(self, led: QueueLeader, publish_numbers: dict[int, int]) -> dict[int, Marks]:
+        """Return the marks by line id. `publish_numbers` are those with which the term began."""
+        state = self._state
+        if self._queue.stream is not None:
+            for name, bookmark in self._queue.stream.checkpoint.bookmarks.items():
+                bookmark.repeats_until = state.delivered_offsets.get(name, bookmark.repeats_until)
+        if not state.marks:
+            return {}
+        if all(publish_numbers.get(key, 0) >= last for key, last in state.publish_numbers.items()):
+            led.exact_since_term = state.exact_since_term
+        for line in self._queue.lines():
+            duplicates = [
+                index
+                for line_id, index, first_term in led.early_resends
+                if line_id == line.id and first_term < led.exact_since_term
+            ]
+            marks = state.marks.setdefault(line.id, Marks([], [], 0))
+            marks.add_arrivals(led.placement.term << TERM_BITS, line.next_index - 1, duplicates)
+        return state.marks
 
     def restore_leases(self, entries: dict[tuple[int, int], QueueEntry]) -> None:
         """Continue the leases, and remove their messages from `entries`. Call this before applying
@@ -108,13 +190,15 @@ class Inheritance:
 class HandoverStates:
     """Sends the state of resigning leaders, and keeps it on their possible successors."""
 
-    def __init__(self, broker: Broker, nodes: Nodes) -> None:
+    def __init__(self, broker: Broker, nodes: Nodes, numbers: PublishNumbers) -> None:
+        self._publish_numbers = numbers
         self._broker = broker
         self._nodes = nodes
         self._states: dict[int, HandoverState] = {}
 
-    def send(self, queue: Queue, placement: Placement) -> None:
-        """Send the state of a queue that this node is about to stop serving, if it has any."""
+    def send(self, led: QueueLeader) -> None:
+        """Send the state of a queue that this node is about to stop serving."""
+        queue, placement = led.queue, led.placement
         state = HandoverState(placement.term)
         if queue.needs_message_checks:
             for line in queue.lines():
@@ -125,17 +209,47 @@ class HandoverStates:
         leases = leases_of(self._broker) if queue.unacked_count > 0 else None
         if leases is not None:
             state.leases = leases.save(queue)
-        if not (state.offered_indexes or state.record or state.leases):
-            return
+        if queue.stream is None:
+            state.marks = self._collect_marks(led)
+        else:
+            for name, bookmark in queue.stream.checkpoint.bookmarks.items():
+                state.delivered_offsets[name] = bookmark.delivered_until()
+        state.exact_since_term = led.exact_since_term
+        state.publish_numbers = dict(self._publish_numbers.last_numbers_of(queue.id))
         self._states[queue.id] = state
         body = state.pack(queue.id).take()
-        for node in placement.in_sync:
+        for node in placement.replicas:
             connection = self._nodes.connections.get(node)
             if connection is not None:
                 connection.send(protocol.HANDOVER_STATE, body)
 
+    def _collect_marks(self, led: QueueLeader) -> dict[int, Marks]:
+        broker, queue = self._broker, led.queue
+        marked = [] if queue.dead_letters is None else queue.dead_letters.redelivered_entries()
+        if broker.dead_letters.count_in_flight(queue) > 0:
+            for entry in marked:
+                entry.line.doubt(entry.index)
+        for holder in holders_of(broker, queue):
+            marked.extend(holder.redelivered_entries())
+        return {
+            int(line.id): marks_of(line, attach(line, led).indexes(), marked)
+            for line in queue.lines()
+        }
+
+    def store_all(self) -> None:
+        """Store the states that no leader has used yet, because this node is stopping."""
+        for queue_id, state in self._states.items():
+            # This process's publishes are never resent, and their numbers are not stored.
+            state.publish_numbers.pop(self._publish_numbers.own_source_id, None)
+            _stored_state(self._broker.queues_by_id[queue_id]).save(state.pack(queue_id).take())
+
     def queue_recovered(self, queue: Queue, placement: Placement) -> None:
-        """Keep the record that this node stored when it stopped as the queue's leader."""
+        """Keep the state that this node stored when it stopped."""
+        stored = _stored_state(queue).take()
+        if stored:
+            unpacker = Unpacker(stored)
+            queue_id = unpacker.number()
+            self._states[queue_id] = _read_state(unpacker)
         state = HandoverState(placement.term)
         state.record = take_stored_record(queue)
         if state.record:

@@ -33,6 +33,7 @@ from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.states import held_count
@@ -245,13 +246,16 @@ class Takeover:
     their clients' state.
     """
 
-    def __init__(self, queue: Queue, term: i64, now: float) -> None:
+    def __init__(
+        self, queue: Queue, term: i64, now: float, publish_numbers: dict[int, int]
+    ) -> None:
         self.queue = queue
         self.term: i64 = term
         # The definitions version that made this node the leader, or None while that version is
         # still being applied.
         self.version: Version | None = None
         self.began_at = now
+        self.publish_numbers = publish_numbers
 
 
 @final
@@ -274,7 +278,7 @@ class NewLeader:
         self._forwarding = forwarding
         self._sessions = sessions
         self.takeovers: dict[int, Takeover] = {}
-        self.handover_states = HandoverStates(broker, nodes)
+        self.handover_states = HandoverStates(broker, nodes, led.publish_numbers)
         # The claims of remote clients, keyed by queue id and term. The term is needed because a
         # claim can arrive before this node learns that it is the leader.
         self._remote_claims: dict[int, dict[int, list[RemoteClaim]]] = {}
@@ -301,7 +305,8 @@ class NewLeader:
             replica.advance_to(line.next_index)
         if queue.stream is not None:
             queue.stream.begin_term()
-        self.takeovers[queue.id] = Takeover(queue, term, self._broker.now)
+        numbers = dict(self._queue_leaders.publish_numbers.last_numbers_of(queue.id))
+        self.takeovers[queue.id] = Takeover(queue, term, self._broker.now, numbers)
         self._queue_leaders.queues[queue.id].is_awaiting_claims = True
 
     def abandon(self, queue_id: i64, term: i64) -> list[Settlement]:
@@ -521,7 +526,8 @@ class NewLeader:
         queue = takeover.queue
         assert queue.role == REMOTE_LEADER, "the queue is already being served"
         del self.takeovers[queue.id]
-        self._queue_leaders.queues[queue.id].is_awaiting_claims = False
+        led = self._queue_leaders.queues[queue.id]
+        led.is_awaiting_claims = False
         claims = self._take_remote_claims(queue.id, takeover.term)
         own = self._local_claims.pop(int(queue.id), [])
         settlements = sorted(self._settlements.pop(int(queue.id), []), key=_precedence)
@@ -534,12 +540,16 @@ class NewLeader:
             held.extend([(int(entry.queue_id), int(entry.index)) for entry in claim.deliveries])
         for remote in claims:
             held.extend(remote.message_keys)
-        entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held)
+        marks = (
+            {} if inheritance is None else inheritance.inherit_marks(led, takeover.publish_numbers)
+        )
+        led.early_resends = []
+        entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held, marks)
         queue.role = LEADER
         open_ledger(queue, held_count(queue) + len(entries))
         restore_tokens(queue)
         restore_due_times(queue, is_paced=True)
-        self._queue_leaders.queues[queue.id].hold_inherited_messages()
+        led.hold_inherited_messages()
         if inheritance is not None:
             inheritance.restore_leases(entries)
         for claim in own:
@@ -629,7 +639,7 @@ class NewLeader:
 
 
 def _promote(
-    queue: Queue, term: i64, held: list[tuple[int, int]]
+    queue: Queue, term: i64, held: list[tuple[int, int]], marks: dict[int, Marks]
 ) -> dict[tuple[int, int], QueueEntry]:
     """Make a queue's messages ready, and return the entries for the (line id, index) in `held`."""
     indexes: dict[int, list[int]] = {}
@@ -637,7 +647,9 @@ def _promote(
         indexes.setdefault(line_id, []).append(index)
     entries: dict[tuple[int, int], QueueEntry] = {}
     for line in queue.lines():
-        found = attach(line, queue.replicator).promote(term, indexes.get(int(line.id), []))
+        found = attach(line, queue.replicator).promote(
+            term, indexes.get(int(line.id), []), marks.get(line.id)
+        )
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
     restore_checkpoint(queue)

@@ -274,6 +274,10 @@ class ClusterApi(Forwarder):
         """
         raise NotImplementedError
 
+    def dismiss_session(self, node: str, client_id: int) -> None:
+        """Tell `node` that a client is about to be closed for maintenance."""
+        raise NotImplementedError
+
     def name_worker(self, node: str, client_id: int, name: str) -> None:
         """Tell `node` which Celery worker the client of an open session is."""
         raise NotImplementedError

@@ -78,6 +78,7 @@ class Line:
         "backlog",
         "dead_letter_bytes",
         "dead_letters",
+        "doubtful_until",
         "first_uncommitted_index",
         "id",
         "is_in_next_batch",
@@ -133,6 +134,9 @@ class Line:
         self.next_index: i64 = 0
         # All messages below this index have been offered to consumers.
         self.offered_index: i64 = 0
+        # Below this index, a redelivered message may be a duplicate or may have been dead-lettered
+        # before, so its dead letter is marked too.
+        self.doubtful_until: i64 = 0
         # The high watermark: messages from this index on are not delivered yet
         # (queues/replication/watermark.py).
         self.first_uncommitted_index: i64 = ALL_COMMITTED
@@ -338,10 +342,15 @@ class Line:
         if entry.state == VOLATILE and self.backlog is not None:
             self.backlog.adjust_unacked_transient(entry.index, -1)
 
+    def doubt(self, index: i64) -> None:
+        """Note that a message's dead letter may be a duplicate."""
+        self.doubtful_until = max(self.doubtful_until, index + 1)
+
     def mark_all_redelivered(self) -> None:
         """Mark all ready messages as redelivered, because they may be duplicates. A message may
         have been delivered before, or its publisher may have been told that it was lost.
         """
+        self.doubt(self.next_index - 1)
         if self.ready.count > 0:
             self.ready.mark_all_redelivered()
         if self.backlog is not None and self.backlog.unread > 0:

@@ -454,7 +454,9 @@ class Queue:
 
     def mark_redelivered(self, message: Message) -> None:
         """Flag the message that was just enqueued as a possible duplicate."""
-        self.line_for(message).ready.mark_last_redelivered()
+        line = self.line_for(message)
+        line.ready.mark_last_redelivered()
+        line.doubt(line.next_index - 1)
 
     def admit(self, message: Message, flags: i64) -> i64:
         """Enqueue a message on the node that leads the queue."""
@@ -756,7 +758,8 @@ class Queue:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.
 
         `failed` is true if the client failed to process them or disconnected, and false if it
-        returned them deliberately. `is_attempt` is false if they did not reach the client.
+        returned them deliberately. `is_attempt` is false if they did not reach the client, or the
+        broker has closed its connection for maintenance.
         """
         if self.stream is not None:
             self.stream.requeue(entries)

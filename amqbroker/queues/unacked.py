@@ -39,6 +39,10 @@ class Holder:
         """Return all held entries."""
         raise NotImplementedError
 
+    def redelivered_entries(self) -> list[QueueEntry]:
+        """Return the held entries that need the flag `redelivered` if they become ready."""
+        return self.held_entries()
+
     def held_slices(self) -> Iterator[list[QueueEntry]]:
         """Return the held entries in slices, between which the caller may let turns pass.
 
@@ -67,6 +71,10 @@ class ExternalHolder(Holder):
     """A holder of unacknowledged messages that is not a local channel, such as a lease or a
     move.
     """
+
+    def count_in_flight(self, queue: Queue) -> int:
+        """Return the number of a queue's entries for whose settlement a handover must wait."""
+        return 0
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
         """Release and return the entries held from `queue`, because another node now leads that

@@ -7,6 +7,7 @@ from typing import Final
 
 import anyio
 
+from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import paced
 from amqbroker.server.sockets.connection import Connection
@@ -21,6 +22,9 @@ CLOSE_TIMEOUT_S: Final = 3.0
 IDLE_S: Final = 0.5
 # The wait for events and traces ends if they make no progress for this long.
 NOTIFICATIONS_STALL_S: Final = 3.0
+# The wait for dead letters and for other nodes, which outlasts the removal of a failed one.
+WIND_DOWN_TIMEOUT_S: Final = 5.0
+WIND_DOWN_POLL_S: Final = 0.005
 FLUSH_TIMEOUT_S: Final = 10.0
 
 logger = logging.getLogger("amqbroker")
@@ -36,13 +40,28 @@ async def stop_serving(runner: Runner, listeners: Listeners, close_timeout_s: fl
             await runner.wait_turn()
     runner.node.shut_down("shutdown", runner.now)
     runner.end_turn()
+    await wait_for_cleanup(runner)
     with anyio.move_on_after(close_timeout_s):
         await _wait_for_active_clients(runner)
     for connection in list(runner.connections.values()):
         connection.abort()
     await _wait_for_notifications(runner)
+    await _wind_down(runner)
     with anyio.move_on_after(FLUSH_TIMEOUT_S):
         await runner.stop()
+
+
+async def _wind_down(runner: Runner) -> None:
+    with anyio.move_on_after(WIND_DOWN_TIMEOUT_S):
+        while True:
+            if runner.administer(lambda _: runner.node.wind_down(runner.now)):
+                return
+            await anyio.sleep(WIND_DOWN_POLL_S)
+    logger.warning(
+        "some messages may be repeated after this stop: the work in flight did not finish within "
+        "%.0f s, because a disk is slow or another node is unavailable",
+        WIND_DOWN_TIMEOUT_S,
+    )
 
 
 async def _wait_for_notifications(runner: Runner) -> None:

@@ -212,7 +212,7 @@ async def serve(
         optional_tasks = _add_login_backends(runner, config) + export_tasks(runner)
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
-        add_commands(runner, listeners, admin)
+        moves = add_commands(runner, listeners, admin)
         reloader = _add_reloader(runner, listeners, directory, admin, application)
         history, statistics = _add_history(runner, admin, directory)
         environment.on_start(runner, admin.commands)
@@ -242,7 +242,7 @@ async def serve(
                         tasks.start_soon(statistics.run)
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
-                await _serve_until(stop, runner, admin)
+                await _serve_until(stop, runner, admin, moves)
                 await close_admin_interfaces(http, control)
                 await history.close()
                 await stop_serving(runner, listeners, close_timeout_s)
@@ -258,10 +258,15 @@ async def serve(
     logger.info("amqbroker stopped")
 
 
-async def _serve_until(stop: anyio.Event, runner: Runner, admin: NodeCommands) -> None:
+async def _serve_until(
+    stop: anyio.Event, runner: Runner, admin: NodeCommands, moves: MoveCommands
+) -> None:
     """Wait until `stop` is set, and then until other nodes have taken over this node's queues."""
+    if not stop.is_set():
+        moves.resume_stored()
     await stop.wait()
     await hand_over_before_stop(runner, admin)
+    await moves.suspend_all()
 
 
 def _start_all(tasks: TaskGroup, *groups: list[Callable[[], Awaitable[None]]]) -> None:
@@ -345,7 +350,7 @@ async def _start_serving(
     node.start_serving(resident_bytes() or 0)
 
 
-def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> None:
+def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> MoveCommands:
     """Register the remaining commands for the CLI and the HTTP API in `admin.commands`."""
     admin.commands.on_start = runner.pauses.command_started
     MaintenanceCommands(runner, listeners, admin)
@@ -355,13 +360,13 @@ def add_commands(runner: Runner, listeners: Listeners, admin: NodeCommands) -> N
     AccessCommands(runner, admin.commands)
     TopologyCommands(runner, admin.commands)
     DefinitionsCommands(runner, admin.commands)
-    MoveCommands(runner, admin.commands)
     SearchCommands(runner, admin.commands)
     DiagnosticCommands(runner, admin.commands)
     LedgerCommands(runner, admin.commands)
     LeaseCommands(runner, admin.commands)
     StreamCommands(runner, admin.commands)
     LinkCommands(runner, admin.commands)
+    return MoveCommands(runner, admin.commands)
 
 
 def _add_history(

@@ -380,8 +380,8 @@ class Channel(Holder):
         for consumer in eligible:
             consumer.unblock()
 
-    def requeue(self, entries: list[QueueEntry], failed: bool) -> None:
-        """Requeue deliveries at their original positions. `failed` is passed to `Queue.requeue`.
+    def requeue(self, entries: list[QueueEntry], failed: bool, is_attempt: bool = True) -> None:
+        """Requeue deliveries at their original positions. The flags are passed to `Queue.requeue`.
 
         If a queue was stalled by this channel's prefetch limit, the requeued messages are offered
         to consumers on other channels first, as in RabbitMQ.
@@ -400,7 +400,7 @@ class Channel(Holder):
             else:
                 group.append(entry)
         for queue in queues:
-            queue.requeue(by_queue[queue.id], failed)
+            queue.requeue(by_queue[queue.id], failed, is_attempt)
         if counted > 0:
             for queue in queues:
                 if self.consumers and queue.id in self.stalled_queues:

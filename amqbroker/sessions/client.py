@@ -178,6 +178,9 @@ class Client(TimerTarget):
         self._close_logged = False
         # Whether the broker has given up on an unresponsive client. No more output is sent to it.
         self.is_hung = False
+        # Whether the broker closes the connection for maintenance. The client then starts no
+        # further commit, and its unacknowledged deliveries do not count as attempts.
+        self.is_dismissed = False
         timeout_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
         self._timer: Timer | None = broker.timers.set(now + timeout_s, self, HANDSHAKE_TIMER)
 
@@ -647,6 +650,9 @@ class Client(TimerTarget):
 
         Deleting a large number of queues takes several turns.
         """
+        if self.is_dismissed and self.broker.cluster is not None:
+            for node in self.remote_sessions:
+                self.broker.cluster.dismiss_session(node, self.id)
         channels = list(self.channels.values())
         self.channels = {}
         self._channel = None
@@ -791,6 +797,14 @@ class Client(TimerTarget):
     def is_closing(self) -> bool:
         """Return whether the connection is closing or closed."""
         return self.state != RUNNING
+
+    def has_unfinished_commit(self) -> bool:
+        """Return whether a commit has begun on any channel, and has not been answered."""
+        for channel in self.channels.values():
+            transaction = channel.transaction
+            if transaction is not None and (transaction.has_effects() or channel.is_committing()):
+                return True
+        return False
 
     def is_done(self) -> bool:
         """Return whether the connection is closed, although buffered output may remain."""

@@ -48,6 +48,7 @@ class RequeueJob(Job):
     ) -> None:
         super().__init__(channel.client.broker.scheduler.requeues)
         self._channel = channel
+        self._is_attempt = not channel.client.is_dismissed
         self._consumers = consumers
         self._left_queues = left_queues
         # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
@@ -99,7 +100,8 @@ class RequeueJob(Job):
 
     def _requeue(self, count_max: int) -> None:
         entries = self._channel.unacked.take_first(count_max)
-        self._channel.requeue([entry for entry in entries if entry.file != ON_REMOTE_NODE], True)
+        local = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
+        self._channel.requeue(local, self._is_attempt, self._is_attempt)
 
     def _source_queues(self) -> list[Queue]:
         """Return the queues of the remaining deliveries. The channel's consumers usually account

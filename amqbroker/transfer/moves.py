@@ -252,6 +252,9 @@ class Move(ExternalHolder):
         self.is_done = False
         # Whether this node has stopped leading the source queue.
         self.lost_leadership = False
+        # The term in which the move can continue, after a handover between two batches. Otherwise
+        # 0.
+        self.next_term = 0
         self._broker = broker
         self._selection = selection
         self._user = user
@@ -263,7 +266,9 @@ class Move(ExternalHolder):
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the next message is waiting for a disk read or a permission check."""
+        """Whether the next message is waiting for a disk read, a permission check or a handover."""
+        if self.queue.is_draining_dead_letters() and not self._publisher.sent_messages:
+            return True
         if self._decision is not None and self._decision.is_pending:
             return True
         return self.awaits_head or self.scan.is_reading()
@@ -493,6 +498,9 @@ class Move(ExternalHolder):
     def held_entries(self) -> list[QueueEntry]:
         return [sent.scanned.entry for sent in self._publisher.sent_messages]
 
+    def count_in_flight(self, queue: Queue) -> int:
+        return len(self._publisher.sent_messages) if queue is self.queue else 0
+
     def release_entries(self) -> None:
         self._publisher = MovePublisher()
 
@@ -507,5 +515,8 @@ class Move(ExternalHolder):
             entry.outstanding = False
         self.release_entries()
         self.scan.end_batch()
+        # Only a resigning leader still replicates the queue.
+        if not (entries or self.lost_leadership) and queue.replicator and queue.placement:
+            self.next_term = int(queue.placement.term) + 1
         self.lost_leadership = True
         return entries

@@ -109,7 +109,7 @@ class Broker:
             if queue.auto_delete and not queue.consumers:
                 self.delete(queue)
 
-    def close_channel(self, channel):
+    def close_channel(self, channel, how=FAILED):
         """Close a channel and requeue its deliveries."""
         self.channels.remove(channel)
         self.cancel(*channel.consumers.values())
@@ -118,9 +118,9 @@ class Broker:
         if any(each.queue.rules.dead_letters_to for each in held):
             # The first requeues may cause dead letters, which can overtake the later requeues.
             late = [each for each in held if each.queue.name in DEAD_QUEUES]
-            self.settlements += [partial(channel.finish, [each], FAILED) for each in late]
+            self.settlements += [partial(channel.finish, [each], how) for each in late]
             held = [each for each in held if each not in late]
-        channel.give_back(held, FAILED)
+        channel.give_back(held, how)
 
     def _continue_settlements(self):
         """Let the next settlement reach its queue. Return False if there is none."""
@@ -129,10 +129,10 @@ class Broker:
         self.settlements.pop(0)()
         return True
 
-    def close_connection(self, connection):
+    def close_connection(self, connection, how=FAILED):
         """Close a connection's channels and delete its exclusive queues."""
         for channel in [each for each in self.channels if each.connection == connection]:
-            self.close_channel(channel)
+            self.close_channel(channel, how)
         for queue in [each for each in self.queues.values() if each.owner == connection]:
             # Requeued messages that have expired are dead-lettered before the deletion.
             queue.apply_rules()

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 
-from tests.model.queue import Message, Queue
+from tests.model.queue import DISMISSED, Message, Queue
 from tests.model.rules import UNLIMITED
 
 # The outcomes of a delivery: two final ones, and the two kinds of requeue.
@@ -164,7 +164,7 @@ class Channel:
         by_queue = sorted(deliveries, key=lambda each: id(each.queue))
         for queue, own in groupby(by_queue, key=lambda each: each.queue):
             tags = {each.message: each.consumer.tag if each.consumer else "" for each in own}
-            if outcome in (FAILED, RETURNED):
+            if outcome in (FAILED, RETURNED, DISMISSED):
                 queue.take_back(list(tags), outcome)
                 continue
             for message, tag in tags.items():

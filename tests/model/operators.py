@@ -6,7 +6,7 @@ from functools import partial
 from amqbroker.management.errors import ManagementError
 from tests.model import rules
 from tests.model.node import Node
-from tests.model.queue import DELAYED, UNACKNOWLEDGED, WAITING
+from tests.model.queue import DELAYED, DISMISSED, UNACKNOWLEDGED, WAITING
 from tests.model.view import Shown
 
 REASONS = ["rejected", "expired", "maxlen", "delivery_limit"]
@@ -50,7 +50,7 @@ def restart(run):
             for peer in run.peers.values():
                 peer.drop()
         for connection in run.peers:
-            run.model.close_connection(connection)
+            run.model.close_connection(connection, DISMISSED)
         run.watch()
         run.follow()
     # Wait until acks and used tokens are on disk. tests/durability covers crashes before that.

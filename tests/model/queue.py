@@ -7,6 +7,9 @@ from itertools import compress
 from tests.model.buckets import Buckets
 from tests.model.rules import UNLIMITED, Rules
 
+# The outcome of a delivery whose connection is closed for maintenance.
+DISMISSED = "dismissed"
+
 # A waiting message is ready or blocked. The model does not distinguish them: `unblocked` says
 # which ones may be delivered.
 WAITING = "waiting"
@@ -388,12 +391,15 @@ class Queue:
         self.broker.letters.append(letter)
 
     def take_back(self, messages, how):
-        """Requeue unacknowledged messages. `how` is FAILED or RETURNED."""
+        """Requeue unacknowledged messages. `how` is FAILED, RETURNED or DISMISSED."""
         if self.deleted:
             return
         at_once = []
         for message in messages:
             message.redelivered = True
+            if how == DISMISSED:
+                at_once.append(message)
+                continue
             message.returns += 1
             if message.returns > self.rules.delivery_limit:
                 self.die(message, "delivery_limit")

@@ -36,7 +36,7 @@ class BrokenLinks(Part):
 def play(seed):
     """Play a whole run, and return the number of confirmed messages."""
     run = messages.Run(seed, parts=[BrokenLinks])
-    run.is_calm = True
+    run.is_calm = run.loses_packets = True
     run.cluster.speed = lambda what: 0.3 if seed % 2 else 0.7
     run.faults, run.weights = list(run.parts[0].faults()), [1]
     run.play(is_exact=True, steps=800)

@@ -66,7 +66,10 @@ class SteadyDiscards(Part):
         for name in FULL_TARGETS:
             reader.delete_queue(name)
         self.cluster.advance(5.0)
-        letters = reader.get_bodies(TARGET)
+        found = list(iter(partial(reader.get, TARGET, no_ack=True), None))
+        marked = [each.body for each in found if each.redelivered]
+        assert not marked, f"dead letters are marked, but new: {marked}"
+        letters = [each.body for each in found]
         reader.peer.close()
         self.cluster.advance(2.0)
         outcomes = Counter([*letters, *self.run.acked])

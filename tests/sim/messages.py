@@ -322,6 +322,8 @@ class Run:
     queue_type = "quorum"
     # More arguments for the run's queues.
     arguments = ()
+    # Whether a calm run may lose deliveries between nodes, which are then marked.
+    loses_packets = False
 
     def __init__(
         self,
@@ -412,6 +414,8 @@ class Run:
         body = message.body
         assert body in self.published, f"{body} came from nowhere"
         assert not (self.is_calm and body in self.arrived), f"{body} came twice"
+        is_marked_wrongly = self.is_calm and message.method.redelivered and not self.loses_packets
+        assert not is_marked_wrongly, f"{body} is marked, but new"
         self.arrived.add(body)
         if not message.method.redelivered:
             assert body not in self.seen, f"{body} came twice, unmarked"

@@ -344,6 +344,8 @@ class NodeBroker(Broker):
             for connection_id in list(self._connections):
                 self.lose(connection_id)
             self.advance(1.0)
+            self.node.wind_down(self.now)
+            self.run()
             self.node.stop(self.now)
             self.run()
         for transport in self._connections.values():

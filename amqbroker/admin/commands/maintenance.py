@@ -86,7 +86,7 @@ class MaintenanceCommands:
         self._runner.administer(flush_all)
         broker = self._runner.node.broker
         open_ids = [client.id for client in broker.local_clients() if not client.is_closing()]
-        self._runner.administer(lambda _: broker.cleanup.close_connections(open_ids, CLOSE_REASON))
+        self._runner.administer(lambda _: broker.cleanup.dismiss(open_ids, CLOSE_REASON))
         await wait_for_cleanup(self._runner)
         result: Result = {"connections": len(open_ids)}
         gateway = broker.cluster

@@ -7,13 +7,14 @@ import logging
 import sys
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Any, Final, NamedTuple, final
+from typing import Annotated, Any, Final, final
 
 import anyio
 
 from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed, list_delay_queues
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
+from amqbroker.admin.resumed_moves import MoveRequest, SuspendedMove, decode_move, take_stored_moves
 from amqbroker.admin.searching import find_delay_queue, parse_selection, pause, run_search
 from amqbroker.core.broker import Broker
 from amqbroker.core.events.audit import BROKER, Event, queue_event
@@ -61,6 +62,8 @@ MESSAGES_SCANNED_PER_TURN: Final = 1000
 BATCHES_PER_SECOND: Final = 10
 # The delay before retrying when the destination refuses messages or an alarm is on.
 RETRY_S: Final = 1.0
+# The time that a stopping node gives its moves to finish their batches.
+SUSPEND_TIMEOUT_S: Final = 3.0
 # The number of finished moves that `list_moves` remembers.
 FINISHED_MOVES_MAX: Final = 100
 # The maximum number of passes over the delay queues of an exchange.
@@ -78,25 +81,12 @@ DONE: Final = "done"
 CANCELLED: Final = "cancelled"
 FAILED: Final = "failed"
 
+INTERNAL_ERROR_TEXT: Final = "an internal error aborted a move: please report this as a bug"
 COLUMNS: Final = (
     *("vhost", "name", "destination", "state", "moved", "skipped", "left", "rate", "reason"),
 )
 
 logger = logging.getLogger("amqbroker")
-
-
-class MoveRequest(NamedTuple):
-    """The arguments that define a move."""
-
-    vhost: str
-    name: str
-    destination: str = ""
-    rate: int = 0
-    limit: int = 0
-    where: Mapping[str, object] = {}
-    user: str = ""
-    expires_at_ms: int = 0
-    action: str = PUBLISH
 
 
 @final
@@ -105,6 +95,9 @@ class MoveProgress:
 
     def __init__(self, request: MoveRequest, move: Move, requester: Requester | None) -> None:
         self.requester = requester
+        self.request = request
+        # Set if a handover or a clean stop has interrupted the move.
+        self.suspended: SuspendedMove | None = None
         self.vhost = request.vhost
         self.name = request.name
         is_move = request.action == PUBLISH
@@ -124,6 +117,12 @@ class MoveProgress:
     def key(self) -> tuple[str, str]:
         """Return the virtual host and name of the source queue."""
         return self.vhost, self.name
+
+    def suspend(self) -> None:
+        move = self.move
+        self.suspended = SuspendedMove(
+            self.request, move.queue.id, move.next_term, move.moved_count, move.scan.end_indexes
+        )
 
     def result(self) -> Result:
         """Return the counters for the response to `move_messages` or `cancel_move`."""
@@ -165,7 +164,9 @@ class MoveCommands:
         self._commands = commands
         # The running and recently finished moves, oldest first, by (virtual host, source queue).
         self._moves: dict[tuple[str, str], MoveProgress] = {}
+        self._is_stopping = False
         commands.add(On.LEADER, self.move_messages)
+        commands.add(On.LEADER, self.resume_move, since=6)
         commands.add(On.ALL_NODES, self.list_moves)
         commands.add(On.LEADER, self.cancel_move)
         commands.add(On.LEADER, self.delete_messages, since=5)
@@ -189,14 +190,90 @@ class MoveCommands:
         """Move messages to another queue, or return dead letters to their original queues."""
         request = MoveRequest(vhost, name, destination, rate, count, where, user, expires_at_ms)
         queue = find_queue(self._runner.node.broker, vhost, name)
-        is_narrow = any(field in where for field in NARROW_FIELDS)
+        return await self._start(request, queue, None, wait=wait)
+
+    async def _start(
+        self, request: MoveRequest, queue: Queue, earlier: SuspendedMove | None, *, wait: bool
+    ) -> Result:
+        """Start a move, or the remainder of an `earlier` one."""
+        is_narrow = any(field in request.where for field in NARROW_FIELDS)
         extent = await self._find_extent(request, queue) if is_narrow else None
         progress = self._runner.administer(partial(self._register_move, request, queue, extent))
+        if earlier is not None:
+            progress.move.moved_count = earlier.moved_count
+            progress.move.scan.end_indexes = earlier.end_indexes
         if wait:
             await self._run(progress, may_wait=False)
         else:
             self._runner.start(self._run_in_background, progress)
-        return {**progress.result(), **_named(where, [] if extent is None else extent.ids)}
+        result = progress.result()
+        if progress.suspended is not None:
+            rest: Any = await self._resume(progress.suspended, wait=True)
+            warning = "; ".join(
+                filter(None, dict.fromkeys([progress.move.warning(), rest["warning"]]))
+            )
+            result = {**rest, "dropped": rest["dropped"] + result["dropped"], "warning": warning}
+        return {**result, **_named(request.where, [] if extent is None else extent.ids)}
+
+    async def resume_move(self, vhost: str, name: str, move: str, wait: bool) -> Result:
+        """Continue a move that the queue's previous leader has suspended."""
+        if wait:
+            return await self._resume(decode_move(move), wait=True)
+        self._runner.start(self._resume_in_background, decode_move(move))
+        return {}
+
+    def resume_stored(self) -> None:
+        """Continue the moves that this node's last stop has suspended."""
+        for suspended in take_stored_moves(self._runner.node.broker.journal):
+            self._runner.start(self._resume_in_background, suspended)
+
+    async def suspend_all(self) -> None:
+        """Let each move finish its batch, and keep it for the next start."""
+        self._is_stopping = True
+        with anyio.move_on_after(SUSPEND_TIMEOUT_S):
+            for progress in list(self._moves.values()):
+                await progress.finished.wait()
+            # The moves that wait for a leader notice the stop after a turn.
+            await pause(self._runner)
+
+    async def _resume(self, move: SuspendedMove, *, wait: bool) -> Result:
+        """Continue a move on the node that serves its queue next. Raises ManagementError."""
+        broker, request = self._runner.node.broker, move.request
+        while True:
+            queue = find_queue(broker, request.vhost, request.name)
+            if queue.id != move.queue_id:
+                raise ManagementError(REFUSED, f"queue '{queue.name}' was deleted")
+            term = 0 if queue.placement is None else queue.placement.term
+            if term >= move.term and _has_running_leader_elsewhere(broker, queue):
+                return await self._forward(move._replace(term=term), wait=wait)
+            if self._is_stopping:
+                move.store(broker.journal)
+                if not wait:
+                    return {}
+                text = (
+                    "the node is stopping: the move continues in the background after its restart"
+                )
+                raise ManagementError(REFUSED, f"{text} (moved so far: {move.moved_count})")
+            if term >= move.term and queue.role != REMOTE_LEADER:
+                return await self._start(request, queue, move, wait=wait)
+            await self._runner.wait_turn()
+
+    async def _forward(self, move: SuspendedMove, *, wait: bool) -> Result:
+        vhost, name = move.request.vhost, move.request.name
+        if self._commands.forwarder is None:
+            raise leader_changed_error(name)
+        arguments = {"vhost": vhost, "name": name, "move": move.encode(), "wait": wait}
+        result = await self._commands.run("resume_move", arguments)
+        assert not isinstance(result, Rows), result
+        return result
+
+    async def _resume_in_background(self, move: SuspendedMove) -> None:
+        try:
+            await self._resume(move, wait=False)
+        except ManagementError as error:
+            _log_failure(move.request, move.moved_count, error.text)
+        except Exception:  # A bug in one move must not stop the broker.
+            logger.exception(INTERNAL_ERROR_TEXT)
 
     async def delete_messages(
         self,
@@ -362,13 +439,13 @@ class MoveCommands:
         except (ManagementError, DiskError):
             pass
         except Exception:  # A bug in one move must not stop the broker.
-            logger.exception("an internal error aborted a move: please report this as a bug")
+            logger.exception(INTERNAL_ERROR_TEXT)
+        if progress.suspended is not None:
+            await self._resume_in_background(progress.suspended)
+            return
         self._runner.node.broker.events.record(progress.end_event())
         if progress.state == FAILED:
-            logger.warning(
-                "moving messages out of queue '%s' in vhost '%s' failed after %d messages: %s",
-                *(progress.name, progress.vhost, progress.move.moved_count, progress.reason),
-            )
+            _log_failure(progress.request, progress.move.moved_count, progress.reason)
 
     async def _run(self, progress: MoveProgress, *, may_wait: bool) -> None:
         """Run a move to completion. Raises ManagementError or DiskError.
@@ -390,7 +467,7 @@ class MoveCommands:
             self._runner.administer(lambda _: progress.move.end())
             progress.state = state
             progress.finished.set()
-            if progress.move.queue.is_delay_queue:
+            if progress.move.queue.is_delay_queue or progress.suspended is not None:
                 del self._moves[progress.key()]
             ended = [key for key, each in self._moves.items() if each.finished.is_set()]
             for key in ended[:-FINISHED_MOVES_MAX]:
@@ -401,6 +478,10 @@ class MoveCommands:
         while not progress.cancel_requested.is_set() and not runner.is_stopping:
             if progress.rate:
                 await anyio.sleep(max(0.0, progress.next_batch_at - runner.now))
+            if move.action == PUBLISH and (move.next_term or self._is_stopping):
+                if not progress.cancel_requested.is_set():
+                    progress.suspend()
+                return
             _check_access(progress)
             if runner.node.broker.alarm_reason and move.action != DELETE:
                 reason = f"publishers are blocked: the broker is {runner.node.broker.alarm_reason}"
@@ -416,7 +497,7 @@ class MoveCommands:
             if progress.rate:
                 begin = max(progress.next_batch_at, runner.now - 1 / BATCHES_PER_SECOND)
                 progress.next_batch_at = begin + (move.moved_count - moved) / progress.rate
-            if move.is_aborted():
+            if move.is_aborted() and not (move.action == PUBLISH and move.next_term):
                 raise _abort_error(move)
             if refused:
                 reason = _refusal_reason(runner.node.broker, move, refused[0])
@@ -453,6 +534,18 @@ class MoveCommands:
         with anyio.move_on_after(RETRY_S):
             await progress.cancel_requested.wait()
         progress.state, progress.reason = RUNNING, ""
+
+
+def _has_running_leader_elsewhere(broker: Broker, queue: Queue) -> bool:
+    cluster = broker.cluster
+    return cluster is not None and queue.leader != cluster.node_id and cluster.is_up(queue.leader)
+
+
+def _log_failure(request: MoveRequest, moved_count: int, reason: str) -> None:
+    logger.warning(
+        "moving messages out of queue '%s' in vhost '%s' failed after %d messages: %s",
+        *(request.name, request.vhost, moved_count, reason),
+    )
 
 
 def _named(where: Mapping[str, object], ids: list[str]) -> Result:

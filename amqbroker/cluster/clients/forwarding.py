@@ -15,6 +15,7 @@ from amqbroker.cluster.clients.outgoing import (
     BUFFERED_BYTES_MAX,
     OLDEST,
     PUBLISHER_BYTES,
+    UNKNOWN_TERM,
     UNSENT,
     ForwardedPublish,
     PendingPublish,
@@ -75,6 +76,8 @@ class IncomingPublishes:
         # By queue id, the number of the latest publish that has been refused.
         self.refused_numbers: dict[int, int] = {}
         self.resent_count = 0
+        # The first term of the next publish, by publish number.
+        self.first_terms: dict[int, int] = {}
 
 
 @final
@@ -112,7 +115,9 @@ class Forwarding(ReplicaCountListener):
         self._incoming_by_node: dict[str, IncomingPublishes] = {}
         self._deleted_queues = DeletedQueues()
         # Whether this node has had the cluster's current definitions at any time since it started.
-        self._has_been_ready = False
+        self.has_been_ready = False
+        # Whether this node may stop before it has acknowledged further publishes.
+        self.is_stopping = False
         # Set only while publishes are acknowledged and confirmed queue by queue.
         self.queue_acks: QueueAcks | None = None
         # The backlog of queues whose earlier publishes from peers `queue_acks` has yet to record.
@@ -175,7 +180,14 @@ class Forwarding(ReplicaCountListener):
             number = pending.publisher.channel_number
             channel = None if client is None else client.channels.get(number)
         result = self._admit(
-            queue, pending.message, source, pending.number, pending.flags, publisher, channel
+            queue,
+            pending.message,
+            source,
+            pending.number,
+            pending.flags,
+            pending.first_term,
+            publisher,
+            channel,
         )
         if result == DEFERRED:
             self._deferred_queues[pending.queue.id] = True
@@ -517,8 +529,8 @@ class Forwarding(ReplicaCountListener):
         An unreplicated queue is led as soon as it is recovered, but the cluster may have deleted it
         while this node was down. Its publishes therefore wait until the definitions are current.
         """
-        self._has_been_ready = self._has_been_ready or self._nodes.is_ready
-        if queue.placement is None and not self._has_been_ready:
+        self.has_been_ready = self.has_been_ready or self._nodes.is_ready
+        if queue.placement is None and not self.has_been_ready:
             return False
         return self._accepts_publishes(queue)
 
@@ -543,6 +555,17 @@ class Forwarding(ReplicaCountListener):
 
     # Incoming publishes.
 
+    def _incoming_from(self, node: str) -> IncomingPublishes:
+        incoming = self._incoming_by_node.get(node)
+        if incoming is None:
+            incoming = IncomingPublishes(self._source_id_of(node))
+            self._incoming_by_node[node] = incoming
+        return incoming
+
+    def on_first_term(self, node: str, unpacker: Unpacker) -> None:
+        number = unpacker.number()
+        self._incoming_from(node).first_terms[number] = unpacker.number()
+
     def on_publish_by_client(self, node: str, body: bytes) -> None:
         """Handle a forwarded publish that names its channel. Raises PacketError."""
         unpacker = Unpacker(body)
@@ -552,11 +575,10 @@ class Forwarding(ReplicaCountListener):
 
     def on_publish(self, node: str, body: bytes, proxy: Channel | None = None) -> None:
         """Handle a publish forwarded by another node. Raises PacketError."""
-        incoming = self._incoming_by_node.get(node)
-        if incoming is None:
-            incoming = IncomingPublishes(self._source_id_of(node))
-            self._incoming_by_node[node] = incoming
+        incoming = self._incoming_from(node)
         publish = read_publish(body, incoming.last_message)
+        if publish.flags & RESENT != 0:
+            publish.first_term = incoming.first_terms.pop(publish.number, UNKNOWN_TERM)
         incoming.last_message = publish.message
         queue = self._broker.queues_by_id.get(publish.queue_id)
         if queue is None:
@@ -613,7 +635,10 @@ class Forwarding(ReplicaCountListener):
             record(queue, reasons.REFUSED, 1)
         else:
             _prepare_for(queue, publish.message)
-            refuse(queue, queue.line_for(publish.message), publish.message, publish.flags)
+            flags = publish.flags
+            if led is not None and not led.may_be_duplicate(publish.message, publish.first_term):
+                flags &= ~RESENT
+            refuse(queue, queue.line_for(publish.message), publish.message, flags)
 
     def _answer_for_missing_queue(self, node: str, publish: ForwardedPublish) -> None:
         """Refuse, drop or ask again for a publish to a queue that this node does not have."""
@@ -664,7 +689,9 @@ class Forwarding(ReplicaCountListener):
         message = publish.message
         _prepare_for(queue, message)
         source, number, leaders = incoming.source_id, publish.number, self._queue_leaders
-        result = self._admit(queue, message, source, number, publish.flags, NO_PUBLISHER, proxy)
+        result = self._admit(
+            queue, message, source, number, publish.flags, publish.first_term, NO_PUBLISHER, proxy
+        )
         if result == REFUSED:
             self._send_refusal(node, incoming, publish)
         elif result == DEFERRED:
@@ -684,6 +711,7 @@ class Forwarding(ReplicaCountListener):
         source: i64,
         number: i64,
         flags: i64,
+        first_term: i64,
         publisher: int,
         channel: Channel | None,
     ) -> i64:
@@ -729,8 +757,12 @@ class Forwarding(ReplicaCountListener):
                     self._replicate_guard(led, cache.unfinished.guards, original)
                 return _handle_duplicate(led)
         if led is None:
-            position = queue.admit_forwarded(message, publisher, flags)
+            position = queue.admit_forwarded(
+                message, publisher, flags | RESENT if self.is_stopping else flags
+            )
         else:
+            if flags & RESENT != 0 and not led.may_be_duplicate(message, first_term):
+                flags ^= RESENT
             position = led.admit(message, publisher, flags, source, number)
         if position != REFUSED:
             self._publish_numbers.record(queue.id, source, number)

@@ -1,7 +1,8 @@
 """Buffers and sends this node's publishes to replicated queues and to queues on other nodes.
 
 A node keeps each publish until the queue's leader has acknowledged or refused it. If the leader
-fails, the publish is resent to the next leader and marked as redelivered.
+fails, the publish is resent to the next leader and marked as redelivered. It needs no mark if all
+changes of leader since its first term (FIRST_TERM) were handovers.
 
 Each queue receives a node's publishes in order and exactly once. The node numbers them, and the
 leader skips numbers that it has already seen (replication/publish_numbers.py). On a new connection,
@@ -29,7 +30,12 @@ from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import PacketError, read_message, write_message
+from amqbroker.cluster.transport.packing import (
+    PacketError,
+    pack_integers,
+    read_message,
+    write_message,
+)
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
@@ -53,6 +59,8 @@ BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 STALL_TIMEOUT_S: Final = 1.0
 # The value of `sent_position` for a publish that has yet to be sent or resent.
 UNSENT: Final = 1 << 62
+# The first term of a publish that may be a duplicate, whatever the queue's leader knows.
+UNKNOWN_TERM: Final = -1
 
 
 @final
@@ -60,6 +68,7 @@ class PendingPublish:
     """A buffered publish that the queue's leader has not acknowledged yet."""
 
     __slots__ = (
+        "first_term",
         "flags",
         "has_too_few_replicas",
         "is_detached",
@@ -87,6 +96,9 @@ class PendingPublish:
         self.queue = queue
         self.message = message
         self.flags: i64 = flags
+        self.first_term: i64 = UNKNOWN_TERM
+        if queue.placement is not None and flags & RESENT == 0:
+            self.first_term = queue.placement.term
         # The journal position of the original publish. The confirm waits for this position.
         self.position: i64 = position
         # The journal position at which the publish was last sent.
@@ -199,6 +211,9 @@ class PublishBuffer:
         self._started_queues = {}
         self._refusal_positions = {}
         for publish in self.publishes:
+            if publish.sent_position != UNSENT:
+                # The queue may have refused and dead-lettered it, which no publish number records.
+                publish.first_term = UNKNOWN_TERM
             self._hold_back(publish)
 
     def _hold_back(self, publish: PendingPublish) -> None:
@@ -438,6 +453,8 @@ class PublishBuffer:
             self._marked_queues.pop(publish.queue.id, None)
             flags |= OLDEST
         publish.sent_position = position
+        if flags & RESENT != 0 and publish.first_term != UNKNOWN_TERM:
+            connection.send(protocol.FIRST_TERM, pack_integers(publish.number, publish.first_term))
         is_same = message is self._last_message
         size: i64 = PUBLISH_HEADER_BYTES
         if not is_same:
@@ -461,11 +478,12 @@ class PublishBuffer:
 class ForwardedPublish:
     """A decoded PUBLISH message."""
 
-    __slots__ = ("flags", "message", "number", "queue_id")
+    __slots__ = ("first_term", "flags", "message", "number", "queue_id")
 
     def __init__(self, number: i64, queue_id: i64, flags: i64, message: Message) -> None:
         self.number: i64 = number
         self.queue_id: i64 = queue_id
+        self.first_term: i64 = UNKNOWN_TERM
         self.flags: i64 = flags
         self.message = message
 

@@ -233,6 +233,12 @@ class RemoteSessions:
         if client is not None:
             remote_sessions.on_proxy_output(client, node, data)
 
+    def on_session_dismissed(self, node: str, unpacker: Unpacker) -> None:
+        """Note that a proxy's client is closed for maintenance."""
+        proxy = self.proxy(node, unpacker.number())
+        if proxy is not None:
+            proxy.is_dismissed = True
+
     def on_session_worker(self, node: str, unpacker: Unpacker) -> None:
         """Name a proxy after the Celery worker that its client is."""
         proxy = self.proxy(node, unpacker.number())

@@ -132,6 +132,8 @@ class QueueLeader(Replicator):
         "_source_id",
         "_spared_nodes",
         "awaits_connection",
+        "early_resends",
+        "exact_since_term",
         "first_missing_position",
         "follow_rounds",
         "handover_position",
@@ -154,6 +156,11 @@ class QueueLeader(Replicator):
         # Whether this node is a new leader that is still waiting for peers to report their clients'
         # state. Until then the queue accepts publishes but delivers nothing (new_leader.py).
         self.is_awaiting_claims = False
+        # This leader knows of every publish that the queue has accepted from this term on.
+        self.exact_since_term: i64 = placement.term
+        # The (line id, index, first term) of the resent publishes that were accepted while awaiting
+        # claims. The inherited state decides whether they may be duplicates.
+        self.early_resends: list[tuple[int, int, int]] = []
         # Whether `tick` has nothing to do until a node connects or the queue is refreshed.
         self.awaits_connection = False
         # Whether confirms are sent without waiting for the mirrors.
@@ -207,6 +214,15 @@ class QueueLeader(Replicator):
         self._source_id = outer_source
         self._publish_number = outer_number
         return position
+
+    def may_be_duplicate(self, message: Message, first_term: i64) -> bool:
+        """Return whether an earlier leader may have accepted the resent publish that is admitted
+        next. While that depends on claims, remember the publish in `early_resends`.
+        """
+        if self.is_awaiting_claims:
+            line = self.queue.line_for(message)
+            self.early_resends.append((int(line.id), int(line.next_index), int(first_term)))
+        return first_term < self.exact_since_term
 
     # Queue events.
 
@@ -559,6 +575,7 @@ class QueueLeader(Replicator):
         if spared & self.in_sync.all_nodes():
             remaining = [node for node in self.placement.in_sync if node not in spared]
             self._propose_in_sync(now, remaining)
+        caught_up: list[str] = []
         for node in self.placement.replicas:
             if node == nodes.own_id:
                 continue
@@ -581,7 +598,9 @@ class QueueLeader(Replicator):
                     mirror.sync_position = mirror.connection.required_position
                     self.refresh()
                 elif mirror.connection.peer_stored_position >= mirror.sync_position:
-                    self._propose_in_sync(now, [*self.placement.in_sync, node])
+                    caught_up.append(node)
+        if caught_up:
+            self._propose_in_sync(now, [*self.placement.in_sync, *caught_up])
 
     def _send_follow(self, node: str) -> bool:
         """Ask a node which messages it has. Return False if it is unreachable or not a member."""

@@ -53,6 +53,9 @@ DELETE_REQUEST: Final = 8
 STATUS: Final = 9
 # Reports the speed of the sender's disk (membership/slow_disks.py). Ignored by older nodes.
 DISK_SPEED: Final = 30
+# Reports the progress of the sender's clean stop (departure.py). Field: the stage. Ignored by older
+# nodes.
+STOPPING: Final = 28
 
 # Reports the last journal block that the sender has synced (replication/lost_writes.py). Field: its
 # number. Ignored by older nodes.
@@ -83,6 +86,8 @@ SESSION_WORKER: Final = 26
 # Grants or recalls prefetch credit (sessions/remote/prefetch_credit.py). Fields: client id,
 # channel, amount, mode. Since 0.6.
 SESSION_PREFETCH: Final = 56
+# Precedes the close of a client for maintenance. Field: client id. Ignored by older nodes.
+SESSION_DISMISSED: Final = 27
 # Revokes a client's deliveries (sessions/remote/revoked.py). Fields: client id, channel, queue id,
 # term, repeated (tag, line id, index). Ignored by older nodes.
 REVOKED: Final = 23
@@ -96,6 +101,9 @@ PUBLISH: Final = 32
 # A PUBLISH to a queue whose ids last until finished (sessions/publish/republished_jobs.py). Fields:
 # client id, channel number, then those of PUBLISH. Since release 0.5.
 PUBLISH_BY_CLIENT: Final = 63
+# Precedes a resent publish. Fields: publish number, the queue's term when the message was first
+# published. Ignored by older nodes.
+FIRST_TERM: Final = 29
 # Reports that the queue refused a publish. Fields: publish number, queue id.
 PUBLISH_REFUSED: Final = 33
 # Asks the receiver to resend all its buffered publishes for a queue, oldest first. Field: queue id.
@@ -191,8 +199,8 @@ RESIGN: Final = 49
 RESIGNED: Final = 50
 # Sends the in-sync replicas the state for the next leader (handover_state.py). Fields: queue id,
 # term, record of delays and tokens, a count and that many (line id, first index not yet offered), a
-# count and that many (lease name, remaining ms, user, the login's expiry time, messages). Ignored
-# by older nodes.
+# count and that many (lease name, remaining ms, user, the login's expiry time, messages). From
+# release 0.6 on, the fields of `HandoverState.pack_history` follow. Ignored by older nodes.
 HANDOVER_STATE: Final = 58
 
 # Control commands, handled by the I/O layer. CONNECTION_LOST is a local event, never sent.

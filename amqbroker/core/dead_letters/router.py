@@ -64,7 +64,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.limits.length_limits import REFUSED
 from amqbroker.queues.limits.ttl import expect_expiry
-from amqbroker.queues.replication.placement import SOLE_REPLICA
+from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
@@ -346,6 +346,18 @@ class DeadLettering(TimerTarget):
         )
         return max(count, 1 if is_busy else 0)
 
+    def drain_all(self) -> bool:
+        """Drain the dead letters of all queues, because the node is stopping. Return whether none
+        is in flight.
+        """
+        is_drained = not self.has_work() and not self._unsynced_entries
+        for queue in self._broker.all_queues():
+            if queue.role != REMOTE_LEADER and queue.rules.dead_letter_exchange is not None:
+                queue.ensure_dead_letters().is_draining = True
+                self.route_refused(queue)
+                is_drained = is_drained and self.count_in_flight(queue) == 0
+        return is_drained
+
     def count_to_delete(self, queue: Queue) -> int:
         """Return the number of dead letters that `queue_deleted` would drop."""
         count = self.unroutable.count_of(queue)
@@ -557,6 +569,8 @@ class DeadLettering(TimerTarget):
         for target in pending.served:
             if _has_lasting_id(target):
                 checkpoint.add(COPIED, entry, target.id)
+            else:
+                entry.line.doubt(entry.index)
 
     # Routing a single dead letter.
 
@@ -774,11 +788,14 @@ class DeadLettering(TimerTarget):
         """
         pending, message, target = letter.pending, letter.message, letter.target
         entry = pending.entry
-        may_be_duplicate = (
-            letter.may_be_duplicate
-            or entry.is_from_earlier_term()
-            or (pending.queue.is_delay_queue and entry.redelivered)
-            or (self._broker.cluster is not None and entry.redelivered and entry.deliveries == 0)
+        may_be_duplicate = letter.may_be_duplicate or (
+            entry.redelivered
+            and entry.index < entry.line.doubtful_until
+            and (
+                entry.is_from_earlier_term()
+                or pending.queue.is_delay_queue
+                or (self._broker.cluster is not None and entry.deliveries == 0)
+            )
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
         position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)
@@ -848,6 +865,7 @@ class DeadLettering(TimerTarget):
         if letter.may_wait:
             letter.pending.copies_pending += 1
             letter.may_be_duplicate = True
+            letter.pending.entry.line.doubt(letter.pending.entry.index)
             self._warn_and_block(letter)
         else:
             letter.pending.drop_reason = reasons.DEAD_LETTER_REFUSED

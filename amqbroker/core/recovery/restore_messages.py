@@ -35,7 +35,7 @@ def restore_messages(
     for line in queue.lines():
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
         if line.log is not None:
-            line.next_index = line.offered_index = line.log.next_index
+            line.next_index = line.offered_index = line.doubtful_until = line.log.next_index
             line.arrivals.first_timed_index = line.next_index
         if queue.stream is None:
             trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)

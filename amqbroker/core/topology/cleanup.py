@@ -38,6 +38,10 @@ if TYPE_CHECKING:
 
 # The interval at which deleted queues that still have unsettled messages are examined again.
 RECHECK_INTERVAL_S: Final = 5.0
+# How long a close for maintenance waits for a commit, and how often it checks. The wait outlasts
+# the removal of a failed mirror.
+COMMIT_WAIT_S: Final = 5.0
+COMMIT_POLL_S: Final = 0.01
 
 
 @final
@@ -89,14 +93,18 @@ class ReleaseJob(Job):
 
 @final
 class CloseJob(Job):
-    """Closes connections with code 320."""
+    """Closes connections with code 320. Commits may first finish for up to `commit_wait_s`."""
 
-    def __init__(self, broker: Broker, connection_ids: list[int], explanation: str) -> None:
+    def __init__(
+        self, broker: Broker, connection_ids: list[int], explanation: str, commit_wait_s: float
+    ) -> None:
         super().__init__(broker.scheduler.background)
         self._broker = broker
         # The last connection is closed first.
         self._connection_ids = connection_ids[::-1]
         self._explanation = explanation
+        self._committing_ids: list[int] = []
+        self._commit_deadline = broker.now + commit_wait_s
         broker.cleanup.close_job_count += 1
 
     def step(self, budget: Budget) -> bool:
@@ -105,8 +113,16 @@ class CloseJob(Job):
             if not budget.take_one():
                 return True
             client = broker.clients.get(self._connection_ids.pop())
-            if client is not None:
+            if client is None:
+                continue
+            if broker.now < self._commit_deadline and client.has_unfinished_commit():
+                self._committing_ids.append(client.id)
+            else:
                 client.force_close(self._explanation)
+        if self._committing_ids:
+            self._connection_ids, self._committing_ids = self._committing_ids, []
+            self.schedule_at(broker.now + COMMIT_POLL_S)
+            return False
         broker.cleanup.close_job_count -= 1
         broker.cleanup.progressed.notify()
         return False
@@ -215,14 +231,22 @@ class Cleanup:
             if first is not None and first.line.queue is queue:
                 each.release_some(each.entries.count)
 
-    def close_connections(self, connection_ids: list[int], explanation: str) -> None:
+    def dismiss(self, connection_ids: list[int], explanation: str) -> None:
+        """Close connections for maintenance, which splits no commit and costs no attempt."""
+        for connection_id in connection_ids:
+            self._broker.clients[connection_id].is_dismissed = True
+        self.close_connections(connection_ids, explanation, COMMIT_WAIT_S)
+
+    def close_connections(
+        self, connection_ids: list[int], explanation: str, commit_wait_s: float = 0.0
+    ) -> None:
         """Close connections with code 320: the first ones now, and the others in later turns."""
         broker = self._broker
         for connection_id in connection_ids:
             # It must not receive the messages that the earlier connections return.
             broker.clients[connection_id].suspend_deliveries(True)
         # A whole budget, however busy the turn is, because their user may have lost access.
-        CloseJob(broker, connection_ids, explanation).run(broker.budget.size)
+        CloseJob(broker, connection_ids, explanation, commit_wait_s).run(broker.budget.size)
 
     def queue_deleted(self, queue: Queue) -> None:
         """Have a deleted queue freed, at the end of the turn or when its messages are settled."""

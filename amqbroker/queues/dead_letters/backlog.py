@@ -127,6 +127,16 @@ class DeadLetterBacklog:
         self.postponed_count -= len(refused)
         return refused
 
+    def redelivered_entries(self) -> list[QueueEntry]:
+        """Return the dead letters that need the flag `redelivered` if they become ready."""
+        batches = self.queue.context.dead_letters.postponed.get(self.queue.id, [])
+        untouched = {each for batch in batches for each in batch.entries if not each.redelivered}
+        entries: list[QueueEntry] = []
+        for line in self.queue.lines():
+            if line.dead_letters is not None:
+                entries.extend([e for e in line.dead_letters.entries() if e not in untouched])
+        return entries
+
     def stop_draining(self) -> None:
         """Resume deliveries and routing, because the handover was cancelled."""
         if self.is_draining:

@@ -31,7 +31,7 @@ from amqbroker.message import MOVED
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
 from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
-from amqbroker.queues.limits.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS
+from amqbroker.queues.limits.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH, REJECT_PUBLISH_DLX
 from amqbroker.queues.state_names import DEAD_LETTERING
@@ -219,6 +219,10 @@ def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
         line.memory.hold(message)
         entry = QueueEntry(message, line, line.next_index)
         entry.delivery_tag = NEVER_ENQUEUED
+        # A refusal leaves no trace that would identify the publish when it is resent.
+        entry.redelivered = flags & RESENT != 0
+        if entry.redelivered:
+            line.doubt(entry.index)
         queue.discard([entry], MAXLEN)
 
 

@@ -199,6 +199,7 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
                 durable_count += 1
             entry.redelivered = (
                 flags & FLAG_REDELIVERED != 0
+                or entry.deliveries > 0
                 or all_redelivered
                 or (some_redelivered and redelivered.contains(index))
             )

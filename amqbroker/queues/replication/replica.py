@@ -32,12 +32,13 @@ from amqbroker.message import (
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
+from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replicator import Replicator
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
 from amqbroker.queues.streams import stamps
 from amqbroker.store.journal.queue_log import LogObserver, QueueLog
-from amqbroker.store.ranges import Ranges, difference
+from amqbroker.store.ranges import Ranges, difference, ranges_of
 
 NO_INDEX: Final = 1 << 62
 # When a replica moves messages from the journal to segments, it keeps a quarter of its journal size
@@ -334,26 +335,45 @@ class Replica(LogObserver):
         line.unacked_being_written = []
         line.spill_target_bytes = -1
 
-    def promote(self, term: i64, held: list[int]) -> dict[int, QueueEntry]:
+    def promote(
+        self, term: i64, held: list[int], marks: Marks | None = None
+    ) -> dict[int, QueueEntry]:
         """Become the leader for `term`, and return the entries for the indexes in `held`, which
         clients still hold.
 
-        All other messages become ready and are marked as redelivered.
+        All other messages become ready. Those that `marks` does not exempt are marked as
+        redelivered.
         """
         line = self.line
         log = line.log
         assert log is not None, line.id
         log.apply_pending_settlements()
-        log.backlog.reset_to_unread()
+        marked = self._adopt(marks)
+        log.backlog.reset_to_unread(marked)
         entries = list(self.entries.values())
         entries.sort(key=index_of)
         for entry in entries:
-            entry.redelivered = True
+            entry.redelivered = marked.contains(entry.index)
             entry.consumer = None
             entry.outstanding = False
             entry.counts_in_global_prefetch = False
         self.begin_term(term)
-        return restore_entries(line, entries, held)
+        outstanding = restore_entries(line, entries, held)
+        for entry in outstanding.values():
+            entry.redelivered = marked.contains(entry.index)
+        return outstanding
+
+    def _adopt(self, marks: Marks | None) -> Ranges:
+        """Continue from the previous leader's marks, and return the indexes to mark."""
+        line = self.line
+        everything = [(0, int(line.next_index) - 1)]
+        if marks is None:
+            line.doubtful_until = line.next_index
+            return ranges_of(everything)
+        line.doubtful_until = marks.doubtful_until
+        for _, last in difference(self.indexes(), marks.held):
+            line.doubt(last)
+        return ranges_of(difference(everything, marks.unmarked))
 
     def truncate_at_gap(self) -> None:
         """Drop all messages that follow the range this mirror is missing, because the leader failed

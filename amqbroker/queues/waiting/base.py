@@ -78,6 +78,9 @@ class WaitingMessages(Holder):
         self.body_bytes = 0
         return entries
 
+    def redelivered_entries(self) -> list[QueueEntry]:
+        return [entry for entry in self.held_entries() if entry.redelivered]
+
     def held_entries(self) -> list[QueueEntry]:
         return self.entries.entries()
 

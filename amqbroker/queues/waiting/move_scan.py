@@ -76,7 +76,7 @@ class QueueScan(ReadHandler):
     def __init__(self, queue: Queue, wanted: dict[int, Ranges] | None = None) -> None:
         self._queue = queue
         # The index at which the scan ends, by line id.
-        self._end_indexes: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
+        self.end_indexes: dict[int, int] = {line.id: line.next_index for line in queue.lines()}
         self._wanted = wanted
         self._loader = UnreadLoader()
         # The line id and index of the next message to examine.
@@ -210,7 +210,7 @@ class QueueScan(ReadHandler):
         for line in self._queue.lines():
             if rank_of(line.id) <= rank_of(self._line_id) and line.id in wanted:
                 index = wanted[line.id].first_from(self._index if line.id == self._line_id else 0)
-                if index >= 0:
+                if 0 <= index < self.end_indexes.get(line.id, 0):
                     return self._visit_index(line, index)
         return END
 
@@ -240,11 +240,11 @@ class QueueScan(ReadHandler):
             return False
         lines = self._queue.lines()
         return any(
-            line.first_uncommitted_index < self._end_indexes.get(line.id, 0) for line in lines
+            line.first_uncommitted_index < self.end_indexes.get(line.id, 0) for line in lines
         )
 
     def _arrived_after_start(self, entry: QueueEntry) -> bool:
-        return entry.index >= self._end_indexes.get(entry.queue_id, 0)
+        return entry.index >= self.end_indexes.get(entry.queue_id, 0)
 
     def _has_more_ready(self) -> bool:
         """Return whether any ready list has messages from before the scan began."""
@@ -252,7 +252,7 @@ class QueueScan(ReadHandler):
             # Called only for its side effect of updating the line's first on-disk index.
             line.is_head_loaded()
             if (
-                line.first_index() < self._end_indexes.get(line.id, 0)
+                line.first_index() < self.end_indexes.get(line.id, 0)
                 and not line.is_head_uncommitted()
             ):
                 return True

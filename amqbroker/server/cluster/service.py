@@ -301,7 +301,7 @@ class ClusterService:
                 "this node is cut off from the cluster and refuses clients until it rejoins: "
                 "check the network to the other nodes and to ZooKeeper"
             )
-            runner.node.shut_down("cut off from the cluster", runner.now)
+            runner.node.shut_down("cut off from the cluster", runner.now, is_stopping=False)
             runner.end_turn()
         else:
             logger.info("this node has rejoined the cluster and accepts clients again")

@@ -222,6 +222,10 @@ class Transaction:
             self.settlements.appendleft(first)
         return BufferedSettlement(first.take_first(count_max), first.outcome)
 
+    def has_effects(self) -> bool:
+        """Return whether a commit has begun to apply the transaction."""
+        return self.commit_started or self.position > 0
+
     def settled_count(self) -> int:
         """Return the number of deliveries that the commit will settle."""
         return sum([len(settlement.entries) for settlement in self.settlements])

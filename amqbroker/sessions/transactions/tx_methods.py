@@ -68,6 +68,10 @@ def commit(channel: Channel, frame: Frame) -> None:
     A large commit raises TurnExhausted, and continues when it is called again in the next turn.
     """
     transaction = _require_transaction(channel)
+    if channel.client.is_dismissed and not transaction.has_effects():
+        # The close that is about to follow rolls the transaction back.
+        channel.suspend(Wait())
+        return
     if not transaction.commit_started:
         if not check(channel, transaction, frame):
             return

@@ -71,7 +71,7 @@ from amqbroker.store.journal.in_flight import InFlightBatch, JournalFile
 from amqbroker.store.journal.publish_numbers import PendingNumbers
 from amqbroker.store.journal.queue_log import ENTRY_OVERHEAD_BYTES, QueueLog
 from amqbroker.store.journal.replacing import DependentDefinition
-from amqbroker.store.journal.state_records import StateRecords
+from amqbroker.store.journal.state_records import WHOLE_NODE, StateRecords
 from amqbroker.store.line_ids import base_id
 from amqbroker.store.ranges import split
 from amqbroker.store.recovery.replay import QueueState, Recovered
@@ -246,7 +246,8 @@ class Journal:
                 self.segments.unlink(segment)
         self.queue_states = {}
         for queue_id in [each for each in self.state.by_queue if each not in self.logs]:
-            self.drop_state(queue_id)
+            if queue_id != WHOLE_NODE:
+                self.drop_state(queue_id)
         return dropped
 
     def record_moved(self, count: i64) -> None:

@@ -22,6 +22,8 @@ NAME_PREFIX: Final = b"state."
 # The kind and the length of the name precede the name in a key.
 NAME_OFFSET: Final = 2
 STAMP_NAME: Final = "state-file"
+# In place of a queue id, for the records that a clean stop leaves for the next start.
+WHOLE_NODE: Final = 0
 
 
 @final

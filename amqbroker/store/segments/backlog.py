@@ -35,7 +35,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.message import Entry
+from amqbroker.message import VOLATILE, Entry
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from amqbroker.store.format.segment_file import (
     FLAG_DURABLE,
@@ -138,14 +138,14 @@ class Backlog:
 
     # Methods used when a replica changes its role. No consumer may be reading at that time.
 
-    def reset_to_unread(self) -> None:
-        """Reset all messages to unread, as after a restart, and flag them as redelivered."""
+    def reset_to_unread(self, redelivered: Ranges) -> None:
+        """Reset all messages to unread, as after a restart, and flag those in `redelivered`."""
+        self.redelivered = redelivered
         self._reset_read_state()
         for segment in self.segments:
             segment.reset_reads()
             self.unread += segment.unread
             self.unread_bytes += segment.unread_bytes
-            self.redelivered.add(segment.first, segment.last)
         self._seek_first_unread()
 
     def mark_all_read(self) -> None:
@@ -358,8 +358,13 @@ class Backlog:
         """Encode entries and schedule them to be appended to `segment` by the next batch."""
         offset = segment.size
         writer.begin(segment.crc, segment.cipher())
+        if self.redelivered.total > 0 and self.segments:
+            self.redelivered.remove_through(self.segments[0].first - 1)
         for entry in entries:
             writer.add(entry)
+            if entry.redelivered and entry.state != VOLATILE:
+                # A handover needs the flag without reading the segment.
+                self.redelivered.add(entry.index, entry.index)
         chunks = writer.take()
         durable_count = writer.durable_count
         if offset == 0:

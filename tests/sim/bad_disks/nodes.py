@@ -248,7 +248,7 @@ class DiskNode(ClusterNode):
                 not election.must_close_clients(self.now),
             )
             if was_serving and not self.is_serving:
-                self.node.shut_down("cut off from the cluster", self.now)
+                self.node.shut_down("cut off from the cluster", self.now, is_stopping=False)
         elif cluster.nodes.is_ready and election.is_member():
             self.say("accepts clients")
             self.has_joined = self.is_serving = True

@@ -194,17 +194,45 @@ class MemoryCluster(Broker):
                 return node.node.broker
         raise AssertionError("there is no controller")
 
+    def _await(self, condition, seconds=5.0):
+        end = self.now + seconds
+        while not condition():
+            assert self.now < end, "a planned operation does not finish"
+            if not self.turn():
+                self.advance(0.01)
+        self.run()
+
+    def drain(self, name):
+        """Hand a node's queues over and close its clients, as the command does."""
+        broker = self.nodes[name].node.broker
+        broker.cluster.is_draining = True
+        broker.cluster.broadcast_status()
+        self.run()
+        while self.administered.cluster.handovers.rebalance(only_draining=True):
+            self.advance(2 * STEP_S)
+        broker.cleanup.dismiss([client.id for client in broker.local_clients()], "maintenance")
+        self._await(broker.cleanup.is_idle)
+
+    def stop_cleanly(self, *names):
+        """Stop these nodes at the same time, without handing their queues over first."""
+        nodes = [self.nodes[name] for name in names]
+        for node in nodes:
+            node.node.shut_down("shutdown", self.now)
+        self._await(lambda: all(node.node.broker.cleanup.is_idle() for node in nodes))
+        for node in nodes:
+            for connection_id in list(node._connections):
+                node.lose(connection_id)
+        self._await(lambda: sum(node.node.wind_down(self.now) for node in nodes) == len(nodes))
+        for node in nodes:
+            node.node.stop(self.now)
+        self.run()
+        for node in nodes:
+            node.stop()
+
     def restart(self, *, clean):
         """Restart all nodes at once."""
-        for node in self.up():
-            if clean:
-                node.node.shut_down("shutdown", self.now)
-        self.run()
-        for node in self.up():
-            if clean:
-                for connection_id in list(node._connections):
-                    node.lose(connection_id)
-                node.node.stop(self.now)
+        if clean:
+            self.stop_cleanly(*[node.name for node in self.up()])
         self.run()
         for node in self.up():
             node.stop()

@@ -1,0 +1,128 @@
+"""The last steps of a node that stops cleanly, which leave nothing in flight to or from its peers.
+
+    CLOSING    the node finishes its commits and dead letters, and closes its clients
+    QUIET      other nodes have stored all of that. The node resigns from the queues that it could
+               not hand over, so that their next leaders inherit their state (handover_state.py)
+    FLUSHED    its peers have that state, and the acknowledgements of their publishes
+
+A node announces each stage, and continues once the other stopping nodes have reached it too. When a
+whole cluster stops, no node therefore leaves while another still needs it.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.cluster.claims import Claims
+from amqbroker.cluster.clients.forwarding import Forwarding
+from amqbroker.cluster.handover import Handovers
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
+from amqbroker.core.broker import Broker
+from amqbroker.store.journal.state_records import WHOLE_NODE
+
+RUNNING: Final = 0
+CLOSING: Final = 1
+QUIET: Final = 2
+FLUSHED: Final = 3
+# The state record that exists after a stop in which every peer got its acknowledgements.
+ANSWERED_RECORD: Final = "publishes-answered"
+
+
+@final
+class Departure:
+    """The stages that this node and its peers have reached."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        nodes: Nodes,
+        forwarding: Forwarding,
+        claims: Claims,
+        handovers: Handovers,
+    ) -> None:
+        self._broker = broker
+        self._nodes = nodes
+        self._forwarding = forwarding
+        self._claims = claims
+        self._handovers = handovers
+        self._stage = RUNNING
+        self._peer_stages: dict[str, int] = {}
+        # The journal positions that must become durable, and that peers must then see. 0 if unset.
+        self._flush_position: i64 = 0
+        self._request_position: i64 = 0
+        # Whether a running peer may have missed the acknowledgement of a publish.
+        self._has_lost_peer = False
+        # Whether the final records are written, after which nothing may be delivered.
+        self.has_stopped = False
+        self._has_answered_last_run = broker.journal.state.get(WHOLE_NODE, ANSWERED_RECORD) != b""
+        broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, b"")
+
+    def may_have_nacked_messages(self) -> bool:
+        """Return whether peers may have nacked unmarked messages of the unreplicated queues."""
+        return self._forwarding.has_been_ready or not self._has_answered_last_run
+
+    def on_stopping(self, node: str, unpacker: Unpacker) -> None:
+        self._peer_stages[node] = int(unpacker.number())
+
+    def connection_established(self, node: str) -> None:
+        self._peer_stages.pop(node, None)
+        self._request_position = 0
+
+    def connection_lost(self, node: str) -> None:
+        if self._stage in (CLOSING, QUIET) and node not in self._peer_stages:
+            self._has_lost_peer = True
+
+    def begin(self) -> None:
+        """Announce that this node is stopping."""
+        self._enter(CLOSING)
+        for node in self._nodes.members():
+            if not self._nodes.is_up(node):
+                self.connection_lost(node)
+
+    def advance(self) -> bool:
+        """Take the next steps, now that this node's own work is done. Return whether it may
+        stop.
+        """
+        if self._stage == CLOSING and self._flush() and not self._claims.has_unacked_settlements():
+            self._enter(QUIET)
+        if self._stage == QUIET and self._have_peers_caught_up():
+            self._forwarding.is_stopping = True
+            if self._handovers.resign_all() and self._flush():
+                self._enter(FLUSHED)
+        return self._stage == FLUSHED and self._have_peers_caught_up()
+
+    def stop(self) -> None:
+        """Record how this node has stopped."""
+        self.has_stopped = True
+        if self._stage == FLUSHED and not self._has_lost_peer:
+            self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, b"\x01")
+
+    def _enter(self, stage: int) -> None:
+        self._stage = stage
+        self._flush_position = self._request_position = 0
+        for connection in self._nodes.connections.values():
+            connection.send(protocol.STOPPING, pack_integers(stage))
+
+    def _have_peers_caught_up(self) -> bool:
+        stages = self._peer_stages
+        return all(stages.get(node, FLUSHED) >= self._stage for node in self._nodes.connections)
+
+    def _flush(self) -> bool:
+        """Return whether all that preceded this stage's first call is durable, and the peers
+        know.
+        """
+        journal, connections = self._broker.journal, self._nodes.connections.values()
+        if self._flush_position == 0:
+            self._flush_position = journal.position
+            journal.await_turn()
+        if not self._broker.is_durable(self._flush_position):
+            return False
+        if self._request_position == 0:
+            self._request_position = journal.position
+            for connection in connections:
+                connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        return all(each.peer_seen_position >= self._request_position for each in connections)

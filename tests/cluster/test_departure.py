@@ -1,0 +1,117 @@
+"""Drains and clean stops cost a message nothing. See also tests/sim/maintenance.py."""
+
+import pytest
+from pamqp.commands import Basic, Tx
+
+from amqbroker.core.topology.cleanup import COMMIT_WAIT_S
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.replicas import declared
+
+PERSISTENT = Basic.Properties(delivery_mode=2)
+
+
+def drain(cluster):
+    cluster.drain("b")
+
+
+def restart_all(cluster):
+    cluster.restart(clean=True)
+
+
+def restart_one(cluster):
+    cluster.stop_cleanly("b")
+    cluster.advance(1.0)
+    cluster.nodes["b"].start()
+    cluster.advance(3.0)
+
+
+def stop_in_turn(cluster):
+    for name in "acb":
+        cluster.stop_cleanly(name)
+    cluster.restart(clean=True)
+
+
+def fill(ch, count=3):
+    for number in range(count):
+        ch.publish(b"%d" % number, key="q", properties=PERSISTENT)
+
+
+def flags(cluster, count=3):
+    cluster.advance(1.0)
+    ch = channel(cluster, "a")
+    return [ch.must_get("q").redelivered for _ in range(count)]
+
+
+@pytest.mark.essential
+@pytest.mark.parametrize("leader", "ab")
+@pytest.mark.parametrize("operation", [drain, restart_one, restart_all, stop_in_turn])
+def test_maintenance_costs_no_attempt_and_marks_only_deliveries(cluster, leader, operation):
+    fill(declared(cluster, leader, **{"x-delivery-limit": 0}))
+    channel(cluster, "b").must_get("q")
+    operation(cluster)
+    assert flags(cluster) == [True, False, False]
+
+
+@pytest.mark.parametrize("operation", [restart_one, restart_all])
+def test_an_unreplicated_queue_marks_only_what_other_nodes_held(cluster, operation):
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True)
+    fill(channel(cluster, "a"))
+    channel(cluster, "a").must_get("q")
+    operation(cluster)
+    assert flags(cluster) == [True, False, False]
+
+
+def test_a_mirror_that_has_crashed_inherits_exact_marks(cluster):
+    fill(declared(cluster, "b"))
+    cluster.nodes["a"].stop()
+    cluster.nodes["a"].start()
+    cluster.advance(5.0)
+    drain(cluster)
+    assert queue(cluster, "a").leader == "a"
+    assert flags(cluster) == [False] * 3
+
+
+@pytest.mark.parametrize("operation", [drain, restart_all])
+def test_a_stream_marks_only_what_a_name_has_received(cluster, operation):
+    arguments = {"x-stream-offset": "first", "x-stream-consumer-name": "n"}
+    ch = declared(cluster, "b", **{"x-queue-type": "stream"})
+    fill(ch)
+    ch.qos(1)
+    ch.consume("q", "t", arguments=arguments)
+    ch.expect_delivery()
+    operation(cluster)
+    cluster.advance(2.0)
+    ch = channel(cluster, "a")
+    ch.qos(3)
+    ch.consume("q", "t", arguments=arguments)
+    assert [ch.expect_delivery().redelivered for _ in range(3)] == [True, False, False]
+
+
+def dismiss_during_commit(cluster):
+    fill(declared(cluster, "a"), 1)
+    ch = channel(cluster, "c")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    ch.ack(ch.must_get("q").tag)
+    ch.publish(b"result", key="q", properties=PERSISTENT)
+    cluster.slow_disks = {"a"}
+    ch.send(Tx.Commit())
+    broker(cluster, "c").cleanup.dismiss(list(broker(cluster, "c").clients), "maintenance")
+    cluster.advance(0.2)
+    return ch
+
+
+def test_a_drain_lets_a_commit_finish(cluster):
+    ch = dismiss_during_commit(cluster)
+    cluster.slow_disks = set()
+    cluster.advance(0.2)
+    ch.expect(Tx.CommitOk)
+    assert broker(cluster, "c").open_connections == 0
+    assert channel(cluster, "a").get_bodies("q") == [b"result"]
+
+
+def test_a_stalled_commit_does_not_hold_up_a_drain_for_ever(cluster):
+    dismiss_during_commit(cluster)
+    assert broker(cluster, "c").open_connections == 1
+    cluster.advance(COMMIT_WAIT_S)
+    assert broker(cluster, "c").open_connections == 0

@@ -1,0 +1,10 @@
+"""Drains and clean restarts under load change nothing."""
+
+import pytest
+
+from tests.sim import maintenance
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_maintenance_splits_repeats_and_marks_nothing(seed):
+    assert maintenance.play(seed) > 0
