@@ -37,7 +37,8 @@ to another queue type. Unknown arguments are stored and ignored; unknown policy 
 In the tables, the column **origin** says whether an option comes from RabbitMQ or is an amqbroker
 extension. A queue option applies to the queue types in parentheses after its name, or to classic
 and quorum queues if no type is listed. If a policy contains a key that does not apply to a queue's
-type, that queue ignores the whole policy. Durations in arguments are limited to ten years;
+type, that queue ignores the whole policy, as in RabbitMQ. `set_policy` and "Needs attention" name
+such queues and the keys that they lose. Durations in arguments are limited to ten years;
 durations in policies have no such limit.
 
 ## How the three sources combine

@@ -62,6 +62,11 @@ class Publisher:
         """Report that a deferred publish has been stored on all required nodes."""
         raise NotImplementedError
 
+    def on_id_held(self, sequence: i64) -> None:
+        """Report that a moved message is about to be refused, because its queue has the same
+        job.
+        """
+
     def on_refused(self, sequence: i64) -> None:
         """Report that a queue has rejected this publish."""
         raise NotImplementedError

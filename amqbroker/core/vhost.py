@@ -38,7 +38,7 @@ from amqbroker.exchanges.registry import (
 from amqbroker.queues.queue import Queue, QueueHost
 from amqbroker.queues.rules.effective import NO_LIMIT, Rules, rules_of
 from amqbroker.queues.rules.policies import ALTERNATE_EXCHANGE, Policies
-from amqbroker.queues.types import CLASSIC_TYPE, type_of
+from amqbroker.queues.types import CLASSIC_TYPE, QueueType, type_of
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,
@@ -508,6 +508,10 @@ class VirtualHost(QueueHost):
             self.policies.for_queue(queue.name, kind),
             self.operator_policies.for_queue(queue.name, kind),
         )
+
+    def may_ignore_policy(self, queue_type: QueueType) -> bool:
+        ordinary, operator = self.policies, self.operator_policies
+        return bool(ordinary.fitting_partly(queue_type) or operator.fitting_partly(queue_type))
 
     def update_alternate_exchanges(self) -> None:
         """Recompute the alternate exchanges after a policy change."""

@@ -67,10 +67,14 @@ OUTPACED_BACKLOG_MIN: Final = 1024
 
 
 class QueueHost:
-    """The view that a queue has of its virtual host: only the name. Virtual hosts subclass it."""
+    """The view that a queue has of its virtual host. Virtual hosts subclass it."""
 
     def __init__(self, name: str) -> None:
         self.name = name
+
+    def may_ignore_policy(self, queue_type: QueueType) -> bool:
+        """Return whether queues of a type may ignore a policy of which they could use a part."""
+        return False
 
 
 @final

@@ -3,7 +3,8 @@
 A move scans the ready, blocked and delayed messages of a queue (queues/waiting/move_scan.py) and
 publishes each selected message directly to its target. A message is removed from the source only
 once it is durable in the target on all required nodes, so a crash can duplicate messages but cannot
-lose them. A message that the target rejects returns to its original position.
+lose them. A message that the target rejects returns to its original position. A unique job that
+the target already has stays in the source, and the move continues with the next message.
 
 Two other actions are moves too: a deletion is a move without a target, and the early delivery of a
 scheduled message is a move to its exchange's shortest delay queue, with its delay ended.
@@ -71,13 +72,15 @@ class InFlightMessage:
     another node has deferred the confirm, `awaits_confirm` is set until that confirm arrives.
     """
 
-    __slots__ = ("awaits_confirm", "is_refused", "position", "scanned", "target")
+    __slots__ = ("awaits_confirm", "is_id_held", "is_refused", "position", "scanned", "target")
 
     def __init__(self, scanned: ScannedMessage, target: Queue) -> None:
         self.scanned = scanned
         self.target = target
         self.position: i64 = 0
         self.is_refused = False
+        # Whether the reason for the refusal is that the target has the same unique job.
+        self.is_id_held = False
         self.awaits_confirm = False
 
 
@@ -104,6 +107,9 @@ class MovePublisher(Publisher):
         """Mark a message that was waiting for an individual confirm as durable."""
         self.sent_messages[sequence - 1].awaits_confirm = False
         self.sent_messages[sequence - 1].position = 0
+
+    def on_id_held(self, sequence: i64) -> None:
+        self.sent_messages[sequence - 1].is_id_held = True
 
     def on_refused(self, sequence: i64) -> None:
         """Mark the message as rejected by its target."""
@@ -240,6 +246,8 @@ class Move(ExternalHolder):
         self.moved_count = 0
         # The number of selected dead letters that have no queue to return to.
         self.skipped_count = 0
+        # The line ids and indexes of the unique jobs that stay because their target has them.
+        self._held_jobs: set[tuple[int, int]] = set()
         # The number of messages still to process. Consumers may take some of them first.
         self.remaining_count = int(queue.waiting_count())
         if wanted is not None:
@@ -339,6 +347,11 @@ class Move(ExternalHolder):
         warnings = self.targets.warnings()
         if self._selection.has_skipped_undated:
             warnings.append(UNDATED)
+        if self._held_jobs:
+            warnings.append(
+                f"{len(self._held_jobs)} messages were not moved, because their target has a "
+                "unique job with the same id: move them again when it has finished, or delete them"
+            )
         if self.scan.unreadable_count > 0:
             warnings.append(
                 f"{self.scan.unreadable_count} messages are unreadable and were not moved"
@@ -363,15 +376,23 @@ class Move(ExternalHolder):
         if self.action == DELIVER_NOW:
             return self._end_delay(scanned)
         if self.target is not None:
-            self._publish(scanned, self.target, _moved(message, "", self.target.name))
-            return True
+            return self._offer(scanned, self.target, _moved(message, "", self.target.name))
         origin = origin_of(message.header, trusts)
         original = None if origin is None else self._original_queue(origin)
         if origin is None or original is None:
             if scanned.is_first_visit:
                 self.skipped_count += 1
             return False
-        self._publish(scanned, original, _moved(message, origin.exchange, origin.routing_key))
+        return self._offer(scanned, original, _moved(message, origin.exchange, origin.routing_key))
+
+    def _offer(self, scanned: ScannedMessage, target: Queue, message: Message) -> bool:
+        """Publish a message, unless this node knows that the target has the same unique job."""
+        cache, key = target.deduplication, (int(scanned.entry.queue_id), int(scanned.entry.index))
+        if cache is not None and target.role != REMOTE_LEADER and cache.refuses_move(message):
+            self._held_jobs.add(key)
+            return False
+        self._held_jobs.discard(key)
+        self._publish(scanned, target, message)
         return True
 
     def _end_delay(self, scanned: ScannedMessage) -> bool:
@@ -419,7 +440,8 @@ class Move(ExternalHolder):
             sent.position = cluster.publish(target, message, 0, self._publisher, number)
         if sent.position == REFUSED:
             sent.is_refused = True
-            self._publisher.full_targets.append(target.id)
+            if not sent.is_id_held:
+                self._publisher.full_targets.append(target.id)
 
     def is_batch_resolved(self) -> bool:
         """Return whether every message in flight has been either stored durably or rejected."""
@@ -434,12 +456,20 @@ class Move(ExternalHolder):
         """Remove the confirmed messages from the source queue, and put the unconfirmed messages
         back.
 
-        Return the messages that were put back.
+        Return those that must be sent again.
         """
         refused: list[InFlightMessage] = []
         done: list[QueueEntry] = []
+        held: list[ScannedMessage] = []
         for sent in self._publisher.sent_messages:
-            if sent.is_refused or sent.awaits_confirm or not self._broker.is_durable(sent.position):
+            if sent.is_id_held:
+                held.append(sent.scanned)
+                self._held_jobs.add(
+                    (int(sent.scanned.entry.queue_id), int(sent.scanned.entry.index))
+                )
+            elif (
+                sent.is_refused or sent.awaits_confirm or not self._broker.is_durable(sent.position)
+            ):
                 refused.append(sent)
             else:
                 done.append(sent.scanned.entry)
@@ -453,8 +483,9 @@ class Move(ExternalHolder):
                 traffic.moved += len(done)
                 traffic.acknowledged += len(done)
         self.moved_count += len(done)
-        self.remaining_count -= len(done)
-        self._put_back([sent.scanned for sent in refused])
+        self.remaining_count -= len(done) + len(held)
+        self._put_back(held, rewinds=False)
+        self._put_back([sent.scanned for sent in refused], rewinds=True)
         self.scan.end_batch()
         self.targets.update_drop_counts()
         return refused
@@ -478,15 +509,15 @@ class Move(ExternalHolder):
             self.scan.end()
         self._broker.context.holders.remove(self)
 
-    def _put_back(self, taken: list[ScannedMessage]) -> None:
+    def _put_back(self, taken: list[ScannedMessage], *, rewinds: bool) -> None:
         entries = [scanned.entry for scanned in taken]
         self._release(entries)
         if self.queue.deleted:
             for entry in entries:
                 entry.line.settle(entry, reasons.QUEUE_DELETED)
         elif entries:
-            self.scan.put_back(taken)
-            self.is_done = False
+            self.scan.put_back(taken, rewinds=rewinds)
+            self.is_done = self.is_done and not rewinds
 
     def _release(self, entries: list[QueueEntry]) -> None:
         for entry in entries:

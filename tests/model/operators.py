@@ -253,11 +253,19 @@ def move(run):
         comes_back = is_crowded and home.rules.dead_letters_to == queue.name
         if home.depends_on_turns() or (home.takers() and home.rules.has_priorities()) or comes_back:
             count = 1
-    plan = [(message, home) for message, home in homes.items() if home][: count or None]
+    # A unique job stays if its target has it, which may be the result of this very move.
+    held = [
+        message for message, home in homes.items() if home and home.holds_id_of(message.content)
+    ]
+    if any(
+        home and home.rules.held_id_of(each.content) is not None for each, home in homes.items()
+    ):
+        count = 1
+    plan = [(m, home) for m, home in homes.items() if home and m not in held][: count or None]
     looked_at = meant.index(plan[-1][0]) + 1 if count and len(plan) == count else len(meant)
     destination = target.name if target else ""
     answer = _run_move(run, queue, len(plan), destination=destination, where=where, count=count)
-    expected = {"messages": len(plan), "skipped": looked_at - len(plan)}
+    expected = {"messages": len(plan), "skipped": sum(not homes[m] for m in meant[:looked_at])}
     run.follow(partial(_follow_move, queue, plan, answer, expected))
 
 

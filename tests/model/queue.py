@@ -244,6 +244,10 @@ class Queue:
         id = self.rules.id_of(content)
         if id in self.ids and self.ids[id][0] > self.broker.now:
             return True
+        return self.holds_id_of(content, held)
+
+    def holds_id_of(self, content, held=()):
+        """Return whether an unfinished message other than those in `held` has this message's id."""
         return any(
             self.rules.held_id_of(content) in message.held_ids
             and (message.durable or not self.stores(content))

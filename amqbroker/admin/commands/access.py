@@ -25,8 +25,10 @@ from amqbroker.management import feature_flags, parameters, policies
 from amqbroker.management.access import users, vhosts
 from amqbroker.management.access.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.findings.ignored_policies import describe_losses, why_ignored
 from amqbroker.server.auth.checks import authenticate
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import paced
 
 # A function from management/ that takes the broker and returns the journal position to wait for.
 Change = Callable[..., int]
@@ -210,12 +212,13 @@ class AccessCommands:
         apply_to: str = "all",
     ) -> Result:
         """Create or replace a policy."""
-        return await self._apply_change(
+        await self._apply_change(
             lambda broker: policies.set_policy(
                 broker, vhost, name, pattern, definition, priority, apply_to
             ),
             name,
         )
+        return await self._note_losses(vhost, name, is_operator=False)
 
     async def set_operator_policy(
         self,
@@ -227,12 +230,26 @@ class AccessCommands:
         apply_to: str = "all",
     ) -> Result:
         """Create or replace an operator policy."""
-        return await self._apply_change(
+        await self._apply_change(
             lambda broker: policies.set_operator_policy(
                 broker, vhost, name, pattern, definition, priority, apply_to
             ),
             name,
         )
+        return await self._note_losses(vhost, name, is_operator=True)
+
+    async def _note_losses(self, vhost_name: str, name: str, *, is_operator: bool) -> Result:
+        """Return a note about the queues that ignore a policy because of an unsupported key."""
+        vhost = self._runner.node.broker.vhosts.get(vhost_name)
+        if vhost is None:
+            return {}
+        known = vhost.operator_policies if is_operator else vhost.policies
+        policy = known.by_name.get(name)
+        names: dict[str, list[str]] = {}
+        async for queue in paced(list(vhost.queues.values())):
+            if policy is not None and (reason := why_ignored(known, policy, queue)):
+                names.setdefault(reason, []).append(queue.name)
+        return {"note": describe_losses(names)} if names else {}
 
 
 def _rows_from_items(columns: tuple[str, ...], found: list[Item]) -> Rows:

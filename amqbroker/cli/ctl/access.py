@@ -16,7 +16,7 @@ from amqbroker.cli.client import complete_from_list, request, request_rows
 from amqbroker.cli.common import standard_input
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost, vhost_option
-from amqbroker.cli.output import print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows, print_warnings
 
 # A click.option() or click.argument() decorator.
 Parameter = Callable[[Any], Any]
@@ -42,7 +42,7 @@ def _change_command(name: str, help_text: str, success: str, *parameters: Parame
         note = request(name, **given).get("note")
         print_info(success.format_map(given))
         if note:
-            click.echo(f"amqbroker: {note}", err=True)
+            print_warnings([note])
 
     _command(name, help_text, callback, *parameters)
 

@@ -34,7 +34,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Publisher
-from amqbroker.message import TERM_BITS, Message
+from amqbroker.message import MOVED, TERM_BITS, Message
 from amqbroker.queues.deduplication.late_acks import LateAckGuards
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.limits.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
@@ -58,6 +58,8 @@ NO_PUBLISHER: Final = 0
 DEFERRED: Final = -2
 # Returned instead of a journal position: the queue already has the message.
 DUPLICATE: Final = -3
+# Returned instead of REFUSED: the message is moved, and the queue has a unique job with its id.
+ID_HELD: Final = -4
 # A publish with one of these flags is not checked against the queue's length limits.
 EXEMPT_FROM_LIMITS: Final = IGNORE_LIMITS | CAPACITY_CHECKED
 
@@ -189,6 +191,9 @@ class Forwarding(ReplicaCountListener):
             publisher,
             channel,
         )
+        if result == ID_HELD and pending.publisher is not None:
+            pending.publisher.on_id_held(pending.sequence)
+            result = REFUSED
         if result == DEFERRED:
             self._deferred_queues[pending.queue.id] = True
             self._needs_resend = True
@@ -379,6 +384,8 @@ class Forwarding(ReplicaCountListener):
             position = self._broker.journal.position
             pending = buffer.mark_refused(connection, number, queue_id, position)
             if pending is not None:
+                if unpacker.has_more() and unpacker.number() and pending.publisher is not None:
+                    pending.publisher.on_id_held(pending.sequence)
                 self._refuse(pending)
 
     def on_resend_required(self, node: str, unpacker: Unpacker) -> None:
@@ -596,7 +603,8 @@ class Forwarding(ReplicaCountListener):
         if self._broker.journal.broken or not self._accepts_forwarded(queue):
             started.pop(publish.queue_id, None)
         if incoming.refused_numbers and self._was_refused(incoming, publish):
-            self._send_refusal(node, incoming, publish)
+            is_held = publish.message.bits & MOVED != 0 and queue.rules.holds_ids_until_finished
+            self._send_refusal(node, incoming, publish, is_held)
         elif started.get(publish.queue_id, False):
             self._admit_remote(node, incoming, queue, publish, proxy)
         elif publish.queue_id in started and publish.flags & EXEMPT_FROM_LIMITS == 0:
@@ -618,12 +626,22 @@ class Forwarding(ReplicaCountListener):
         )
 
     def _send_refusal(
-        self, node: str, incoming: IncomingPublishes, publish: ForwardedPublish
+        self,
+        node: str,
+        incoming: IncomingPublishes,
+        publish: ForwardedPublish,
+        is_id_held: bool = False,
     ) -> None:
         queue_id, numbers = publish.queue_id, incoming.refused_numbers
-        incoming.started_queues[queue_id] = False
+        if is_id_held:
+            # The queue is not full, so the publishes behind this one are resent, not refused.
+            del incoming.started_queues[queue_id]
+        else:
+            incoming.started_queues[queue_id] = False
         numbers[queue_id] = max(numbers.get(queue_id, 0), int(publish.number))
-        self._send_integers(node, protocol.PUBLISH_REFUSED, publish.number, queue_id)
+        self._send_integers(
+            node, protocol.PUBLISH_REFUSED, publish.number, queue_id, i64(is_id_held)
+        )
 
     def _refuse_successor(self, queue: Queue, publish: ForwardedPublish) -> None:
         """Refuse a publish that was in flight behind a refused one. Unless the queue is
@@ -692,8 +710,8 @@ class Forwarding(ReplicaCountListener):
         result = self._admit(
             queue, message, source, number, publish.flags, publish.first_term, NO_PUBLISHER, proxy
         )
-        if result == REFUSED:
-            self._send_refusal(node, incoming, publish)
+        if result in (REFUSED, ID_HELD):
+            self._send_refusal(node, incoming, publish, result == ID_HELD)
         elif result == DEFERRED:
             del incoming.started_queues[publish.queue_id]
             self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
@@ -718,7 +736,7 @@ class Forwarding(ReplicaCountListener):
         """Add a publish to a locally led queue, unless it is a duplicate.
 
         `channel` is the publishing channel or its proxy, if the queue needs it. Return the
-        position to wait for, or REFUSED, DEFERRED or DUPLICATE.
+        position to wait for, or REFUSED, ID_HELD, DEFERRED or DUPLICATE.
         """
         # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
@@ -748,6 +766,8 @@ class Forwarding(ReplicaCountListener):
                 return DEFERRED
         cache = queue.deduplication
         if cache is not None:
+            if cache.refuses_move(message):
+                return ID_HELD
             original = cache.original_of(message)
             if self._may_have_finished(queue, original):
                 return DEFERRED

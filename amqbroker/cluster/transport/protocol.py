@@ -104,7 +104,8 @@ PUBLISH_BY_CLIENT: Final = 63
 # Precedes a resent publish. Fields: publish number, the queue's term when the message was first
 # published. Ignored by older nodes.
 FIRST_TERM: Final = 29
-# Reports that the queue refused a publish. Fields: publish number, queue id.
+# Reports that the queue refused a publish. Fields: publish number, queue id, and since 0.6 whether
+# the message was moved and its id may be held.
 PUBLISH_REFUSED: Final = 33
 # Asks the receiver to resend all its buffered publishes for a queue, oldest first. Field: queue id.
 RESEND_REQUIRED: Final = 35

@@ -132,6 +132,10 @@ class PolicyChange(Job):
         ):
             effective = policy
         else:
+            for each in (policy, self._old_policy):
+                if each is not None and each.fits_partly(queue.type):
+                    # The finding about an ignored policy may begin or end.
+                    queue.touch()
             return
         if self._is_operator_policy:
             changed = Rules(queue.arguments, rules.policy, effective)

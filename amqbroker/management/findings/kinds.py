@@ -17,6 +17,7 @@ UNACKNOWLEDGED: Final = "unacknowledged"  # A consumer has held a message for a 
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
 HELD_DEAD_LETTERS: Final = "held_dead_letters"  # Dead letters wait for a route or for room.
+IGNORED_POLICY: Final = "ignored_policy"  # One unsupported key costs the queue a whole policy.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.

@@ -15,6 +15,7 @@ from amqbroker.management.findings.idle_consumers import (
     rate_limit_reason,
     stall_reason,
 )
+from amqbroker.management.findings.ignored_policies import ignored_policy_reason
 from amqbroker.management.findings.long_holds import longest_hold
 from amqbroker.management.listings.listing import oldest_ready_s
 from amqbroker.management.listings.statistics import (
@@ -73,6 +74,8 @@ def problems_of(broker: Broker, queue: Queue) -> list[Problem]:
         found.append(_name_problem(queue.stream))
     if queue.dead_letters is not None:
         found.append(_held_dead_letters(broker, queue))
+    if reason := ignored_policy_reason(queue):
+        found.append(Problem(kinds.IGNORED_POLICY, int(queue.ready_count()), reason=reason))
     if count := _recent_dead_letters(queue):
         found.append(Problem(kinds.RECENT_DEAD_LETTERS, count))
     return [problem for problem in found if problem is not None]

@@ -33,6 +33,7 @@ LISTED_QUEUES_MAX: Final = 10
 QUEUE_KINDS: Final = (
     *(*kinds.OLDEST_KINDS, kinds.UNREPLICATED, kinds.BLOCKED, kinds.HELD_DEAD_LETTERS),
     *(kinds.NAME_BEYOND_END, kinds.SLOW, kinds.THROTTLED, kinds.UNACKNOWLEDGED),
+    kinds.IGNORED_POLICY,
 )
 
 Row = list[object]

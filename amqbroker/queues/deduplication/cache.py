@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, final
 from librt.strings import BytesWriter, read_i64_be
 from mypy_extensions import i64
 
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, VOLATILE, Entry, Message
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, MOVED, VOLATILE, Entry, Message
 from amqbroker.queues.deduplication.link_ids import may_be_returning, received_link_id
 from amqbroker.queues.deduplication.message_ids import (
     NO_ID,
@@ -231,6 +231,15 @@ class DeduplicationCache(Job):
     def original_of(self, message: Message) -> tuple[int, int] | None:
         """Return the line id and index of the unfinished message that holds this message's id."""
         return None if self.unfinished is None else self.unfinished.original_of(message)
+
+    def refuses_move(self, message: Message) -> bool:
+        """Return whether a moved message must stay in its source, because the queue has the same
+        job. Accepting it could run the job twice at once, and dropping it would lose its body.
+        """
+        unfinished = self.unfinished
+        return (
+            unfinished is not None and message.bits & MOVED != 0 and unfinished.holds_id_of(message)
+        )
 
     def _is_in_window(self, message: Message) -> bool:
         message_id = self._id_to_check(message)

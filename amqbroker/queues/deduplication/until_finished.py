@@ -14,8 +14,8 @@ The deduplication cache stores and replicates the ids as records with the deadli
 The table forgets a finished original when its record is evicted. The ranges are not stored: they
 are derived from the messages, so the two cannot disagree after a crash or a failover.
 
-A queue can have several messages with one id: a worker may republish its job, and dead letters and
-moved messages are always accepted. The newest takes the id over. An older one must not get it back,
+A queue can have several messages with one id: a worker may republish its job, and dead letters are
+always accepted. The newest takes the id over. An older one must not get it back,
 because its worker may already have republished it, and be about to acknowledge it.
 """
 
@@ -234,6 +234,13 @@ class UnfinishedIds:
         """
         if not self._read_id(message.header) or is_exempt(message):
             return None
+        return self._find_original(message)
+
+    def holds_id_of(self, message: Message) -> bool:
+        """Return whether a message has an original, even if it may not be dropped."""
+        return self._read_id(message.header) and self._find_original(message) is not None
+
+    def _find_original(self, message: Message) -> tuple[int, int] | None:
         for digest in self._digests:
             original = self._originals[digest[0] % SHARD_COUNT].get(digest)
             line = None if original is None else self._line_with(original)

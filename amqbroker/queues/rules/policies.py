@@ -69,15 +69,24 @@ class Policy:
             # Formatted as an Erlang tuple, like RabbitMQ's error.
             raise ValueError(f'{{"{error.reason}",{error.position}}}') from None
         self._applies_to_exchanges = apply_to in (ALL, EXCHANGES)
-        self._known_keys = frozenset([key for key in definition if key in POLICY_KEYS])
+        self.known_keys = frozenset([key for key in definition if key in POLICY_KEYS])
 
     def matches_queue(self, name: str, queue_type: QueueType) -> bool:
         """Return whether this policy matches a queue with this name and type."""
         return (
             self.apply_to in (ALL, QUEUES, queue_type.policy_target)
-            and self._known_keys <= queue_type.policy_keys
+            and self.known_keys <= queue_type.policy_keys
             and self._pattern.matches(name)
         )
+
+    def fits_partly(self, queue_type: QueueType) -> bool:
+        """Return whether this policy is meant for a type that supports only some of its keys."""
+        usable = self.known_keys & queue_type.policy_keys
+        is_meant = self.apply_to in (ALL, QUEUES, queue_type.policy_target)
+        return is_meant and 0 < len(usable) < len(self.known_keys)
+
+    def matches_name(self, name: str) -> bool:
+        return self._pattern.matches(name)
 
     def matches_exchange(self, name: str) -> bool:
         """Return whether this policy matches an exchange with this name."""
@@ -98,6 +107,8 @@ class Policies:
         self.by_name: dict[str, Policy] = {}
         # In order of precedence, highest first.
         self._by_precedence: list[Policy] = []
+        # The cached results of `fitting_partly`.
+        self._fitting_partly: dict[QueueType, list[Policy]] = {}
 
     def put(self, policy: Policy) -> Policy | None:
         """Add a policy, and return the policy of the same name that it replaces, if any."""
@@ -113,6 +124,7 @@ class Policies:
 
     def remove(self, name: str) -> Policy | None:
         """Remove and return the named policy, or return None if it does not exist."""
+        self._fitting_partly = {}
         removed = self.by_name.pop(name, None)
         if removed is not None:
             self._by_precedence = [
@@ -130,6 +142,14 @@ class Policies:
             if policy.matches_queue(name, queue_type):
                 return policy
         return None
+
+    def fitting_partly(self, queue_type: QueueType) -> list[Policy]:
+        """Return the policies that a type ignores although it supports some of their keys."""
+        found = self._fitting_partly.get(queue_type)
+        if found is None:
+            found = [each for each in self._by_precedence if each.fits_partly(queue_type)]
+            self._fitting_partly[queue_type] = found
+        return found
 
     def for_exchange(self, name: str) -> Policy | None:
         """Return the policy that applies to this exchange, if any."""

@@ -294,6 +294,7 @@ def _may_have_problem(queue: Queue, figures: list[int]) -> bool:
         or queue.stream is not None
         or queue.dead_letters is not None
         or lacks_replicas
+        or (queue.vhost is not None and queue.vhost.may_ignore_policy(queue.type))
     )
 
 

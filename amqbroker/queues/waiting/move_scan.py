@@ -167,14 +167,14 @@ class QueueScan(ReadHandler):
         if scanned.is_first_visit:
             self._farthest_line_id, self._farthest_index = self._line_id, self._index
 
-    def put_back(self, taken: list[ScannedMessage]) -> None:
-        """Return taken messages to the queue, and rewind the scan to visit them again. The caller
-        must already have removed them from the unacknowledged count.
+    def put_back(self, taken: list[ScannedMessage], *, rewinds: bool = True) -> None:
+        """Return taken messages to the queue. With `rewinds`, the scan visits them again. The
+        caller must already have removed them from the unacknowledged count.
         """
         ready: list[QueueEntry] = []
         for scanned in taken:
             entry = scanned.entry
-            if precedes(entry, self._line_id, self._index):
+            if rewinds and precedes(entry, self._line_id, self._index):
                 self._line_id, self._index = entry.queue_id, entry.index
             if scanned.state == DELAYED:
                 delay_again(self._queue, entry, scanned.due_at)

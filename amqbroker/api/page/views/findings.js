@@ -102,6 +102,13 @@ const KINDS = {
     ],
     more: "with dead-lettered messages",
   },
+  ignored_policy: {
+    describe: (finding) => [
+      [queueLink(finding), " ignores a policy that matches it."],
+      `${capitalize(finding.reason)}. Give each queue type its own policy.`,
+    ],
+    more: "that ignore a policy",
+  },
   name_beyond_end: {
     describe: (finding) => [
       [queueLink(finding), " has a consumer name that skips all new messages."],

@@ -1,0 +1,54 @@
+"""Explains what a queue loses when it ignores a whole policy because of one unsupported key.
+
+A key is not lost if the queue could not use it anyway, or gets it from another policy.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.rules.policies import Policies, Policy
+
+# The number of queues that a command's note names for each reason.
+NAMED_QUEUES_MAX: Final = 10
+
+
+def why_ignored(policies: Policies, policy: Policy, queue: Queue) -> str:
+    """Describe what a queue loses by ignoring one of these policies, or return "" if nothing."""
+    if not (policy.fits_partly(queue.type) and policy.matches_name(queue.name)):
+        return ""
+    winner = policies.for_queue(queue.name, queue.type)
+    if winner is not None and winner.precedes(policy):
+        return ""
+    usable = policy.known_keys & queue.type.policy_keys
+    lost = usable if winner is None else usable - winner.known_keys
+    if not lost:
+        return ""
+    return (
+        f"{queue.type.name} queues do not support {', '.join(sorted(policy.known_keys - usable))}, "
+        f"so they ignore all of policy '{policy.name}' and lose {', '.join(sorted(lost))}"
+    )
+
+
+def ignored_policy_reason(queue: Queue) -> str:
+    """Describe the first policy or operator policy that a queue ignores at a loss, or return ""."""
+    vhost = queue.vhost
+    if not isinstance(vhost, VirtualHost):
+        return ""
+    for policies in (vhost.policies, vhost.operator_policies):
+        for policy in policies.fitting_partly(queue.type):
+            if reason := why_ignored(policies, policy, queue):
+                return reason
+    return ""
+
+
+def describe_losses(names_by_reason: dict[str, list[str]]) -> str:
+    """Return a note that names the queues for each result of `why_ignored`."""
+    notes = []
+    for reason, names in names_by_reason.items():
+        listed = ", ".join(f"'{name}'" for name in names[:NAMED_QUEUES_MAX])
+        others = len(names) - NAMED_QUEUES_MAX
+        notes.append(f"{reason}: {listed}" + (f" and {others} more" if others > 0 else ""))
+    return f"{'; '.join(notes)}. Give each queue type its own policy, with --apply-to"
