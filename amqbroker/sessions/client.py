@@ -108,6 +108,10 @@ class Client(TimerTarget):
     `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
     and `host` come from the header, and `login` names the address that sent it.
     `authorization` is set only for users of the HTTP back end.
+
+    The broker sends no more output to an unresponsive client that `is_hung`. A client that
+    `is_dismissed` is being closed for maintenance: it starts no further commit, and its
+    unacknowledged deliveries do not count as attempts.
     """
 
     def __init__(
@@ -176,11 +180,7 @@ class Client(TimerTarget):
         self._heartbeat: Heartbeat | None = None
         self.close_reason = ""
         self._close_logged = False
-        # Whether the broker has given up on an unresponsive client. No more output is sent to it.
-        self.is_hung = False
-        # Whether the broker closes the connection for maintenance. The client then starts no
-        # further commit, and its unacknowledged deliveries do not count as attempts.
-        self.is_dismissed = False
+        self.is_hung = self.is_dismissed = False
         timeout_s = limits.handshake_timeout_s - (0.0 if tls is None else tls.handshake_s)
         self._timer: Timer | None = broker.timers.set(now + timeout_s, self, HANDSHAKE_TIMER)
 
