@@ -20,7 +20,7 @@ from interop.beside.stage import Stage
 _JOBS: Final = 4
 _LINE_CHARS: Final = 400
 #: How often a scenario is tried again by itself before what it shows is believed.
-_AGAIN: Final = 2
+_AGAIN: Final = 4
 #: A scenario's last words when what it waits for did not come.
 STOPPED: Final = "stopped"
 
