@@ -166,13 +166,15 @@ def test_purge_and_if_empty_include_delayed_messages(memory_bench):
 
 
 @DIFFERS
-def test_restart_ends_backoff_and_keeps_delivery_counts(memory_bench):
+def test_restart_keeps_backoff_and_delivery_counts(memory_bench):
     bench = memory_bench
-    ch, queue = declare(bench)
+    ch, queue = declare(bench, delayed_retry_min=10_000)
     ch.fill(queue, b"1", properties=PERSISTENT)
     ch.nack(ch.must_get(queue).tag)
     assert ch.get(queue) is None
     bench.advance(0.1)
     bench.broker.restart(clean=False)
     ch = bench.channel()
+    assert ch.get(queue) is None
+    bench.advance(10.0)
     assert ch.must_get(queue).headers == {"x-delivery-count": 1, "x-acquired-count": 1}
