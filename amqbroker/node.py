@@ -43,6 +43,7 @@ from amqbroker.queues.paging.damage import report_repaired_journal
 from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
 from amqbroker.queues.queue import deliver_with_gets, last_served
+from amqbroker.queues.statistics.stored import save_statistics
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -641,6 +642,7 @@ class Node:
             self._gateway.new_leader.handover_states.store_all()
             self._gateway.departure.stop()
         for queue in self._broker.all_queues():
+            save_statistics(queue)
             if queue.dead_letters is not None:
                 redelivered.extend(queue.dead_letters.redelivered_entries())
             if queue.stream is not None:

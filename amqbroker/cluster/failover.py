@@ -37,6 +37,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replica import Replica, attach
+from amqbroker.queues.statistics.stored import save_statistics
 from amqbroker.sessions.remote import leader_changes
 
 
@@ -351,6 +352,7 @@ class Failover:
         assert queue.placement is not None, queue.name
         self._broker.dead_letters.save_checkpoints()
         queue.context.state_writers.flush(queue)
+        save_statistics(queue)
         self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])
         queue.touch()
         queue.role = REMOTE_LEADER

@@ -39,6 +39,7 @@ from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
+from amqbroker.queues.statistics.stored import restore_statistics
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.due_times import restore_due_times
@@ -305,6 +306,7 @@ class NewLeader:
             replica.advance_to(line.next_index)
         if queue.stream is not None:
             queue.stream.begin_term()
+        open_ledger(queue, 0)
         numbers = dict(self._queue_leaders.publish_numbers.last_numbers_of(queue.id))
         self.takeovers[queue.id] = Takeover(queue, term, self._broker.now, numbers)
         self._queue_leaders.queues[queue.id].is_awaiting_claims = True
@@ -546,7 +548,9 @@ class NewLeader:
         led.early_resends = []
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held, marks)
         queue.role = LEADER
-        open_ledger(queue, held_count(queue) + len(entries))
+        restore_statistics(
+            queue, held_count(queue) + len(entries), is_planned=inheritance is not None
+        )
         restore_tokens(queue)
         restore_due_times(queue, is_paced=True)
         led.hold_inherited_messages()

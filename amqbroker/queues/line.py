@@ -250,15 +250,10 @@ class Line:
             context = self.queue.context
             context.queueing_latency.add(context.now - self.timing_started_at)
 
-    def sample_arrivals(self, now: float, oldest: i64) -> None:
-        """Record an arrival-time checkpoint. `oldest` is the lowest index of a message in any
-        state.
-        """
-        first = self.first_index()
-        if self.timed_index < first:
-            # The timed message left the queue without being delivered.
+    def end_stale_timing(self) -> None:
+        """Stop timing a message that has left the queue without being delivered."""
+        if self.timed_index < self.first_index():
             self._set_timed(NOT_TIMED)
-        self.arrivals.record_all_states(now, oldest, first, self.next_index)
 
     def first_index(self) -> i64:
         """Return the index of the oldest ready message, or `next_index` if there is none."""

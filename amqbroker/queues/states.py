@@ -140,18 +140,6 @@ def reported_state(queue: Queue, state: str) -> str:
     return SCHEDULED if queue.is_delay_queue else state
 
 
-def sample_ages(line: Line, oldest_unacked: i64) -> bool:
-    """Record an arrival-time checkpoint for a line. `oldest_unacked` is the lowest index of its
-    unacknowledged messages, or ALL if there are none.
-
-    Return whether the checkpoint was postponed to a later sample.
-    """
-    # If no message is unacknowledged, use the first ready message, which will be delivered next.
-    line.oldest_unacked_index = line.first_index() if oldest_unacked == ALL else oldest_unacked
-    line.sample_arrivals(line.queue.context.now, oldest_index(line))
-    return not line.arrivals.covers(line.first_index(), line.next_index)
-
-
 def oldest_index(line: Line) -> i64:
     """Return an index that no message of the line, in any state, is below."""
     if has_only_ready_messages(line.queue):

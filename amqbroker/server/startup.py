@@ -238,8 +238,7 @@ async def serve(
                     warn_about_guest(node.broker)
                     await listeners.accept()
                     await control.open()
-                    if listeners.http_listeners:
-                        tasks.start_soon(statistics.run)
+                    tasks.start_soon(statistics.run, bool(listeners.http_listeners))
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
                 await _serve_until(stop, runner, admin, moves)

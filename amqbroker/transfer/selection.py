@@ -34,7 +34,7 @@ REF: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,18})-[0-9a-f]{8}")
 REF_BODY_BYTES: Final = 4096
 # The factor by which the age of a match may exceed `newer_than`, because ages are sampled.
 AGE_TOLERANCE: Final = 1.2
-UNDATED: Final = "newer_than has skipped messages because their age is unknown, as after a restart"
+UNDATED: Final = "newer_than has skipped messages because their age is unknown, as after a crash"
 # The header that has the id of a Celery task.
 ID_HEADER: Final = "id"
 
@@ -195,8 +195,8 @@ def ref_of(line: Line, index: int, message: Message) -> str:
 def age_s(line: Line, index: int, message: Message) -> float:
     """Return the age of a message in seconds.
 
-    A stream stores arrival times. Other queues have only a lower bound, which starts again after a
-    restart (queues/statistics/arrivals.py), so the `timestamp` property is used if it gives a
+    A stream stores arrival times. Other queues have only a lower bound
+    (queues/statistics/arrivals.py), so the `timestamp` property is used if it gives a
     greater age.
     """
     context = line.queue.context

@@ -64,10 +64,8 @@ class DeadLetterRun(Driver):
         return [_content(row["payload"], row["properties"].get("headers")) for row in rows]
 
     def _check_ledger(self, queue):
-        removed, expected = (
-            self.node.ctl("queue_ledger", name=queue.name)["removed"],
-            +queue.removed,
-        )
+        ledger = self.node.ctl("queue_ledger", name=queue.name)
+        removed, expected = ledger.get("current", ledger)["removed"], +queue.removed
         assert removed == expected, f"{queue.name} has removed {removed}, not {dict(expected)}"
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from amqbroker.management.listings.listing import QUEUES
 from amqbroker.message import PENDING
+from amqbroker.queues.states import ALL
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.stored import sample_ages
 from amqbroker.store.journal.journal import Journal
 from tests.support.factories import make_message, make_queue
 from tests.support.node import MemoryNode
@@ -46,7 +48,7 @@ def test_message_age_and_queueing_latency_are_reported(node: MemoryNode, ch: Cha
     broker = node.broker
 
     def oldest_s() -> float:
-        node.queue("q").line.sample_arrivals(node.now, node.queue("q").line.first_index())
+        sample_ages(node.queue("q").line, ALL)
         ((age,),) = QUEUES.rows(broker, ["oldest_message_s"])
         assert isinstance(age, float)
         return age

@@ -10,6 +10,7 @@ from pamqp.commands import Basic, Channel, Connection, Tx
 
 from tests.sim.messages import SlowCluster
 from tests.sim.parts import log_in
+from tests.support.balance import check_continuity
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import channel
 from tests.support.cluster.replicas import QUORUM
@@ -175,6 +176,8 @@ class Run:
         self.cluster.is_busy, self.cluster.is_well = False, True
         self.cluster.advance(2.0)
         at_rest.check_copies(self.cluster)
+        for node in self.cluster.up():
+            check_continuity(node.node.broker)
         ch = channel(self.cluster, "a")
         jobs, results, dead = (
             list(iter(partial(ch.get, name, no_ack=True), None))

@@ -15,6 +15,7 @@ from pamqp.commands import Basic
 from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S, SLOW
 from amqbroker.management.policies import set_policy
 from tests.sim.parts import log_in
+from tests.support.balance import check_continuity
 from tests.support.cluster import at_rest
 from tests.support.cluster.memory import ClusterNode, MemoryCluster
 from tests.support.peer import Message, Peer
@@ -549,6 +550,8 @@ class Run:
         at_rest.check_copies(self.cluster, has_counts=self.is_calm)
         at_rest.check_nothing_is_under_way(self.cluster)
         at_rest.check_accounts(self.cluster)
+        for node in self.cluster.up() if self.is_calm and not self.loses_packets else ():
+            check_continuity(node.node.broker)
         self.check(is_exact=is_exact)
 
     def check(self, *, is_exact):

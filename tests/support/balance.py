@@ -20,6 +20,14 @@ def check_balance(broker):
             )
 
 
+def check_continuity(broker):
+    """Assert that the ledgers of a broker that has seen only planned operations have no gaps."""
+    for queue in broker.all_queues():
+        totals = queue.ledger.totals()
+        gaps = [totals.get(name) for name in ("at_start", "interruptions", "found", "unaccounted")]
+        assert queue.role == REMOTE_LEADER or not any(gaps), f"the ledger of {queue.name}: {totals}"
+
+
 def check_balance_after_turn(broker):
     """Check the balance, unless the broker has too many queues for a check after every turn."""
     if sum(len(vhost.queues) for vhost in broker.vhosts.values()) <= QUEUES_CHECKED_PER_TURN_MAX:

@@ -71,14 +71,15 @@ class Statistics:
         admin.commands.add(On.ALL_NODES, self.list_nodes)
         admin.commands.add(On.LEADER, self.queue_samples)
 
-    async def run(self) -> None:
-        """Take one sample per interval until cancelled."""
+    async def run(self, has_charts: bool = True) -> None:
+        """Take one sample per interval until cancelled. Ages and ledgers need samples too."""
         while True:
             sampling = SamplingPass(self._runner.node.broker)
             steps = TimeSlices(iter(partial(sampling.step, CHUNK_SIZE), False))
             while self._run_slice(steps):
                 await anyio.lowlevel.checkpoint()
-            self._on_sampled()
+            if has_charts:
+                self._on_sampled()
             await anyio.sleep(SAMPLE_INTERVAL_S - time.time() % SAMPLE_INTERVAL_S + TIMER_MARGIN_S)
 
     def _run_slice(self, steps: TimeSlices[bool]) -> bool:

@@ -23,7 +23,7 @@ MEANINGS: Final = {each.name: each.meaning for each in reasons.ALL}
 def ledger(vhost: str, queue: str) -> None:
     """Show where a queue's messages went.
 
-    The counts start when the queue is created, its node restarts or its leader changes. Without
+    The counts of a durable queue continue through restarts and changes of leader. Without
     QUEUE, shows what each node has removed or refused in all virtual hosts since it started,
     including deleted queues and excluding acknowledgements.
     """
@@ -46,6 +46,11 @@ def ledger(vhost: str, queue: str) -> None:
     for side, field in (("out", "removed"), ("not accepted", "refused")):
         entries += [[side, name, n, MEANINGS.get(name, "")] for name, n in counts[field].items()]
     print_rows(["side", "entry", "messages", "meaning"], entries)
+    if counts.get("interruptions") and wants_table():
+        print_info(
+            f"Crashes and failovers: {counts['interruptions']}. Each may have lost a few seconds "
+            f"of counts. Messages found afterwards and counted as entered: {counts['found']}"
+        )
 
 
 @ctl_command()

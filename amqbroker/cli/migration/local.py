@@ -81,5 +81,6 @@ def _read_queue(row: Item) -> QueueState:
         consumers=row["consumers"] or 0,
         arguments=row["arguments"],
         policy=row["effective_policy_definition"] or {},
-        ledger=(row["ledger"] or None) if is_up else None,
+        # The proof notices a restart by the counts that start again.
+        ledger=row["ledger"].get("current", row["ledger"]) if is_up and row["ledger"] else None,
     )

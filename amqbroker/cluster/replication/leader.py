@@ -756,6 +756,7 @@ class QueueLeader(Replicator):
             return queue.stream.append(message)
         if queue.is_delay_queue:
             message, deadline_ms = delays.stamped(queue, message)
+        queue.ledger.entered += 1
         return replica.put(message, line.next_index, deadline_ms, 0)
 
 

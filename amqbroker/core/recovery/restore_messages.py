@@ -13,6 +13,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
+from amqbroker.queues.statistics.stored import restore_statistics
 from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
 
@@ -36,7 +37,6 @@ def restore_messages(
         entries = [_queue_entry(line, entry) for entry in messages.pop(line.id, [])]
         if line.log is not None:
             line.next_index = line.offered_index = line.doubtful_until = line.log.next_index
-            line.arrivals.first_timed_index = line.next_index
         if queue.stream is None:
             trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)
             held = [each.key[1] for each in carry_over.delays if each.key[0] == line.id]
@@ -52,8 +52,11 @@ def restore_messages(
         restore_tokens(queue)
         restore_due_times(queue, is_paced=False)
     carry_over.restore(delayed)
-    open_ledger(queue, held_count(queue))
-    if queue.placement is None:
+    if queue.placement is not None:
+        open_ledger(queue, held_count(queue))
+    else:
+        is_planned = was_clean and not may_have_lost_messages
+        restore_statistics(queue, held_count(queue), is_planned=is_planned)
         restore_checkpoint(queue)
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))

@@ -10,21 +10,37 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import AT_START, ENTERED, FOUND, INTERRUPTIONS, SINCE
 
 # The reasons that are counted for a whole node. Acknowledgements are in its message statistics.
-NODE_REASONS: Final = tuple(each for each in reasons.ALL if each is not reasons.ACKNOWLEDGED)
+NODE_REASONS: Final = tuple(
+    each
+    for each in reasons.ALL
+    if each not in (reasons.ACKNOWLEDGED, reasons.TRANSIENT, reasons.UNACCOUNTED)
+)
 
 
 def queue_ledger(queue: Queue) -> dict[str, object]:
     """Return the field `ledger` of a queue."""
-    ledger = queue.ledger
+    ledger, held = queue.ledger, held_count(queue)
+    current = _fields(ledger.current_totals(), held)
+    if ledger.earlier is None:
+        return current
+    totals = ledger.totals()
+    gaps = {name: totals.get(name, 0) for name in (INTERRUPTIONS, FOUND)}
+    return {**_fields(totals, held), **gaps, "current": current}
+
+
+def _fields(totals: dict[str, int], held: int) -> dict[str, object]:
     return {
-        "since": int(ledger.since_ms),
-        "at_start": int(ledger.at_start),
-        "entered": int(ledger.entered),
-        "held": held_count(queue),
-        "removed": ledger.counts(reasons.REMOVALS),
-        "refused": ledger.counts(reasons.REFUSALS),
+        **{name: totals[name] for name in (SINCE, AT_START, ENTERED)},
+        "held": held,
+        "removed": {
+            each.name: totals[each.name] for each in reasons.REMOVALS if each.name in totals
+        },
+        "refused": {
+            each.name: totals[each.name] for each in reasons.REFUSALS if each.name in totals
+        },
     }
 
 

@@ -35,7 +35,6 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replicator import Replicator
-from amqbroker.queues.statistics.arrivals import ArrivalTimes
 from amqbroker.queues.streams import stamps
 from amqbroker.store.journal.queue_log import LogObserver, QueueLog
 from amqbroker.store.ranges import Ranges, difference, ranges_of
@@ -358,6 +357,7 @@ class Replica(LogObserver):
             entry.outstanding = False
             entry.counts_in_global_prefetch = False
         self.begin_term(term)
+        line.oldest_unacked_index = min(held, default=0)
         outstanding = restore_entries(line, entries, held)
         for entry in outstanding.values():
             entry.redelivered = marked.contains(entry.index)
@@ -406,8 +406,6 @@ class Replica(LogObserver):
         self.truncated_from_index = NO_INDEX
         # The messages of this term have yet to be offered, even if the queue is served later.
         line.offered_index = term << TERM_BITS
-        line.arrivals = ArrivalTimes()
-        line.arrivals.first_timed_index = line.next_index
 
     def missed_ranges(self, ranges: list[tuple[int, int]]) -> list[tuple[int, int]]:
         """Return the subranges of `ranges` whose messages an earlier leader accepted but this node

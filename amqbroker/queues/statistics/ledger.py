@@ -7,13 +7,14 @@ While one node leads a queue, this equation holds between turns:
 `held` is computed from the queue's actual contents (`states.held_count`), so a removal that is not
 counted breaks the equation. docs/internals/LEDGER.md lists every place that counts.
 
-Ledgers are kept in memory. They start again when the node restarts or another node takes over.
+The counters start again when a node begins to serve the queue, as metrics expect. The totals before
+that are kept apart (stored.py), and reports add the two.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
@@ -24,6 +25,16 @@ from amqbroker.runtime import log
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
+
+# The keys of a ledger's totals, besides the names of reasons.
+SINCE: Final = "since"
+AT_START: Final = "at_start"
+ENTERED: Final = "entered"
+# The number of crashes and failovers, each of which may have lost some counts.
+INTERRUPTIONS: Final = "interruptions"
+# The part of ENTERED that was found in the queue after an interruption, without having been
+# counted.
+FOUND: Final = "found"
 
 
 @final
@@ -63,7 +74,7 @@ class NodeLedger:
 class Ledger:
     """The message counts of one queue since `since_ms`, a Unix time in milliseconds."""
 
-    __slots__ = ("_acknowledged", "_tally", "at_start", "entered", "since_ms")
+    __slots__ = ("_acknowledged", "_tally", "at_start", "earlier", "entered", "since_ms")
 
     def __init__(self, since_ms: i64) -> None:
         self.since_ms: i64 = since_ms
@@ -72,6 +83,8 @@ class Ledger:
         # Acknowledgements are on the hot path, and most queues never see another reason.
         self._acknowledged: i64 = 0
         self._tally: Tally | None = None
+        # The totals before `since_ms`, if they are known.
+        self.earlier: dict[str, int] | None = None
 
     def count(self, reason: Reason) -> int:
         """Return the number of messages that were removed or refused for a reason."""
@@ -85,11 +98,40 @@ class Ledger:
             return {}
         return {reason.name: self.count(reason) for reason in wanted if self.count(reason) > 0}
 
+    def is_blank(self) -> bool:
+        """Return whether no message has ever been counted."""
+        return self.at_start + self.entered == 0 and self._tally is None and self.earlier is None
+
+    def current_totals(self) -> dict[str, int]:
+        """Return the totals since `since_ms`."""
+        totals = {
+            SINCE: int(self.since_ms),
+            AT_START: int(self.at_start),
+            ENTERED: int(self.entered),
+        }
+        totals.update(self.counts(reasons.ALL))
+        return totals
+
+    def totals(self) -> dict[str, int]:
+        """Return the totals that include the earlier ones."""
+        totals = self.current_totals()
+        if self.earlier is not None:
+            totals[SINCE] = totals[AT_START] = 0
+            for name, count in self.earlier.items():
+                totals[name] = totals.get(name, 0) + count
+        return totals
+
     def expected_count(self) -> int:
         """Return the number of messages that the queue must hold."""
         tally = self._tally
         others = 0 if tally is None else sum([tally.count(each) for each in reasons.REMOVALS])
         return int(self.at_start + self.entered - self._acknowledged) - others
+
+
+def balance_of(totals: dict[str, int]) -> int:
+    """Return the number of messages that a queue holds according to its ledger's totals."""
+    removed = sum([totals.get(reason.name, 0) for reason in reasons.REMOVALS])
+    return totals[AT_START] + totals[ENTERED] - removed
 
 
 def open_ledger(queue: Queue, held: i64) -> None:
@@ -100,6 +142,7 @@ def open_ledger(queue: Queue, held: i64) -> None:
     ledger.entered = 0
     ledger._acknowledged = 0
     ledger._tally = None
+    ledger.earlier = None
     queue.touch()
 
 

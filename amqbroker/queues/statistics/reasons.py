@@ -52,6 +52,9 @@ NO_DEAD_LETTER_TARGET: Final = _declare(
     "no_dead_letter_target", "dropped because their dead-letter exchange is missing or has no route"
 )
 DAMAGE: Final = _declare("damage", "unreadable on disk")
+# These two are booked when a ledger continues (stored.py), and are in no node's totals.
+TRANSIENT: Final = _declare("transient", "not persistent, and dropped by a restart")
+UNACCOUNTED: Final = _declare("unaccounted", "gone after a crash, which lost the record of why")
 # The reasons for removing a message from a queue.
 REMOVALS: Final = tuple(ALL)
 

@@ -18,7 +18,8 @@ from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.states import ALL, sample_ages
+from amqbroker.queues.states import ALL
+from amqbroker.queues.statistics.stored import sample_ages, save_ledger
 from amqbroker.queues.unacked import Holder
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.runtime.traffic import (
@@ -129,8 +130,8 @@ class SamplingPass:
         is_active = queue.traffic.history.add(self._sample_number, values, self._samples_max)
         needs_another = queue.consumers.sample(self._broker.now)
         for line in queue.lines():
-            if sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL)):
-                needs_another = True
+            sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL))
+        save_ledger(queue)
         census.sampled(queue, is_active, needs_another)
 
     def _sample_client(self, client: Client) -> None:

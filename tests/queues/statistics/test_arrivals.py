@@ -3,10 +3,10 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from amqbroker.queues.statistics.arrivals import CHECKPOINTS_MAX, ArrivalTimes
+from amqbroker.queues.statistics.arrivals import MERGE_INTERVAL, ArrivalTimes
 
 
-@given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=CHECKPOINTS_MAX))
+@given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=MERGE_INTERVAL))
 def test_message_age_is_exact_while_the_number_of_arrival_checkpoints_is_below_the_limit(steps):
     """Each generated step enqueues some messages and dequeues some."""
     arrivals = ArrivalTimes()
@@ -48,11 +48,11 @@ def test_checkpoints_are_bounded_and_the_oldest_is_kept():
     arrivals = ArrivalTimes()
     for moment in range(1, 1000):
         arrivals.record(float(moment), 0, moment)
-    assert len(arrivals._times) <= CHECKPOINTS_MAX
+    assert arrivals.count() < 350
     assert arrivals.age(1000.0, 0) == 999.0
     for first in range(999):
         exact = 1000.0 - (first + 1)
-        assert 0.8 * exact - 16 <= arrivals.age(1000.0, first) <= exact
+        assert 0.99 * exact <= arrivals.age(1000.0, first) <= exact
 
 
 def test_an_old_unacked_message_does_not_distort_the_age_of_ready_ones() -> None:
@@ -60,7 +60,7 @@ def test_an_old_unacked_message_does_not_distort_the_age_of_ready_ones() -> None
     arrivals = ArrivalTimes()
     for now in range(5000):
         first = max(now - 30, 0)
-        arrivals.record_all_states(float(now), min(first, 20), first, now + 1)
+        arrivals.record(float(now), min(first, 20), now + 1)
     assert (arrivals.age(4999.0, 4969), arrivals.age(4999.0, 20)) == (30, 4979)
 
 

@@ -26,6 +26,8 @@ const REASONS = {
     "warning",
   ],
   damage: ["Damaged", "Unreadable on disk. The log names the files.", "critical"],
+  transient: ["Not persistent", "Dropped by a restart."],
+  unaccounted: ["Unaccounted for", "Gone after a crash, which lost the record of why."],
   refused: ["Not entered: refused", "The queue was full or lacked replicas."],
   duplicate: ["Not entered: duplicate", "The queue had seen the id."],
 };
@@ -46,15 +48,18 @@ function reasonRow([reason, count]) {
 }
 
 export function ledgerCard({ ledger, messages_dead_lettering: waiting }) {
-  const { since, at_start: atStart, entered, held, removed, refused } = ledger;
+  const { since, at_start: atStart, entered, held, removed, refused, interruptions, found } = ledger;
   const meaning = waiting ? `Including ${number(waiting)} waiting for a dead-letter queue.` : "In any state.";
   const rows = [
     { label: "Still in the queue", meaning, count: held },
     ...Object.entries({ ...removed, ...refused }).map(reasonRow),
   ];
   const summary =
-    `Since ${new Date(since).toLocaleString()}: ${number(atStart)} at the start, ${number(entered)} entered. ` +
-    "Counting starts again when the node restarts or the leader changes.";
+    `Since ${new Date(since).toLocaleString()}: ${number(atStart)} at the start, ${number(entered)} entered.` +
+    (interruptions
+      ? ` Crashes and failovers: ${number(interruptions)}. Each may have lost a few seconds of counts.` +
+        ` Messages found afterwards and counted as entered: ${number(found)}.`
+      : "");
   return card("Where messages went", [
     h("p", { class: "card-body", key: "summary" }, muted(summary)),
     table("Where messages went", COLUMNS, rows, { keyOf: ({ label }) => label }),
