@@ -35,6 +35,7 @@ from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.recovery.orphans import adopt_orphans
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.horizon import forget_horizons
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replica import Replica, attach
 from amqbroker.queues.statistics.stored import save_statistics
@@ -101,6 +102,9 @@ class Failover:
             self._repairs.first_placement_applied(queue)
             self._apply_first_placement(queue, placement)
         elif is_new_term:
+            # A version that this node has missed may have taken it out of the in-sync set.
+            if self._nodes.own_id not in before.in_sync or placement.version > before.version + 1:
+                forget_horizons(queue)
             self._queues_in_new_term[queue.id] = queue
             if led is not None:
                 self._stop_leading(queue)
@@ -222,6 +226,7 @@ class Failover:
         if queue.placement is None:
             return
         queue.role = REMOTE_LEADER
+        forget_horizons(queue)
         self._convert_to_mirror(queue)
         self._new_leader.handover_states.queue_recovered(queue, queue.placement)
         self._repairs.queue_recovered(queue)

@@ -33,6 +33,7 @@ from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.horizon import forget_horizons, marks_from_horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
@@ -292,6 +293,8 @@ class NewLeader:
         """Start taking over a queue. With `is_forced`, this node leads even if its replica is
         incomplete.
         """
+        if is_forced:
+            forget_horizons(queue)
         if queue.deduplication is not None:
             queue.deduplication.abort_sync()
         if queue.stream is not None and not is_forced:
@@ -651,11 +654,11 @@ def _promote(
         indexes.setdefault(line_id, []).append(index)
     entries: dict[tuple[int, int], QueueEntry] = {}
     for line in queue.lines():
-        found = attach(line, queue.replicator).promote(
-            term, indexes.get(int(line.id), []), marks.get(line.id)
-        )
+        known = marks.get(line.id) or marks_from_horizon(line, term - 1)
+        found = attach(line, queue.replicator).promote(term, indexes.get(int(line.id), []), known)
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
+    forget_horizons(queue)
     restore_checkpoint(queue)
     if queue.deduplication is not None:
         queue.deduplication.find_messages()

@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
     from amqbroker.queues.paging.memory import HeldIndexes, Memory
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.replication.horizon import Horizon
     from amqbroker.queues.unacked import Holder
 
 # The value of `Line.timed_index` while no message's queueing latency is being measured.
@@ -80,6 +81,7 @@ class Line:
         "dead_letters",
         "doubtful_until",
         "first_uncommitted_index",
+        "horizon",
         "id",
         "is_in_next_batch",
         "log",
@@ -137,6 +139,7 @@ class Line:
         # Below this index, a redelivered message may be a duplicate or may have been dead-lettered
         # before, so its dead letter is marked too.
         self.doubtful_until: i64 = 0
+        self.horizon: Horizon | None = None
         # The high watermark: messages from this index on are not delivered yet
         # (queues/replication/watermark.py).
         self.first_uncommitted_index: i64 = ALL_COMMITTED
@@ -323,6 +326,7 @@ class Line:
         """Reset the accounting of unacknowledged and dead-lettered messages, because this node no
         longer serves the queue.
         """
+        self.horizon = None
         self.unacked_bytes = 0
         self.dead_letter_bytes = 0
         if self.traced is not None:
@@ -341,11 +345,21 @@ class Line:
         """Note that a message's dead letter may be a duplicate."""
         self.doubtful_until = max(self.doubtful_until, index + 1)
 
+    def note_duplicates(self, first: i64, last: i64) -> None:
+        """Note that the messages with these indexes are marked as possible duplicates."""
+        self.doubt(last)
+        if self.horizon is not None and first <= last:
+            self.horizon.mark(first, last)
+
+    def is_head_within_horizon(self) -> bool:
+        """Return whether the first ready message, which must be loaded, may be delivered now."""
+        return self.horizon is None or self.horizon.admits(self.ready.head().index)
+
     def mark_all_redelivered(self) -> None:
         """Mark all ready messages as redelivered, because they may be duplicates. A message may
         have been delivered before, or its publisher may have been told that it was lost.
         """
-        self.doubt(self.next_index - 1)
+        self.note_duplicates(0, self.next_index - 1)
         if self.ready.count > 0:
             self.ready.mark_all_redelivered()
         if self.backlog is not None and self.backlog.unread > 0:
@@ -418,6 +432,7 @@ class Line:
     def close(self) -> None:
         """Release all ready messages and the line's storage, because the queue is deleted."""
         record(self.queue, reasons.QUEUE_DELETED, self.ready.count)
+        self.horizon = None
         self._trace_drops(0, NO_INDEX, reasons.QUEUE_DELETED)
         for entry in self.ready.take_all():
             self.memory.release(entry.message)

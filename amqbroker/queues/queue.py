@@ -460,7 +460,7 @@ class Queue:
         """Flag the message that was just enqueued as a possible duplicate."""
         line = self.line_for(message)
         line.ready.mark_last_redelivered()
-        line.doubt(line.next_index - 1)
+        line.note_duplicates(line.next_index - 1, line.next_index - 1)
 
     def admit(self, message: Message, flags: i64) -> i64:
         """Enqueue a message on the node that leads the queue."""
@@ -637,6 +637,9 @@ class Queue:
                 ) and ready.count > OUTPACED_BACKLOG_MIN:
                     self.context.outpaced_at = self.context.now
                 break
+            if line.horizon is not None and not line.is_head_within_horizon():
+                may_deliver = True
+                break
             if pruner is not None and not self.start_delivery(ready.head(), will_wait=True):
                 break
             consumers.rotate()
@@ -675,6 +678,10 @@ class Queue:
         line = self.line if self.priority_lines is None else self.first_line()
         if line.ready.is_paged:
             line.read_ahead(pruner is not None and pruner.needs_head_read, drops > 0)
+        if line.horizon is not None:
+            for each in self.lines():
+                if each.horizon is not None:
+                    each.horizon.review()
         self.context.budget.charge(1 + sent + drops)
         self.is_delivering = False
         if pruner is not None and pruner.is_overdue:
@@ -935,7 +942,9 @@ def is_head_known(queue: Queue, is_administrator: bool) -> bool:
         return not queue.watermark.is_pending()
     # A tampered segment stops the queue indefinitely, so requests do not wait for it.
     is_stopped = line.backlog is not None and line.backlog.is_tampered()
-    return is_caught_up and (is_stopped or line.is_head_loaded())
+    if not line.is_head_loaded():
+        return is_caught_up and is_stopped
+    return is_caught_up and (line.ready.count == 0 or line.is_head_within_horizon())
 
 
 def _bring_next_to_head(queue: Queue, is_administrator: bool) -> bool:
@@ -965,6 +974,8 @@ def take_next(queue: Queue, is_administrator: bool) -> QueueEntry | None:
         return None
     line = queue.first_line()
     if line.ready.count == 0 or not line.is_head_loaded() or line.is_head_uncommitted():
+        return None
+    if not line.is_head_within_horizon():
         return None
     if queue.needs_message_checks and not _claim(queue, line.ready.head(), is_administrator):
         return None

@@ -51,6 +51,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.horizon import Horizon, update_horizon
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.replication.replicator import Replicator
@@ -231,6 +232,7 @@ class QueueLeader(Replicator):
         this priority from an earlier leader.
         """
         attach(line, self).begin_term(self.placement.term)
+        update_horizon(line)
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
         """Queue a new message for all mirrors."""
@@ -527,6 +529,21 @@ class QueueLeader(Replicator):
         """Return whether all in-sync replicas have stored all messages up to `position`."""
         return self.stored_up_to(position) == position
 
+    def has_seen(self, position: i64) -> bool:
+        for mirror in self.mirrors.values():
+            connection = mirror.connection
+            if connection in self._in_sync_connections and (
+                connection.peer_seen_position < max(position, mirror.catch_up_end_position)
+            ):
+                return False
+        return not self.has_lagging_replica
+
+    def await_horizon(self, horizon: Horizon) -> i64:
+        for connection in self._in_sync_connections:
+            connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        self._led_queues.awaited_horizons.append(horizon)
+        return self._led_queues.position()
+
     def stored_up_to(self, limit: i64) -> i64:
         """Return the position, at most `limit`, up to which all in-sync mirrors have stored all
         messages.
@@ -713,8 +730,8 @@ class QueueLeader(Replicator):
                 self.refresh()
                 return
         mirror.is_complete = True
+        mirror.catch_up_end_position = self._led_queues.position()
         if mirror.surplus_ranges:
-            mirror.catch_up_end_position = self._led_queues.position()
             mirror.connection.send(protocol.STORAGE_ACK_REQUEST, b"")
             self._led_queues.queues_with_settlements[self.queue.id] = self
         packer = Packer()
@@ -782,6 +799,8 @@ class QueueLeaders:
         self.under_replicated_queues: dict[int, QueueLeader] = {}
         # The queues with an in-sync replica that is missing messages.
         self.lagging_queues: dict[int, QueueLeader] = {}
+        # The horizons that the mirrors have yet to see.
+        self.awaited_horizons: list[Horizon] = []
         # The queues with settlements to send at the end of the turn.
         self.queues_with_settlements: dict[int, QueueLeader] = {}
         # Whether the set of nodes that must store a message before its confirm may have changed.
@@ -827,9 +846,11 @@ class QueueLeaders:
         self._broker.journal.await_turn()
 
     def check_stored(self) -> None:
-        """Check whether lagging replicas have now stored their missing messages."""
+        """Check whether lagging replicas have caught up, and mirrors have seen new horizons."""
         for queue in list(self.lagging_queues.values()):
             queue.check_stored()
+        if self.awaited_horizons:
+            self.awaited_horizons = [each for each in self.awaited_horizons if not each.poll()]
 
     def has_too_few_replicas(self, queue: Queue) -> bool:
         """Return whether a queue has too few in-sync replicas to confirm its accepted publishes."""

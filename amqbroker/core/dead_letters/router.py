@@ -788,14 +788,12 @@ class DeadLettering(TimerTarget):
         """
         pending, message, target = letter.pending, letter.message, letter.target
         entry = pending.entry
+        inherits_flag = pending.queue.is_delay_queue or (
+            self._broker.cluster is not None and entry.deliveries == 0
+        )
         may_be_duplicate = letter.may_be_duplicate or (
-            entry.redelivered
-            and entry.index < entry.line.doubtful_until
-            and (
-                entry.is_from_earlier_term()
-                or pending.queue.is_delay_queue
-                or (self._broker.cluster is not None and entry.deliveries == 0)
-            )
+            entry.index < entry.line.doubtful_until
+            and (entry.is_from_earlier_term() or (entry.redelivered and inherits_flag))
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
         position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)

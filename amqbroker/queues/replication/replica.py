@@ -32,6 +32,7 @@ from amqbroker.message import (
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
+from amqbroker.queues.replication.horizon import Horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replicator import Replicator
@@ -348,6 +349,8 @@ class Replica(LogObserver):
         assert log is not None, line.id
         log.apply_pending_settlements()
         marked = self._adopt(marks)
+        if line.queue.watermark is not None and self.replicator is not None:
+            line.horizon = Horizon(line, self.replicator, marked.items())
         log.backlog.reset_to_unread(marked)
         entries = list(self.entries.values())
         entries.sort(key=index_of)

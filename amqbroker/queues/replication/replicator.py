@@ -9,6 +9,7 @@ from mypy_extensions import i64
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
+    from amqbroker.queues.replication.horizon import Horizon
 
 
 class Replicator:
@@ -29,6 +30,16 @@ class Replicator:
     def has_stored(self, position: i64) -> bool:
         """Return whether all in-sync replicas have the messages up to this journal position on
         disk.
+        """
+        raise NotImplementedError
+
+    def has_seen(self, position: i64) -> bool:
+        """Return whether all in-sync mirrors have processed the changes up to this position."""
+        raise NotImplementedError
+
+    def await_horizon(self, horizon: Horizon) -> i64:
+        """Have a horizon polled until its wait is over. Return the position that mirrors must
+        see.
         """
         raise NotImplementedError
 

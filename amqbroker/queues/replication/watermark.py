@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.replication.horizon import update_horizon
 from amqbroker.queues.rules.policies import ASYNC, REPLICATION, effective_definition
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -63,6 +64,8 @@ def update_watermark(queue: Queue) -> None:
     elif queue.watermark is not None:
         queue.watermark.reset()
         queue.watermark = None
+    for line in queue.lines():
+        update_horizon(line)
 
 
 @final
