@@ -56,6 +56,7 @@ from amqbroker.sessions.flow.blocking import AlarmNotifier
 from amqbroker.sessions.remote import barriers
 from amqbroker.store.journal.journal import RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery.replay import Recovered
+from amqbroker.transfer.leases import leases_of
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.engine import Relay
 from amqbroker.wire.handshake import Offer, server_properties
@@ -632,6 +633,8 @@ class Node:
         self._broker.dead_letters.finish_fan_out()
         self._broker.dead_letters.save_checkpoints()
         self._broker.context.state_writers.flush_all()
+        if (leases := leases_of(self._broker)) is not None:
+            leases.store()
         redelivered: list[Entry] = []
         for line in self._broker.all_lines():
             if line.log is not None:
@@ -643,6 +646,7 @@ class Node:
             self._gateway.departure.stop()
         for queue in self._broker.all_queues():
             save_statistics(queue)
+            self._broker.dead_letters.save_waiting(queue)
             if queue.dead_letters is not None:
                 redelivered.extend(queue.dead_letters.redelivered_entries())
             if queue.stream is not None:

@@ -11,6 +11,7 @@ whole cluster stops, no node therefore leaves while another still needs it.
 
 from __future__ import annotations
 
+import json
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -22,14 +23,27 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.core.broker import Broker
+from amqbroker.queues.line import Line
+from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.states import count_in, oldest_index
 from amqbroker.store.journal.state_records import WHOLE_NODE
 
 RUNNING: Final = 0
 CLOSING: Final = 1
 QUIET: Final = 2
 FLUSHED: Final = 3
-# The state record that exists after a stop in which every peer got its acknowledgements.
+# The state record that exists after a stop in which every peer got its acknowledgements. It lists
+# the lines that have possible duplicates (`Line.doubtful_until`), as a JSON array of ids.
 ANSWERED_RECORD: Final = "publishes-answered"
+
+
+def _is_doubtful(line: Line) -> bool:
+    queue = line.queue
+    in_flight = (
+        queue.dead_letters is not None
+        and count_in(queue, DEAD_LETTERING) > queue.blocked_dead_letters()
+    )
+    return queue.placement is None and (in_flight or line.doubtful_until > oldest_index(line))
 
 
 @final
@@ -58,8 +72,14 @@ class Departure:
         self._has_lost_peer = False
         # Whether the final records are written, after which nothing may be delivered.
         self.has_stopped = False
-        self._has_answered_last_run = broker.journal.state.get(WHOLE_NODE, ANSWERED_RECORD) != b""
-        broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, b"")
+        record = broker.journal.state.get(WHOLE_NODE, ANSWERED_RECORD)
+        self._has_answered_last_run = record != b""
+        if record:
+            broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, b"")
+            doubtful_ids = set(json.loads(record))
+            for line in broker.all_lines():
+                if line.id not in doubtful_ids:
+                    line.doubtful_until = 0
 
     def may_have_nacked_messages(self) -> bool:
         """Return whether peers may have nacked unmarked messages of the unreplicated queues."""
@@ -99,7 +119,8 @@ class Departure:
         """Record how this node has stopped."""
         self.has_stopped = True
         if self._stage == FLUSHED and not self._has_lost_peer:
-            self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, b"\x01")
+            ids = [int(line.id) for line in self._broker.all_lines() if _is_doubtful(line)]
+            self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, json.dumps(ids).encode())
 
     def _enter(self, stage: int) -> None:
         self._stage = stage

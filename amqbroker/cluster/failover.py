@@ -356,6 +356,7 @@ class Failover:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         assert queue.placement is not None, queue.name
         self._broker.dead_letters.save_checkpoints()
+        self._broker.dead_letters.save_waiting(queue)
         queue.context.state_writers.flush(queue)
         save_statistics(queue)
         self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])

@@ -5,6 +5,7 @@
 - For release 0.5, retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
 - The `redelivered` flags (queues/replication/marks.py), and the publish numbers. If the successor
   has these numbers, it recognises every resent publish, and need not mark the others.
+- The time for which deliveries have been held, if they have a consumer timeout.
 - Leases, whose holders have no connection through which they could claim their messages.
 
 The successor is not known yet, so every replica gets the state, and keeps it over a clean restart.
@@ -33,6 +34,8 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
 from amqbroker.releases import STORED_STATE_RELEASE
+from amqbroker.sessions.channel import Channel
+from amqbroker.sessions.consume.ack_timeouts import AckWatch
 from amqbroker.sessions.remote.leader_changes import holders_of
 from amqbroker.transfer.leases import SavedLease, leases_of
 
@@ -50,6 +53,8 @@ class HandoverState:
         self.marks: dict[int, Marks] = {}
         # In a stream, the offset from which no message has been delivered, by consumer name.
         self.delivered_offsets: dict[str, int] = {}
+        # By line id and index.
+        self.delivery_ages_ms: dict[tuple[int, int], int] = {}
         self.exact_since_term: i64 = term + 1
         self.publish_numbers: dict[int, int] = {}
 
@@ -86,6 +91,9 @@ class HandoverState:
         for name, offset in self.delivered_offsets.items():
             packer.text(name)
             packer.number(offset)
+        _pack_pairs(packer, list(self.delivery_ages_ms))
+        for age_ms in self.delivery_ages_ms.values():
+            packer.number(age_ms)
 
     def read_history(self, unpacker: Unpacker) -> None:
         self.exact_since_term = unpacker.number()
@@ -100,6 +108,8 @@ class HandoverState:
         for _ in range(unpacker.number()):
             name = unpacker.text()
             self.delivered_offsets[name] = unpacker.number()
+        for key in _read_pairs(unpacker):
+            self.delivery_ages_ms[key] = unpacker.number()
 
 
 def _pack_pairs(packer: Packer, pairs: list[tuple[int, int]]) -> None:
@@ -111,6 +121,13 @@ def _pack_pairs(packer: Packer, pairs: list[tuple[int, int]]) -> None:
 
 def _read_pairs(unpacker: Unpacker) -> list[tuple[int, int]]:
     return [(int(unpacker.number()), int(unpacker.number())) for _ in range(unpacker.number())]
+
+
+def _ack_watches(broker: Broker, queue: Queue) -> list[AckWatch]:
+    channels = [holder for holder in holders_of(broker, queue) if isinstance(holder, Channel)]
+    return [
+        each for channel in channels for each in channel.ack_watches.values() if each.queue is queue
+    ]
 
 
 def _stored_state(queue: Queue) -> QueueRecord:
@@ -184,6 +201,9 @@ class Inheritance:
             offered_index: i64 = self._state.offered_indexes.get(line.id, line.offered_index)
             line.offered_index = min(line.offered_index, offered_index)
         self._carry_over.restore(entries)
+        if self._state.delivery_ages_ms:
+            for watch in _ack_watches(self._broker, self._queue):
+                watch.backdate(self._state.delivery_ages_ms)
 
 
 @final
@@ -211,6 +231,8 @@ class HandoverStates:
             state.leases = leases.save(queue)
         if queue.stream is None:
             state.marks = self._collect_marks(led)
+            for watch in _ack_watches(self._broker, queue):
+                watch.add_ages(state.delivery_ages_ms)
         else:
             for name, bookmark in queue.stream.checkpoint.bookmarks.items():
                 state.delivered_offsets[name] = bookmark.delivered_until()

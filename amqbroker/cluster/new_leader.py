@@ -30,6 +30,7 @@ from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
 from amqbroker.queues.dead_letters.discard import REJECTED
+from amqbroker.queues.dead_letters.resumption import resume_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.queue import Queue
@@ -554,6 +555,7 @@ class NewLeader:
         restore_statistics(
             queue, held_count(queue) + len(entries), is_planned=inheritance is not None
         )
+        resume_dead_letters(queue)
         restore_tokens(queue)
         restore_due_times(queue, is_paced=True)
         led.hold_inherited_messages()

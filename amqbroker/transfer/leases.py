@@ -3,11 +3,13 @@
 A lease competes with a queue's other consumers for a batch of messages, and then stops consuming.
 Its messages count as unacknowledged. If they are not settled before the lease expires, they are
 requeued at their original positions. The same happens when the lease's user loses access, or when
-the queue's leader fails. In a planned handover, the next leader continues the lease.
+the queue's leader fails. In a planned handover, the next leader continues the lease. So does the
+next start after a clean stop.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, final
 
@@ -25,8 +27,9 @@ from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.stored_state import load_state, owns_state, save_state
 from amqbroker.queues.unacked import ExternalHolder
-from amqbroker.queues.waiting.saved_state import HeldMessage, encode_held
+from amqbroker.queues.waiting.saved_state import HeldMessage, decode_held, encode_held, take_ready
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.access.permissions import locked_error
 from amqbroker.sessions.monitoring.firehose import trace_lease
@@ -38,6 +41,8 @@ if TYPE_CHECKING:
 # A lease stops taking messages at this total size. Its last message may take it over the limit.
 LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
 ACCESS_CHECK_INTERVAL_S: Final = 0.5
+# The state record in which a clean stop keeps the leases of an unreplicated queue.
+RECORD: Final = "leases"
 
 
 @final
@@ -70,12 +75,7 @@ class SavedLease:
 
     def messages(self) -> list[HeldMessage]:
         """Decode the unsettled messages."""
-        messages: list[HeldMessage] = []
-        offset = 0
-        while offset < len(self.rows):
-            messages.append(HeldMessage(self.rows, offset))
-            offset = messages[-1].end
-        return messages
+        return decode_held(self.rows)
 
 
 def leases_of(broker: Broker) -> Leases | None:
@@ -99,6 +99,38 @@ class Leases(ExternalHolder):
         self._leases: dict[str, Lease] = {}
         self.owners: dict[tuple[str, int, str, str], LeaseOwner] = {}
         broker.context.holders.add(self)
+        self._resume_stored()
+
+    def store(self) -> None:
+        """Store the leases of the unreplicated queues, because the node is stopping."""
+        by_queue: dict[Queue, list[list[object]]] = {}
+        for lease in self._leases.values():
+            saved = lease.save() if lease.queue.placement is None else None
+            if saved is not None:
+                by_queue.setdefault(lease.queue, []).append(
+                    [
+                        saved.name,
+                        saved.remaining_ms,
+                        saved.user,
+                        saved.login_expires_at_ms,
+                        saved.rows.hex(),
+                    ]
+                )
+        for queue, rows in by_queue.items():
+            save_state(queue, RECORD, json.dumps(rows).encode())
+
+    def _resume_stored(self) -> None:
+        for queue in self.broker.all_queues():
+            record = load_state(queue, RECORD)
+            if not record:
+                continue
+            save_state(queue, RECORD, b"")
+            for row in json.loads(record) if owns_state(queue) else []:
+                saved = SavedLease(row[0], row[1], row[2], row[3], bytes.fromhex(row[4]))
+                entries = take_ready(queue, saved.messages())
+                self.restore(queue, saved, entries)
+                if entries:
+                    queue.make_ready(list(entries.values()))
 
     def exists(self, name: str) -> bool:
         """Return whether a lease with this name exists."""

@@ -115,3 +115,34 @@ def test_a_stalled_commit_does_not_hold_up_a_drain_for_ever(cluster):
     assert broker(cluster, "c").open_connections == 1
     cluster.advance(COMMIT_WAIT_S)
     assert broker(cluster, "c").open_connections == 0
+
+
+@pytest.mark.parametrize("kind", ["quorum", "classic"])
+@pytest.mark.parametrize("operation", [drain, restart_one, restart_all])
+def test_a_dead_letter_keeps_waiting_for_its_full_target(cluster, kind, operation):
+    full = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    declared(cluster, "a", "dead", **full).publish(b"first", key="dead")
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    ch = declared(cluster, "b", **route, **{"x-queue-type": kind})
+    fill(ch)
+    ch.must_get("q")
+    ch.reject(ch.must_get("q").tag, requeue=False)
+    operation(cluster)
+    cluster.advance(1.0)
+    ch = channel(cluster, "a")
+    assert ch.get_bodies("q") == [b"0", b"2"]
+    assert ch.must_get("dead", no_ack=True).body == b"first"
+    cluster.advance(2.0)
+    letter = ch.must_get("dead")
+    assert (letter.body, letter.redelivered, ch.get("dead")) == (b"1", False, None)
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_a_consumer_timeout_continues_on_the_next_leader(cluster, node):
+    fill(declared(cluster, "b", **{"x-consumer-timeout": 4000}), 1)
+    channel(cluster, node).consume("q")
+    delivered_at = cluster.now
+    cluster.advance(3.0)
+    drain(cluster)
+    cluster.until(lambda: queue(cluster, "a").ready_count() == 1)
+    assert 4.0 <= cluster.now - delivered_at < 5.0

@@ -141,8 +141,9 @@ class Broker:
     def restart(self, view, *, clean):
         """Model a restart: only durable queues and messages survive.
 
-        A crash also marks the messages redelivered.
+        A crash also marks the messages redelivered, and makes waiting dead letters ready.
         """
+        waiting = self.letters if clean else []
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
@@ -168,6 +169,12 @@ class Broker:
                 message.offered = True
                 if not (message.state == DELAYED and message.due_at > self.now):
                     message.state, message.has_slot = WAITING, False
+        for letter in waiting:
+            source = letter.source
+            is_kept = source in self.queues.values() and letter.message in source.messages
+            if is_kept and source.rules.dead_letters_to:
+                letter.message.state = DEAD_LETTERING
+                source.die(letter.message, letter.content.death[1])
         self.forget_returns(view)
 
     def _survives(self, queue, message, view):

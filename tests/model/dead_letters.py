@@ -200,10 +200,18 @@ class Broker:
         source.remove(message, "moved")
 
     def restart(self):
-        """Model a restart: waiting dead letters become ready messages again.
+        """Model a clean restart: waiting dead letters are routed again.
 
-        Each remembers the target queues that have already received it.
+        Each remembers the target queues that have already received it. In an `at-least-once` queue,
+        it must first reach the head.
         """
+        resumed = {
+            copy.message: copy.source
+            for queue in self.queues.values()
+            for copy in queue.incoming
+            if not (copy.source.keeps or copy.source.deleted)
+            and "dead-letter-exchange" in copy.source.options
+        }
         for queue in self.queues.values():
             for copy in queue.incoming:
                 if copy.source.keeps and queue not in copy.message.awaited:
@@ -214,6 +222,8 @@ class Broker:
                 message.is_restored, message.old_reason = queue.keeps, message.reason
                 message.reason, message.is_unroutable = None, False
                 message.copies_pending, message.served = 0, []
+        for message, source in resumed.items():
+            self.die(source, message, message.old_reason)
 
     def settle(self, shown):
         """Finish a step. `shown` maps each queue's name to the node's ready messages."""

@@ -353,3 +353,16 @@ def test_leased_messages_are_evicted_under_memory_pressure(
     assert memory.bytes == 0
     node.advance(10)
     assert ch.get_bodies("q") == [bytes(1000)] * 5
+
+
+def test_a_lease_continues_after_a_clean_restart(node: MemoryNode, lender: Lender) -> None:
+    ch = node.channel()
+    ch.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    ch.fill("q", b"1", b"2", b"3")
+    lender.open(count=2).start_expiry(60)
+    node.restart(clean=True)
+    lender, ch = Lender(node), node.channel()
+    assert ch.get_bodies("q") == [b"3"]
+    assert lender.settle("a", 1, ACK)
+    node.advance(60)
+    assert ch.get_bodies("q") == [b"2"]

@@ -59,6 +59,7 @@ from amqbroker.queues.dead_letters.discard import (
     DiscardBatch,
 )
 from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadLetterBuilder, Death
+from amqbroker.queues.dead_letters.resumption import save_dead_letters
 from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
@@ -535,6 +536,17 @@ class DeadLettering(TimerTarget):
         for queue_id, queue in queues.items():
             if not queue.deleted:
                 store_record(queue, checkpoints[queue_id].encode())
+
+    def save_waiting(self, queue: Queue) -> None:
+        """Save a queue's blocked dead letters, because this node is about to stop serving it."""
+        if queue.blocked_dead_letters() > 0:
+            blocked = [
+                each.pending for letters in self.blocked_letters.values() for each in letters
+            ]
+            stored = [
+                e for e in blocked if e.queue is queue and e.entry.state in (PENDING, WRITTEN)
+            ]
+            save_dead_letters(queue, {e.entry: e.reason for e in stored})
 
     def _new_checkpoint(self, queue: Queue) -> DeadLetterCheckpoint:
         """Return a checkpoint of a queue's restored and unroutable dead letters."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from amqbroker.message import Entry
 from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
+from amqbroker.queues.dead_letters.resumption import resume_dead_letters
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.limits.ttl import trust_stored_deadline
@@ -58,6 +59,7 @@ def restore_messages(
         is_planned = was_clean and not may_have_lost_messages
         restore_statistics(queue, held_count(queue), is_planned=is_planned)
         restore_checkpoint(queue)
+        resume_dead_letters(queue)
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))
 

@@ -5,7 +5,7 @@ sends it to the next leader at a handover (cluster/handover_state.py). The curre
 record in both cases, and sends one only while an older node may become the next leader. Times are
 relative to the record's wall-clock time, so the interval without service counts as waiting.
 
-Leases share the encoding of a held message.
+Leases and waiting dead letters share the encoding of a held message.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import evicted_message
 from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
+from amqbroker.queues.paging.lookup import take_unread
 from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.runtime.log import WARNING
@@ -41,7 +42,8 @@ BUCKET: Final = Struct(">dI")
 class HeldMessage:
     """A message that is not ready, with the facts that are unknown while it is paged out.
 
-    `value` is the remaining delay in milliseconds, or the message's number in a lease.
+    `value` is the remaining delay in milliseconds, the message's number in a lease, or the reason
+    for a dead letter.
     """
 
     __slots__ = ("deliveries", "end", "expires_at", "group_key", "key", "size", "value")
@@ -77,6 +79,33 @@ def encode_held(entry: QueueEntry, value: int) -> bytes:
     key = NO_KEY if groups is None else groups.key_at(entry.index)
     counts = (entry.deliveries, entry.expires_at, entry.message.body_bytes(), value, len(key))
     return HELD.pack(entry.queue_id, entry.index, *counts) + key
+
+
+def decode_held(rows: bytes) -> list[HeldMessage]:
+    """Decode consecutive results of `encode_held`."""
+    messages: list[HeldMessage] = []
+    offset = 0
+    while offset < len(rows):
+        messages.append(HeldMessage(rows, offset))
+        offset = messages[-1].end
+    return messages
+
+
+def take_ready(queue: Queue, messages: list[HeldMessage]) -> dict[tuple[int, int], QueueEntry]:
+    """Take those of the messages that are ready out of the queue, and return them by key."""
+    entries: dict[tuple[int, int], QueueEntry] = {}
+    for line in queue.lines():
+        sizes = sorted(
+            [(held.key[1], int(held.size)) for held in messages if held.key[0] == line.id]
+        )
+        if sizes:
+            line.ready.requeue_through(sizes[-1][0])
+        for index, size in sizes:
+            entry = line.ready.take_by_index(index) or take_unread(line, index, size)
+            if entry is not None:
+                entries[(int(line.id), index)] = entry
+    queue.touch()
+    return entries
 
 
 def encode_carry_over(queue: Queue) -> bytes:

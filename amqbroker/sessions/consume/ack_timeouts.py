@@ -27,6 +27,7 @@ Source: RabbitMQ's `rabbit_channel` (`evaluate_consumer_timeout`).
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -187,6 +188,31 @@ class AckWatch(TimerTarget):
             is_settled = transaction is None or not transaction.settlements
             return is_settled and (self.channel.unacked.count == 0 or self.queue.unacked_count == 0)
         return consumer.unacked == 0 and not self._is_subscribed()
+
+    def _watched_entries(self) -> list[QueueEntry]:
+        entries = self.channel.unacked.entries()
+        return [e for e in entries if e.consumer is self.consumer and e.line.queue is self.queue]
+
+    def add_ages(self, ages_ms: dict[tuple[int, int], int]) -> None:
+        """Add how long each delivery has at least been held, by line id and index."""
+        now, times = self.channel.client.broker.now, self._checkpoint_times
+        for entry in self._watched_entries():
+            at = bisect_right(self._checkpoint_tags, int(entry.delivery_tag))
+            if at < len(times):
+                ages_ms[(int(entry.queue_id), int(entry.index))] = int((now - times[at]) * 1000)
+
+    def backdate(self, ages_ms: dict[tuple[int, int], int]) -> None:
+        """Continue from the ages that the queue's previous leader has measured."""
+        now = self.channel.client.broker.now
+        times: list[float] = []
+        tags: list[int] = []
+        for entry in self._watched_entries():
+            time = now - ages_ms.get((int(entry.queue_id), int(entry.index)), 0) / 1000
+            # A checkpoint covers all lower tags, so the times must not decrease.
+            times.append(max(time, times[-1]) if times else time)
+            tags.append(int(entry.delivery_tag) + 1)
+        self._checkpoint_times, self._checkpoint_tags = times, tags
+        self.checkpoint()
 
     def _is_subscribed(self) -> bool:
         consumer = self.consumer
