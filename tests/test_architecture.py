@@ -64,12 +64,14 @@ CLUSTER_LAYERS = (
 )
 
 # Permitted imports from a higher layer, for type annotations only: the broker keeps lists of its
-# connections, channels and reply consumers.
+# connections and channels, and of their parts that await an event.
 UPWARD_IMPORTS = {
     "amqbroker.core.broker": {
         "amqbroker.sessions.channel.Channel",
         "amqbroker.sessions.client.Client",
         "amqbroker.sessions.consume.reply_to.ReplyConsumer",
+        "amqbroker.sessions.remote.barriers.Barrier",
+        "amqbroker.sessions.remote.prefetch_credit.PrefetchCredit",
     }
 }
 

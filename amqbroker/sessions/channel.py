@@ -33,6 +33,7 @@ from amqbroker.queues.unacked import Holder, UnackedDeliveries, clear_global_pre
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.sessions.consume.ack_timeouts import AckWatch, unwatch_if_finished
 from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.consume.fair_shares import FairShares
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.sessions.remote import remote_sessions
@@ -83,6 +84,7 @@ class Channel(Holder):
         "delivery_times",
         "detached_consumers",
         "effects_position",
+        "fair_shares",
         "global_prefetch_used",
         "last_address",
         "last_queue",
@@ -146,6 +148,7 @@ class Channel(Holder):
         self.settled_queues: dict[int, None] | None = None
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
+        self.fair_shares: FairShares | None = None
         # The blocked consumers, in the order in which they were blocked.
         self.blocked_consumers: dict[ChannelConsumer, None] = {}
         self.confirms: Confirms | None = None
@@ -355,6 +358,11 @@ class Channel(Holder):
 
     def resume_deliveries(self) -> None:
         """Resume deliveries after the channel drops below its prefetch limit."""
+        if len(self.stalled_queues) > 1:
+            self.fair_shares = self.fair_shares or FairShares()
+            self.fair_shares.arrange(list(self.stalled_queues.values()), self.prefetch_global)
+        elif self.stalled_queues:
+            self.fair_shares = None
         self.stalled_queues = {}
         self.unblock_consumers()
 

@@ -179,6 +179,8 @@ def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
     other.declare_queue("other", durable=True)
     leading = channel(cluster, "b")
     if is_full:
+        # Only an older leader delivers to a full channel.
+        broker(cluster, "c").cluster.nodes.election.neighbours["b"].version = "0.5.0"
         ch.qos(1, global_=True)
         ch.consume("q")
     cluster.late = {("b", "c")}

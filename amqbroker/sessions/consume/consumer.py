@@ -113,6 +113,8 @@ class ChannelConsumer(Consumer):
                 channel.global_prefetch_used += 1
                 if channel.credit is not None:
                     channel.credit.spend()
+                if channel.fair_shares is not None:
+                    channel.fair_shares.count_delivery(self.queue)
             self.queue.add_unacked(entry)
             channel.unacked.add(entry)
         if channel.vhost.is_traced:

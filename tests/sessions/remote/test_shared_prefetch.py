@@ -53,6 +53,20 @@ def test_backlogged_queues_get_equal_shares(leaders, limit):
     assert served == {"q0": 10, "q1": 10, "q2": 10}
 
 
+@pytest.mark.parametrize("leaders", ["abc", "aab", "acc", "bbb", "ccc"])
+def test_shares_stay_equal_if_acks_arrive_in_uneven_batches(leaders):
+    ch = worker(spread(leaders, 40), 4, 3)
+    held, served = deque(items(ch)), Counter()
+    for size in [3, 1, 1] * 12:
+        with ch.peer.one_write():
+            for _ in range(size):
+                ch.ack(held.popleft().tag)
+        for message in items(ch):
+            held.append(message)
+            served[message.method.consumer_tag] += 1
+    assert all(abs(served[name] - 20) <= 2 for name in ("q0", "q1", "q2")), served
+
+
 @pytest.mark.parametrize("name", ["q0", "q1", "q2"])
 def test_one_backlogged_queue_gets_the_whole_limit(name):
     cluster = spread("abc")
