@@ -457,10 +457,8 @@ class ClusterGateway(ClusterApi):
         """Grant a proxy credit for the bytes that its client has consumed."""
         self.sessions.grant_credit(node, client_id, size)
 
-    def grant_prefetch(
-        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
-    ) -> None:
-        self.sessions.grant_prefetch(node, client_id, number, amount, mode)
+    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
+        self.sessions.grant_prefetch(node, client_id, fields)
 
     def release_of(self, node: str) -> int:
         return self.nodes.release_of(node)

@@ -303,9 +303,7 @@ class ClusterApi(Forwarder):
         """Allow `node` to send `size` more bytes of output for this client (flow control)."""
         raise NotImplementedError
 
-    def grant_prefetch(
-        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
-    ) -> None:
+    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         """Grant prefetch credit to a channel's proxy (sessions/remote/prefetch_credit.py)."""
         raise NotImplementedError
 

@@ -146,6 +146,10 @@ class Consumer:
             return 0
         return UNLIMITED if self.no_ack or self.prefetch == 0 else self.prefetch - self.unacked
 
+    def expected_credit(self) -> i64:
+        """Like `available_credit`, but include the capacity that another node has yet to grant."""
+        return self.available_credit()
+
     def unblock(self) -> None:
         """Return the consumer to the rotation, because it may have capacity again."""
         if self.blocked:
@@ -421,23 +425,33 @@ class Consumers:
             )
         return bool(self._eligible_groups)
 
-    def available_credit(self, count_max: i64) -> i64:
+    def available_credit(self, count_max: i64, is_expected: bool = False) -> i64:
         """Return how many messages the consumers can accept now, up to `count_max`."""
         if self.is_single_active:
             active = self.active_consumer
             if active is None or active.blocked or self.is_paused:
                 return 0
-            return min(count_max, active.available_credit())
+            return min(count_max, _credit_of(active, is_expected))
         credit: i64 = 0
         for group in self._eligible_groups:
             consumer: Consumer | None = group.first
             while consumer is not None:
-                credit += consumer.available_credit()
+                credit += _credit_of(consumer, is_expected)
                 if credit >= count_max:
                     return count_max
                 following = consumer.next_in_rotation
                 consumer = None if following is group.first else following
         return credit
+
+    def expected_credit(self, count_max: i64) -> i64:
+        """Like `available_credit`, but include the capacity that other nodes have yet to grant."""
+        credit: i64 = 0
+        if self.undecided is not None and not self.is_paused:
+            for consumer in self.undecided:
+                credit += consumer.expected_credit()
+                if credit >= count_max:
+                    return count_max
+        return credit + self.available_credit(count_max - credit, True)
 
     def mark_busy(self, context: QueueContext) -> None:
         """Record that a message is waiting and no consumer can accept it."""
@@ -567,6 +581,10 @@ class Consumers:
             first = self._eligible_groups[0].first
             if first.next_in_rotation is first:
                 self._only_consumer = first
+
+
+def _credit_of(consumer: Consumer, is_expected: bool) -> i64:
+    return consumer.expected_credit() if is_expected else consumer.available_credit()
 
 
 def _sequence_of(consumer: Consumer) -> int:

@@ -542,10 +542,15 @@ class Queue:
         count = self.ready_count()
         return count > 0 and (self.is_suspended or self.consumer_credit(count) < count)
 
-    def consumer_credit(self, count_max: i64) -> i64:
-        """Return how many messages the consumers may receive now, up to `count_max`."""
+    def consumer_credit(self, count_max: i64, is_expected: bool = False) -> i64:
+        """Return how many messages the consumers may receive now, up to `count_max`.
+
+        `is_expected` includes the capacity that other nodes have yet to grant.
+        """
         if self.rate_limit is not None:
             count_max = min(count_max, self.rate_limit.tokens(WHOLE_QUEUE))
+        if is_expected:
+            return self.consumers.expected_credit(count_max)
         return self.consumers.available_credit(count_max)
 
     def unclaimed_count(self) -> i64:

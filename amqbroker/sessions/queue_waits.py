@@ -2,7 +2,8 @@
 
 A client that publishes and then sends basic.get expects to receive its message, but a queue
 delivers only committed messages (queues/replication/watermark.py). A command that takes, counts or
-redirects messages therefore waits until the messages published before it are committed.
+redirects messages therefore waits until the messages published before it are committed. It also
+waits for consumers whose request for prefetch credit is in flight (remote/prefetch_credit.py).
 
 Likewise, a client that has closed a channel expects the channel's deliveries to be back in their
 queue. Requeueing them can take several turns (teardown.py), so a command that counts, fetches or
@@ -31,10 +32,10 @@ def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
     A deferred command is later executed again from the start. A command is deferred at most once,
     so that a steady flow of publishes cannot starve it. Administrative commands are never deferred.
     """
-    watermark = queue.watermark
-    if watermark is None or not watermark.is_pending() or not _may_defer(channel, frame):
+    is_pending = queue.watermark is not None and queue.watermark.is_pending()
+    if not (is_pending or queue.consumers.undecided) or not _may_defer(channel, frame):
         return False
-    watermark.wait(DeferredCommand(channel, queue, frame))
+    DeferredCommand(channel, queue, frame).await_commit()
     return True
 
 
@@ -61,6 +62,7 @@ class DeferredCommand(WaitingGet):
         self._channel = channel
         self._queue = queue
         self._frame = frame
+        self._undecided = list(queue.consumers.undecided or {})
         self._wait = Wait(is_for_messages=True)
         channel.suspend(self._wait, Method(channel.number, frame))
 
@@ -69,12 +71,24 @@ class DeferredCommand(WaitingGet):
         return self._channel.wait is self._wait
 
     def await_commit(self) -> None:
-        """Pass the command on to the queue's watermark, or execute it."""
+        """Pass the command on to the queue's watermark or its waiting requests, or execute it."""
         watermark = None if self._queue.deleted else self._queue.watermark
         if watermark is not None and watermark.is_pending():
             watermark.wait(self)
+        elif self._undecided and self._queue.consumers.undecided:
+            self._queue.consumers.waiting_gets.append(self)
         else:
             self.complete()
+
+    def can_complete(self, queue: Queue) -> bool:
+        """Return whether the consumers that were undecided have taken what they can."""
+        queue.catch_up()
+        undecided = queue.consumers.undecided or {}
+        self._undecided = [each for each in self._undecided if each in undecided]
+        return not self._undecided
+
+    def abandon(self) -> None:
+        self.complete()
 
     def complete(self) -> None:
         """Execute the waiting command and any commands that were deferred after it."""

@@ -90,15 +90,12 @@ class RemoteSessions:
         packer.number(size)
         self._nodes.send(node, protocol.SESSION_CREDIT, packer)
 
-    def grant_prefetch(
-        self, node: str, client_id: int, number: i64, amount: i64, mode: i64
-    ) -> None:
+    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         """Grant prefetch credit to a proxy's channel."""
         packer = Packer()
         packer.number(client_id)
-        packer.number(number)
-        packer.number(amount)
-        packer.number(mode)
+        for field in fields:
+            packer.number(field)
         self._nodes.send(node, protocol.SESSION_PREFETCH, packer)
 
     def end(self, node: str, client_id: int) -> None:
@@ -254,7 +251,7 @@ class RemoteSessions:
     def on_session_prefetch(self, node: str, unpacker: Unpacker) -> None:
         """Pass prefetch credit to a proxy, behind the commands that it has already received."""
         proxy = self.proxy(node, unpacker.number())
-        grant = Grant(unpacker.number(), unpacker.number(), unpacker.number())
+        grant = Grant(unpacker.number(), unpacker.number(), unpacker.number(), unpacker.number())
         if proxy is not None and proxy.pending_commands.commands:
             proxy.pending_commands.commands.append(grant)
         elif proxy is not None:

@@ -84,7 +84,7 @@ SESSION_DELAY: Final = 20
 # Fields: client id, the name of the Celery worker that the client is. Ignored by older nodes.
 SESSION_WORKER: Final = 26
 # Grants or recalls prefetch credit (sessions/remote/prefetch_credit.py). Fields: client id,
-# channel, amount, mode. Since 0.6.
+# channel, amount, mode, unused slots elsewhere. Since 0.6.
 SESSION_PREFETCH: Final = 56
 # Precedes the close of a client for maintenance. Field: client id. Ignored by older nodes.
 SESSION_DISMISSED: Final = 27

@@ -134,24 +134,27 @@ def refuses(queue: Queue, message: Message, extra_count: i64, extra_bytes: i64) 
 
 
 def _deliverable_count(queue: Queue) -> i64:
-    """Return the number of uncommitted messages that consumers have capacity for.
+    """Return the number of ready messages that consumers have capacity for.
 
-    These messages wait only for their commit, so they do not count towards the length limits. The
-    result is 0 for a queue with message groups, where any of them may still become blocked.
+    These messages wait only for their commit or for prefetch credit from another node, so they do
+    not count towards the length limits. The result is 0 for a queue with message groups, where any
+    of them may still become blocked.
     """
-    watermark = queue.watermark
-    if watermark is None or watermark.count == 0 or queue.is_suspended or queue.groups is not None:
+    count: i64 = 0 if queue.watermark is None else queue.watermark.count
+    if queue.consumers.undecided is not None:
+        count = queue.ready_count()
+    if count == 0 or queue.is_suspended or queue.groups is not None:
         return 0
-    return queue.consumer_credit(min(watermark.count, queue.ready_count()))
+    return queue.consumer_credit(min(count, queue.ready_count()), True)
 
 
 def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
-    """Estimate the total body size of `deliverable` uncommitted messages from their average
-    size.
-    """
+    """Estimate the total body size of those messages from their average size."""
     watermark = queue.watermark
-    if watermark is None or deliverable == 0:
+    if deliverable == 0:
         return 0
+    if watermark is None or queue.consumers.undecided is not None:
+        return queue.ready_bytes() * deliverable // queue.ready_count()
     return watermark.body_bytes * deliverable // watermark.count
 
 
@@ -184,7 +187,7 @@ def has_capacity_for(queue: Queue, messages: list[Message], are_published: bool)
     claimed: dict[bytes, int] = {}
     credit: i64 = 0
     if count == (0 if groups is None else groups.entries.count) and not queue.is_suspended:
-        credit = queue.consumer_credit(deliverable + len(messages)) - deliverable
+        credit = queue.consumer_credit(deliverable + len(messages), True) - deliverable
     if are_published and rules.keeps_dead_letters:
         count += count_in(queue, DEAD_LETTERING)
         size += bytes_in(queue, DEAD_LETTERING)

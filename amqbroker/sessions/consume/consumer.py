@@ -9,7 +9,7 @@ from mypy_extensions import i64
 from amqbroker.core.topology.partition_homes import consumer_refusal
 from amqbroker.exchanges.base import Table
 from amqbroker.message import Message
-from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.consumers import UNLIMITED, Consumer
 from amqbroker.queues.deduplication import link_ids
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics import reasons
@@ -80,6 +80,17 @@ class ChannelConsumer(Consumer):
         """Return how many messages this consumer can take now, ignoring competing consumers."""
         credit = super().available_credit()
         return min(credit, self.channel.prefetch_room()) if credit > 0 else 0
+
+    def expected_credit(self) -> i64:
+        channel, credit = self.channel, self.channel.credit
+        if credit is None or channel.prefetch_global == 0:
+            return self.available_credit()
+        if self.is_standby or not channel.client.has_buffer_space():
+            return 0
+        room = credit.available + credit.elsewhere
+        if self.no_ack:
+            return UNLIMITED if room > 0 else 0
+        return room if self.prefetch == 0 else min(room, self.prefetch - self.unacked)
 
     def must_defer_delivery(self, publisher: int) -> bool:
         """Return whether delivery of a newly published message must wait until the end of the turn.

@@ -38,14 +38,18 @@ ANSWER_TIMEOUT_S: Final = 0.5
 
 @final
 class Grant:
-    """Credit for a channel. A proxy executes it in order with the client's commands."""
+    """Credit for a channel. A proxy executes it in order with the client's commands.
 
-    __slots__ = ("amount", "channel", "mode")
+    `elsewhere` is the number of the channel's unused slots that the receiver has not been lent.
+    """
 
-    def __init__(self, channel: i64, amount: i64, mode: i64) -> None:
+    __slots__ = ("amount", "channel", "elsewhere", "mode")
+
+    def __init__(self, channel: i64, amount: i64, mode: i64, elsewhere: i64) -> None:
         self.channel: i64 = channel
         self.amount: i64 = amount
         self.mode: i64 = mode
+        self.elsewhere: i64 = elsewhere
 
 
 @final
@@ -62,11 +66,13 @@ class PrefetchCredit(TimerTarget):
         "_timer",
         "_undecided",
         "available",
+        "elsewhere",
     )
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self.available: i64 = 0
+        self.elsewhere: i64 = 0
         self._mode: i64 = MAY_HAVE_ROOM
         # The credit that has been used or returned since the last report.
         self._spent: i64 = 0
@@ -96,14 +102,16 @@ class PrefetchCredit(TimerTarget):
                 broker = self._channel.client.broker
                 self._timer = broker.timers.set(broker.now + ANSWER_TIMEOUT_S, self, 0)
 
-    def receive(self, amount: i64, mode: i64) -> None:
+    def receive(self, grant: Grant) -> None:
         """Apply a grant."""
-        channel = self._channel
+        channel, amount, mode = self._channel, grant.amount, grant.mode
         self._mode = mode
+        self.elsewhere = grant.elsewhere
         if mode != ONLY_LEADER and (channel.stalled_queues or self._reported_waiting > 0):
             self._schedule_report()
         if amount == RECALL:
             self._spent += self.available
+            self.elsewhere += self.available
             self.available = 0
             self._send_report(self._reported_waiting)
         elif amount > 0:
@@ -165,4 +173,4 @@ def apply_grant(channel: Channel, grant: Grant) -> None:
     """Give credit to a proxy's channel. Until its first grant, a proxy applies the whole limit."""
     if channel.credit is None:
         channel.credit = PrefetchCredit(channel)
-    channel.credit.receive(grant.amount, grant.mode)
+    channel.credit.receive(grant)

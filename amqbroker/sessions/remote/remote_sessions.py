@@ -43,6 +43,7 @@ from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.celery_names import share_name
 from amqbroker.sessions.remote.barriers import Barrier, LeadersWait
 from amqbroker.sessions.remote.confirms import ChannelPublisher
+from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.sessions.remote.settlement_waits import record_settlement
 from amqbroker.sessions.remote.shared_prefetch import Share, share_prefetch
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
@@ -135,6 +136,10 @@ class RemoteChannel:
             each is not None and isinstance(each.method.frame, m.BasicConsume)
             for each in self.awaiting_reply
         )
+
+    def note_queue(self, queue: Queue) -> None:
+        if self.share is not None:
+            self.share.note_queue(queue)
 
     def release_barriers(self) -> None:
         """Stop waiting for this channel, because it has closed or its session is lost."""
@@ -245,10 +250,11 @@ class RemoteSession:
         """Return whether the node's release knows prefetch credit."""
         return self.cluster.release_of(self.node) >= PREFETCH_CREDIT_RELEASE
 
-    def send_grant(self, number: i64, amount: i64, mode: i64) -> None:
+    def send_grant(self, grant: Grant) -> None:
         """Grant or recall prefetch credit."""
         self.send_acks()
-        self.cluster.grant_prefetch(self.node, self.client.id, number, amount, mode)
+        fields: list[int] = [grant.channel, grant.amount, grant.mode, grant.elsewhere]
+        self.cluster.grant_prefetch(self.node, self.client.id, fields)
 
     def send_acks(self) -> None:
         """Send the batched acks."""
@@ -312,6 +318,8 @@ class RemoteSession:
             # flight. The client never saw the message, so requeue it.
             self.settle(int(channel.number), content.delivery_tag, REQUEUE)
             return
+        # A policy may have changed the queue since the consumer was created.
+        remote.note_queue(consumer.queue)
         delivery_tag = consumer.write(content.message, content.redelivered)
         if consumer.progress is not None:
             consumer.progress.delivered(content.index)
@@ -444,6 +452,8 @@ class RemoteSession:
                 channel.prefetch_default,
                 arguments,
             )
+            remote.note_queue(command.queue)
+            share_prefetch(channel)
             if command.queue.type.has_offsets:
                 start, is_named = self._stream_start, name_of(arguments) != ""
                 remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
@@ -691,6 +701,7 @@ def attach_channel(
     remote.is_source = True
     if consumer is not None:
         remote.consumers[consumer.tag] = consumer
+        remote.note_queue(consumer.queue)
         share_prefetch(channel)
         if was_open:
             session.rejoin(channel, remote, consumer.tag)

@@ -29,15 +29,18 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.rules.effective import DROP_HEAD
 from amqbroker.sessions.remote.prefetch_credit import (
     FULL,
     MAY_HAVE_ROOM,
     ONLY_LEADER,
     RECALL,
+    Grant,
     PrefetchCredit,
 )
 
 if TYPE_CHECKING:
+    from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
 # The mode of a node that has not been sent a grant yet.
@@ -50,11 +53,13 @@ class Share:
 
     __slots__ = (
         "due",
+        "elsewhere",
         "has_consumers",
         "is_backlogged",
         "is_recalled",
         "last_turn",
         "lent",
+        "may_refuse",
         "mode",
         "node",
         "slots_in_turn",
@@ -69,6 +74,10 @@ class Share:
         self.due: i64 = 0
         self.is_recalled = False
         self.mode: i64 = NO_MODE
+        # Whether a queue there may refuse publishes. Its leader cannot ask first whether a consumer
+        # would take them, so it is told of each change in `Grant.elsewhere`.
+        self.may_refuse = node == ""
+        self.elsewhere: i64 = 0
         # The number of the node's queues that wait for credit.
         self.waiting: i64 = 0
         # Whether queues were waiting in both of its last two reports.
@@ -76,6 +85,10 @@ class Share:
         # When the node's last turn ended, and how many slots it has had in its current one.
         self.last_turn: i64 = 0
         self.slots_in_turn: i64 = 0
+
+    def note_queue(self, queue: Queue) -> None:
+        """Take account of a queue that the channel consumes on this node."""
+        self.may_refuse = self.may_refuse or queue.rules.overflow != DROP_HEAD
 
     def on_report(self, spent: i64, waiting: i64) -> None:
         self.lent -= spent
@@ -183,7 +196,9 @@ class SharedPrefetch:
         self._local.due += free
 
     def _send(self, share: Share, mode: i64, must_recall: bool) -> None:
-        amount = share.due
+        channel, amount = self._channel, share.due
+        room = channel.prefetch_global - channel.global_prefetch_used
+        elsewhere = max(room - share.lent - amount, 0)
         share.due = 0
         if amount > 0:
             share.lent += amount
@@ -191,14 +206,15 @@ class SharedPrefetch:
         elif must_recall and share.lent > 0 and not share.is_recalled:
             share.is_recalled = True
             amount = RECALL
-        elif mode == share.mode:
+        elif mode == share.mode and (elsewhere == share.elsewhere or not share.may_refuse):
             return
         share.mode = mode
-        channel = self._channel
+        share.elsewhere = elsewhere
+        grant = Grant(channel.number, amount, mode, elsewhere)
         if share is self._local:
-            self._local_credit.receive(amount, mode)
+            self._local_credit.receive(grant)
         else:
-            channel.client.remote_sessions[share.node].send_grant(channel.number, amount, mode)
+            channel.client.remote_sessions[share.node].send_grant(grant)
 
 
 def _last_turn_of(share: Share) -> int:
@@ -215,6 +231,8 @@ def share_prefetch(channel: Channel) -> None:
             continue
         if remote.has_consumers() and session.accepts_credit():
             remote.share = Share(session.node)
+            for consumer in remote.consumers.values():
+                remote.share.note_queue(consumer.queue)
             if channel.shared_prefetch is None:
                 channel.shared_prefetch = SharedPrefetch(channel)
     if channel.shared_prefetch is not None:

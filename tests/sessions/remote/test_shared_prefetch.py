@@ -110,6 +110,29 @@ def test_a_message_is_dropped_only_if_the_channel_is_full(arguments):
     assert queue(cluster, "a", "q0").ready_count() == 0
 
 
+@pytest.mark.parametrize("name", ["q0", "q1", "q2"])
+@pytest.mark.parametrize("held", [0, 2, 6])
+def test_a_length_limit_refuses_only_what_the_channel_has_no_room_for(name, held):
+    cluster = spread("abcb", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+    ch = worker(cluster, 6, 4)
+    publish(cluster, "a", "q3", *[b"m"] * held)
+    publish(cluster, "a", name, *[b"m"] * 12)
+    assert len(items(ch)) == 6
+    assert channel(cluster, "a").purge(name) == 2
+
+
+@pytest.mark.parametrize("name", ["q1", "q2"])
+def test_a_cancel_follows_the_deliveries_that_wait_for_credit(name):
+    cluster = spread("abc")
+    ch = worker(cluster, 6, 1)
+    publish(cluster, "a", name, *[b"m"] * 9)
+    cluster.late = {("a", "c")}
+    ch.send(Basic.Cancel(ch.consume(name)))
+    cluster.late = set()
+    cluster.run()
+    assert [type(each).__name__ for each in items(ch)] == ["Message"] * 6 + ["CancelOk"]
+
+
 def test_a_queue_waits_only_briefly_for_a_silent_node():
     cluster = spread("ab")
     worker(cluster, 1, 2)
