@@ -346,15 +346,30 @@ def test_a_refused_dead_letter_is_retried_as_soon_as_the_target_has_room(
     assert len(warnings(node)) == 1
 
 
-@pytest.mark.parametrize("clean", [True, False])
-def test_a_restart_returns_refused_dead_letters_to_their_source_queue(
-    node: MemoryNode, ch: Channel, clean: bool
+def test_refused_dead_letters_keep_waiting_after_a_clean_restart(
+    node: MemoryNode, ch: Channel
 ) -> None:
     declare_with_full_target(node, ch)
     ch.fill("q", b"1", b"2", properties=PERSISTENT)
     reject_all(ch, "q", 2)
     node.advance(5)
-    node.restart(clean=clean)
+    node.restart(clean=True)
+    ch = node.channel()
+    assert ch.get("q") is None
+    for body in (b"first", b"1", b"2"):
+        assert ch.must_get("dead", no_ack=True).body == body
+        node.advance(5)
+    assert ch.get("dead") is None
+
+
+def test_a_crash_returns_refused_dead_letters_to_their_source_queue(
+    node: MemoryNode, ch: Channel
+) -> None:
+    declare_with_full_target(node, ch)
+    ch.fill("q", b"1", b"2", properties=PERSISTENT)
+    reject_all(ch, "q", 2)
+    node.advance(5)
+    node.restart(clean=False)
     ch = node.channel()
     for body in (b"1", b"2"):
         message = ch.must_get("q")
