@@ -751,6 +751,9 @@ class Node:
                 # write.
                 self._broker.memory.batch_taken()
                 self._after_sync()
+                if self._gateway is not None:
+                    # Peers may wait for this position, which only the end of a turn acknowledges.
+                    self._gateway.nodes.pace.is_behind = True
             return None
         if batch.position != RELIEF_POSITION:
             self._broker.memory.batch_taken()

@@ -164,6 +164,7 @@ class ClusterGateway(ClusterApi):
             protocol.SESSION_CREDIT: self.sessions.on_session_credit,
             protocol.SESSION_PREFETCH: self.sessions.on_session_prefetch,
             protocol.SESSION_END: self.sessions.on_session_end,
+            protocol.SESSION_UNCOMMITTED: self.sessions.on_session_uncommitted,
             protocol.SESSION_DELAY: self._on_session_delay,
             protocol.SESSION_DISMISSED: self.sessions.on_session_dismissed,
             protocol.SESSION_WORKER: self.sessions.on_session_worker,
@@ -456,6 +457,12 @@ class ClusterGateway(ClusterApi):
     def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
         self.sessions.grant_credit(node, client_id, size)
+
+    def report_uncommitted(self, node: str, client_id: int, number: int, tags: list[int]) -> None:
+        packer = Packer()
+        for field in [client_id, number, *tags]:
+            packer.number(field)
+        self.nodes.send(node, protocol.SESSION_UNCOMMITTED, packer)
 
     def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         self.sessions.grant_prefetch(node, client_id, fields)

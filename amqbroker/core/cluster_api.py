@@ -303,6 +303,10 @@ class ClusterApi(Forwarder):
         """Allow `node` to send `size` more bytes of output for this client (flow control)."""
         raise NotImplementedError
 
+    def report_uncommitted(self, node: str, client_id: int, number: int, tags: list[int]) -> None:
+        """Tell a proxy which deliveries a transaction has settled. No tags mean a rollback."""
+        raise NotImplementedError
+
     def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         """Grant prefetch credit to a channel's proxy (sessions/remote/prefetch_credit.py)."""
         raise NotImplementedError

@@ -290,6 +290,7 @@ class Consumers:
         "had_direct_delivery",
         "is_paused",
         "is_single_active",
+        "shares_prefetch",
         "undecided",
         "waiting_gets",
     )
@@ -310,6 +311,8 @@ class Consumers:
         self._eligible_groups: list[PriorityGroup] = [] if is_paused else self._unblocked_groups
         # Fast path: the only unblocked consumer, if there is exactly one.
         self._only_consumer: Consumer | None = None
+        # Whether a channel's prefetch limit has ever blocked one of the consumers.
+        self.shares_prefetch = False
         # The undecided consumers, if any, and an upper bound on their priorities.
         self.undecided: dict[Consumer, None] | None = None
         self._undecided_priority = 0
@@ -414,6 +417,15 @@ class Consumers:
         # Iterate over a copy, because the new options may cancel a consumer.
         for consumer in list(self.all):
             consumer.rules_changed()
+
+    def needs_head(self) -> bool:
+        """Return whether the queue's first message should be in memory.
+
+        A queue that shares a channel's prefetch limit would lose every turn while it reads.
+        """
+        if self.waiting_gets or (self.shares_prefetch and self.all and not self.is_paused):
+            return True
+        return self.can_any_take()
 
     def can_any_take(self) -> bool:
         """Return whether at least one consumer is unblocked and eligible for deliveries."""

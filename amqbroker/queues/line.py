@@ -805,7 +805,7 @@ class Line:
         ready = self.ready
         queue = self.queue
         length = min(self.memory.read_length(), self.next_read_bytes)
-        if not queue.consumers.waiting_gets and not queue.consumers.can_any_take():
+        if not queue.consumers.needs_head():
             if not head_only:
                 return
             if not drops:

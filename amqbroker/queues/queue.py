@@ -103,6 +103,7 @@ class Queue:
         "is_closed",
         "is_delay_queue",
         "is_delivering",
+        "is_doomed",
         "is_scheduled",
         "is_suspended",
         "last_served_sequence",
@@ -151,7 +152,7 @@ class Queue:
         self.rules = rules_of(arguments)
         # True for the internal queues that store the messages of a delayed exchange.
         self.is_delay_queue = False
-        self.is_closed = self.deleted = False
+        self.is_closed = self.is_doomed = self.deleted = False
 
         self.leader = ""  # The id of the node that leads the queue; empty outside a cluster.
         self.role: i64 = SOLE_REPLICA
@@ -285,6 +286,13 @@ class Queue:
         """Start or stop refusing all messages, which protects a deletion with `if-empty`."""
         self.is_closed = is_closed
         self.needs_message_checks = True
+
+    def doom(self) -> None:
+        """Stop delivering and dead-lettering, because the controller is about to delete the queue.
+
+        The messages are kept, because a failure of this node would cancel the deletion.
+        """
+        self.is_doomed = self.needs_message_checks = True
 
     def enable_expiry_checks(self) -> None:
         """Enable expiry checks, because a message with a deadline has arrived or was recovered."""
@@ -573,7 +581,9 @@ class Queue:
 
     def _run_delivery_pass(self) -> bool:
         """Run one pass of the delivery loop. Return whether work remains."""
-        return self._deliver_ready() if self.stream is None else self.stream.deliver()
+        if self.stream is not None:
+            return self.stream.deliver()
+        return not self.is_doomed and self._deliver_ready()
 
     # An example of a pass. The queue has a length limit of 1 and holds m1, which has expired. In
     # this turn, m2 to m6 have arrived. Consumer A has room for two messages, and B for one.
@@ -616,7 +626,7 @@ class Queue:
                 if groups is None:
                     if self.skipped is not None and self._restore_skipped_for_consumer():
                         continue
-                elif consumers.next_consumer() is not None:
+                elif self._is_awaited():
                     newly_blocked = groups.block_busy_heads(limit - sent)
                     if newly_blocked > 0:
                         sent += newly_blocked
@@ -692,6 +702,14 @@ class Queue:
         if pruner is not None and pruner.is_overdue:
             return True
         return sent >= DELIVERIES_PER_TURN and self.ready_count() > 0
+
+    def _is_awaited(self) -> bool:
+        """Return whether a consumer wants a message. An empty queue blocks no consumer, which
+        would make it claim a share of the channel's prefetch limit.
+        """
+        if self.line.ready.count == 0 and self.skipped is None:
+            return self.consumers.can_any_take()
+        return self.consumers.next_consumer() is not None
 
     def _awaits_token(self) -> bool:
         """Return whether a consumer is throttled, and if so set a timer for the next token.
@@ -784,14 +802,14 @@ class Queue:
             for entry in entries:
                 entry.line.settle(entry, reasons.QUEUE_DELETED)
             return
-        self.make_ready(count_attempts(self, entries, failed, is_attempt))
+        self.make_ready(count_attempts(self, entries, failed, is_attempt and not self.is_doomed))
 
     def make_ready(self, entries: list[QueueEntry]) -> None:
         """Return entries to their original positions, apply the length limits and wake the
         queue.
         """
         self.put_back(entries)
-        if self.needs_message_checks:
+        if self.needs_message_checks and not self.is_doomed:
             # Drop any excess before the next delivery, even if it includes the entries just
             # requeued.
             length_limits.enforce_after_requeue(self, entries, DROPS_PER_TURN)
@@ -853,15 +871,17 @@ class Queue:
         """Drop all ready, blocked and delayed messages, and return the number dropped. Messages
         that consumers can accept now are delivered instead.
         """
-        count = self.unclaimed_count() + self.retrying_count()
+        unclaimed = self.unclaimed_count()
+        count = unclaimed + self.retrying_count()
         if count == 0:
             return 0
         if self.pruner is not None:
             self.pruner.clear_surplus()
         self._drop_waiting_messages(reasons.PURGED)
-        for line in self.lines():
-            self._charge_for_dropping(line)
-            line.purge()
+        if unclaimed > 0:
+            for line in self.lines():
+                self._charge_for_dropping(line)
+                line.purge()
         if self.consumers.waiting_gets or self.groups is not None:
             self.wake()
         return count

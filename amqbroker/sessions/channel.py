@@ -105,6 +105,7 @@ class Channel(Holder):
         "traffic",
         "transaction",
         "unacked",
+        "uncommitted_tags",
         "vhost",
         "wait",
     )
@@ -129,6 +130,8 @@ class Channel(Holder):
         self.claimed_tags: dict[tuple[int, int], int] = {}
         # The trackers that enforce consumer timeouts: by consumer, and by queue for basic.get.
         self.ack_watches: dict[Consumer | Queue, AckWatch] = {}
+        # On a proxy channel: the deliveries that the client has settled in a transaction.
+        self.uncommitted_tags: set[int] | None = None
         # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
         self.revoked_tags: dict[int, None] = {}
         # The highest delivery tag that an unfinished basic.recover must requeue; 0 if none is

@@ -44,8 +44,11 @@ def main():
     parser.add_argument("--replay", type=int, metavar="SEED", help="print the trace of one run")
     parser.add_argument("--whole", action="store_true", help="do not shrink the replayed run")
     parser.add_argument("--cluster", action="store_true", help="run on three nodes")
+    parser.add_argument(
+        "--maintenance", action="store_true", help="run on three nodes, with drains and restarts"
+    )
     options = parser.parse_args()
-    subject = {"cluster": options.cluster}
+    subject = {"cluster": options.cluster, "maintenance": options.maintenance}
     if options.replay is not None:
         return replay(options.replay, shrinks=not options.whole, **subject)
     return explore(options.first, options.runs, options.minutes, **subject) > 0

@@ -11,6 +11,7 @@ allows several:
 - the time of a consumer timeout, within two ticks
 - the time at which a refused dead letter is retried, within a second
 - the dead-letter reason of a paged-out message that is both expired and over a limit
+- whether a paged-out message of a lower priority still takes space after it has expired
 - whether a deleted queue first expires or drops messages that are paged out
 - when in a step a dead-lettered message frees its group's slot, and hence whether a new message of
   that group with a TTL of 0 is delivered or expires
@@ -36,6 +37,8 @@ LETTER_LATE_MS = 1000 + TICK_MS
 class Broker:
     """The model of one virtual host."""
 
+    is_cluster = False
+
     def __init__(self, *, pages):
         self.pages = pages  # whether the node keeps its messages on disk
         self.now = 0
@@ -58,6 +61,12 @@ class Broker:
         """Add a queue."""
         self.queues[queue.name] = queue
         self.update_rules()
+
+    def drops_late(self, queue):
+        return False
+
+    def lacks_credit(self, queue):
+        return False
 
     def is_replicated(self, queue):
         return False
@@ -156,7 +165,7 @@ class Broker:
             queue.hold_ids()
             for message in queue.messages:
                 if message.content.persistent is not True:
-                    is_open = self.pages and queue.rules.is_quorum
+                    is_open = self.pages and queue.stores_transient()
                     message.content = replace(
                         message.content, persistent=MAYBE if is_open else True
                     )
@@ -194,8 +203,9 @@ class Broker:
         for queue in self.queues.values():
             for message in queue.messages:
                 shown = view.find(queue, message.state, message)
-                if shown and message.saved_returns <= shown.returns < message.returns:
-                    message.returns = shown.returns
+                most = message.returns + message.lost_returns * self.is_cluster
+                if shown and message.saved_returns <= shown.returns <= most:
+                    message.returns, message.lost_returns = shown.returns, most - shown.returns
                 message.is_count_unseen = not shown
 
     def keep_only_definitions(self):
@@ -354,7 +364,7 @@ class Broker:
             letter = self._next_in_line(first, view)
             if not target.deleted and target.refuses(letter.content):
                 letter.refused_at = self.now
-                if target.must_refuse(letter.content):
+                if self._must_refuse(letter, target):
                     continue
             is_due = self.now > letter.refused_at + LETTER_LATE_MS
             if is_due or self._has_left(letter, target, view):
@@ -445,9 +455,14 @@ class Broker:
         died_earlier = self.letters.index(unseen) < self.letters.index(seen)
         return died_earlier != self.order.deviates()
 
+    def _must_refuse(self, letter, target):
+        return target.must_refuse(letter.content)
+
+    def _must_wait(self, letter, target):
+        return any(each.target is target for each in self.letters)
+
     def _is_refused(self, letter, target, view):
-        is_behind_others = any(each.target is target for each in self.letters)
-        if is_behind_others or target.must_refuse(letter.content):
+        if self._must_wait(letter, target) or self._must_refuse(letter, target):
             return True
         # The dead letter may have arrived before the queue freed space in this step.
         was_full = target.refuses(*target.departed, letter.content)
@@ -470,5 +485,7 @@ def _parts(actions, view):
 
 
 def _apply_rules_if_idle(queue):
-    if not (queue.next() and queue.takers()):
+    if not (queue.next() and queue.takers()) or queue.broker.lacks_credit(queue):
+        if queue.broker.pages and queue.rules.strict_priorities and queue.broker.order.deviates():
+            queue.drop_head()
         queue.apply_rules()

@@ -30,10 +30,7 @@ class Consumer:
     def room(self):
         """Return how many more deliveries the consumer's and the channel's prefetch limits
         allow."""
-        held, shared = self.channel.held(), UNLIMITED
-        if self.channel.limit:
-            shared = self.channel.limit - sum(delivery.is_limited for delivery in held)
-        return max(0, min(self.own_room(), shared))
+        return max(0, min(self.own_room(), self.channel.room()))
 
 
 @dataclass(eq=False)
@@ -104,6 +101,12 @@ class Channel:
             *self.unacked.values(),
             *(self.transaction.deliveries() if self.transaction else []),
         ]
+
+    def room(self):
+        """Return how many more deliveries the channel-wide prefetch limit allows."""
+        return (
+            self.limit - sum(each.is_limited for each in self.held()) if self.limit else UNLIMITED
+        )
 
     def deliver(self, queue, message, consumer, no_ack, tag):
         """Deliver a message. The driver has checked that the channel's tags are consecutive."""
@@ -207,6 +210,9 @@ class Channel:
         for queue in arrivals:
             for content in [] if queue in late else arrivals[queue]:
                 queue.append(content)
+        if broker.is_cluster:
+            self.transaction = Transaction(settles=transaction.settles)
+            yield
         for done, (deliveries, outcome) in enumerate(transaction.settles, 1):
             self.transaction = Transaction(settles=transaction.settles[done:])
             self.finish(deliveries, outcome)

@@ -90,6 +90,11 @@ def close_channel(run):
         _closed(run, channel)
 
 
+def close(run, channel):
+    run.call(channel, Channel.Close(200, "", 0, 0), Channel.CloseOk)
+    _closed(run, channel)
+
+
 def _closed(run, channel):
     del run.wires[channel]
     run.model.close_channel(channel)
@@ -287,6 +292,14 @@ def commit(run):
         run.wires[channel].send(Channel.CloseOk())
         return _closed(run, channel)
     run.follow(channel.commit)
+
+
+def is_commit_certain(run, channel):
+    """Return whether a commit would succeed, with only one valid result."""
+    return not channel.transaction.has_lost_input and not any(
+        queue.rules.refuses or _may_race(queue, channel.transaction)
+        for queue in run.model.arrivals_of(channel)
+    )
 
 
 def _may_race(queue, transaction):

@@ -11,6 +11,7 @@ from random import Random
 
 from tests.model import clients, dead_letter_run, operators, stream_run
 from tests.model.buckets import UndecidableError
+from tests.model.cluster import maintenance as planned
 from tests.model.cluster import run as cluster_run
 from tests.model.rules import (
     JITTER,
@@ -79,11 +80,14 @@ class Outcome:
         return "\n".join([*self.story, self.finding])
 
 
-def play(seed, steps=range(STEPS_A_RUN), *, cluster=False):
+def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False):
     """Play the given steps of the run with this seed. On a cluster, the subject is always
     queues.
     """
-    if not cluster and seed % 20 in DEAD_LETTER_REMAINDERS:
+    if maintenance:
+        run, declare = planned.MaintenanceRun(Random(seed)), cluster_run.declare_all
+        opening, weights = OPENING, WEIGHTS | cluster_run.WEIGHTS | planned.WEIGHTS
+    elif not cluster and seed % 20 in DEAD_LETTER_REMAINDERS:
         run, declare = dead_letter_run.DeadLetterRun(Random(seed)), dead_letter_run.declare_all
         opening, weights = dead_letter_run.OPENING, dead_letter_run.WEIGHTS
     elif not cluster and seed % 10 in STREAM_DIGITS:

@@ -71,6 +71,7 @@ class Message:
     redelivered: bool = False
     returns: int = 0
     saved_returns: int = 0  # the part of `returns` that must survive a restart
+    lost_returns: int = 0  # the unsaved ones that the node has lost, and a mirror may have
     is_count_unseen: bool = False  # it left before the node showed how much of `returns` survived
     offered: bool = False  # it has been offered to consumers, so it may expire
     due_at: float = 0  # the end of its retry delay
@@ -230,7 +231,7 @@ class Queue:
         for message in compress(waiting, self.unblocked(each.content for each in waiting)):
             if self.rules.takes_turns and group_name(message.content) != served:
                 first.setdefault(group_name(message.content), message.content.identity())
-        self.passed_over = {each: self.passed_over.get(each, Counter()) for each in first.items()}
+        self.passed_over = {each: Counter(self.passed_over.get(each)) for each in first.items()}
         for (group, _), counts in self.passed_over.items():
             counts[served] += 1
             assert counts[served] <= 2, f"group {group!r} starves behind group {served!r}"
@@ -258,7 +259,10 @@ class Queue:
 
     def stores(self, content):
         """Return whether this message would survive a restart."""
-        return self.durable and (self.rules.is_quorum or content.persistent)
+        return self.durable and (self.stores_transient() or content.persistent)
+
+    def stores_transient(self):
+        return self.rules.is_quorum or self.broker.is_replicated(self)
 
     def repeats(self, content, earlier):
         """Return whether a message is a duplicate of an earlier one of its transaction."""
@@ -306,6 +310,9 @@ class Queue:
         if self.has_room_for(content):
             self.append(content)
             return True
+        return self.refuse(content)
+
+    def refuse(self, content):
         if self.rules.buries_refused:
             self.die(self._insert(content), "maxlen")
         return False
@@ -358,7 +365,7 @@ class Queue:
         phase += phase % 2 != bool(self.rules.strict_priorities)
         place = (phase, -self.rules.priority_of(content), self.arrivals)
         expires_at = self.broker.now + min(content.ttl, self.rules.ttl)
-        message = Message(content, place, expires_at, self.rules.is_quorum or content.persistent)
+        message = Message(content, place, expires_at, self.stores_transient() or content.persistent)
         self.messages.append(message)
         self.messages.sort(key=lambda each: each.place)
         return message
@@ -424,7 +431,8 @@ class Queue:
         """Requeue messages at their original positions. Each may overflow a drop-head queue."""
         for message in messages:
             message.state, message.has_slot = WAITING, False
-        self.drop_head(at_most=len(messages))
+        if not self.broker.drops_late(self):
+            self.drop_head(at_most=len(messages))
 
     def end_delays(self, until=UNLIMITED):
         """End the retry delays that are due by `until`, and return their number."""
@@ -437,11 +445,16 @@ class Queue:
         self.expire_delayed()
         self.end_delays(now)
 
-    def purge(self):
+    def is_claimed(self):
+        """Return whether consumers have room for all waiting messages, which then do not count."""
+        room = min(sum(consumer.room() for consumer in self.takers()), self.tokens())
+        return not self.rules.has_groups and 0 < len(self.having(WAITING)) <= room
+
+    def purge(self, states=(WAITING, DELAYED)):
         """Drop the waiting and delayed messages and the refused dead letters, and return their
         number."""
         refused = [each for each in self.broker.letters if each.source is self and each.target]
-        purged = self.having(WAITING, DELAYED) + [each.message for each in refused]
+        purged = self.having(*states) + [each.message for each in refused]
         self.broker.letters = [each for each in self.broker.letters if each not in refused]
         for message in purged:
             self.remove(message)

@@ -58,6 +58,9 @@ FEATURES = {
         "delayed-retry-max": [1750, 3950, 9950],
         "delayed-retry-multiplier": [2],
     },
+    "quota": {"delivery-rate": ["1/d"], "delivery-burst": [3, 8, 20]},
+    "hourly retries": {"delayed-retry-type": ["all", "failed"], "delayed-retry-min": [3_600_000]},
+    "long window": {"message-deduplication": [True], "cache-ttl": [3_600_000]},
     LINK_IDS: {"link-ids": [True]},
     JITTER: {"delayed-retry-jitter": [0, 30, 100, 100]},
     STRICT_PRIORITIES: {"strict-priorities": [True, True, True, False]},
@@ -68,6 +71,8 @@ FEATURES = {
 }
 # The features that only some seeds select (machine.py).
 EXTRAS = (LINK_IDS, *RATE_FEATURES, JITTER, STRICT_PRIORITIES, UNTIL_FINISHED, LONG_RETRIES)
+SLOW_FEATURES = ("quota", "hourly retries", "long window")
+EXTRAS += SLOW_FEATURES
 ONLY_ARGUMENTS = {"group-header", "max-priority", "single-active-consumer", "queue-type"}
 OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit"}
 OF_OPERATORS |= {*FEATURES["rate"], *FEATURES["group rate"]}

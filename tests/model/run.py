@@ -24,6 +24,8 @@ SLACK_MS = 10
 class Run(Driver):
     """The node, the model, and the test's connections to the node."""
 
+    witness_type = "classic"
+
     def __init__(self, random, *, has_link_ids=False, extras=()):
         # Each run has only some features, so that they interact often.
         share = random.choice([0.3, 0.5, 0.8])
@@ -49,7 +51,9 @@ class Run(Driver):
         """Open the channel that reads the `witness` queue, on a node that has just started."""
         self.peers, self.wires = {}, {}
         self.observer = self.node.memory_node.channel()
-        self.observer.declare_queue(WITNESS, durable=True)
+        self.observer.declare_queue(
+            WITNESS, durable=True, arguments={"x-queue-type": self.witness_type}
+        )
         for key in DEAD_QUEUES:
             self.observer.bind(WITNESS, DEAD_LETTER_EXCHANGE, key)
 

@@ -59,7 +59,10 @@ REMOVED_BEFORE_TURN = 12330
 EXPIRES_BEHIND_NEWLY_BLOCKED = 12722
 # A closing channel's dead letters enter a queue that its later requeues would have filled.
 LETTERS_BEFORE_REQUEUE = 1670, 2417
+# An expired message is on disk, and pushes one of a higher priority out of a full queue.
+EXPIRED_ON_DISK = 403
 RARE_CASES = [
+    EXPIRED_ON_DISK,
     *LETTERS_BEFORE_REQUEUE,
     EXPIRES_BEHIND_NEWLY_BLOCKED,
     REMOVED_BEFORE_TURN,

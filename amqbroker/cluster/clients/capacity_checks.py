@@ -22,7 +22,7 @@ from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.rules.effective import NO_LIMIT, REJECT_PUBLISH
+from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH
 from amqbroker.releases import COMMIT_CHECKS_RELEASE, release_of
 from amqbroker.sessions.transactions.buffer import ACCEPTED, QUEUE_FULL
 
@@ -83,10 +83,12 @@ class CapacityChecks:
 
     def applies_to(self, queue: Queue) -> bool:
         """Return whether the queue has a `reject-publish` limit and a remote leader that supports
-        capacity checks.
+        capacity checks. Without a dead-letter exchange, `reject-publish-dlx` is such a limit too.
         """
         rules = queue.rules
-        if queue.role != REMOTE_LEADER or rules.overflow != REJECT_PUBLISH:
+        if queue.role != REMOTE_LEADER or rules.overflow == DROP_HEAD:
+            return False
+        if rules.overflow != REJECT_PUBLISH and rules.dead_letter_exchange is not None:
             return False
         if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
             return False

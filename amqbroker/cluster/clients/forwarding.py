@@ -382,8 +382,7 @@ class Forwarding(ReplicaCountListener):
         buffer, connection = self._buffers.get(node), self._nodes.connection_to(node)
         if buffer is not None and connection is not None:
             position = self._broker.journal.position
-            pending = buffer.mark_refused(connection, number, queue_id, position)
-            if pending is not None:
+            for pending in buffer.mark_refused(connection, number, queue_id, position):
                 if unpacker.has_more() and unpacker.number() and pending.publisher is not None:
                     pending.publisher.on_id_held(pending.sequence)
                 self._refuse(pending)

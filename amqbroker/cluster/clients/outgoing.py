@@ -112,6 +112,10 @@ class PendingPublish:
         # Whether the publish has reached the leader but is on too few replicas to be confirmed.
         self.has_too_few_replicas = False
 
+    def is_ordinary(self) -> bool:
+        """Return whether the publish was sent once, and is subject to the queue's limits."""
+        return self.flags == 0 and self.sent_position != UNSENT and not self.is_refused
+
     def detach(self) -> bool:
         """Switch to confirming this publish individually, and return whether the switch was made.
 
@@ -154,6 +158,8 @@ class PublishBuffer:
         # Maps the id of each queue that refused a publish to the local journal position at the
         # refusal. Sending resumes once the leader has processed that position.
         self._refusal_positions: dict[int, int] = {}
+        # By queue id, the first and last number of the publishes that were last refused together.
+        self._last_refused: dict[int, tuple[int, int]] = {}
         # The last message sent on the connection. A repeat of this message is sent as just the
         # SAME_MESSAGE flag.
         self._last_message: Message | None = None
@@ -320,19 +326,32 @@ class PublishBuffer:
 
     def mark_refused(
         self, connection: PeerLink, number: i64, queue_id: i64, position: i64
-    ) -> PendingPublish | None:
-        """Mark a publish as refused, and pause sending to its queue.
+    ) -> list[PendingPublish]:
+        """Handle the refusal of a publish, and return the publishes that are newly refused.
 
-        Return the publish, or None if it is no longer pending.
+        The leader also refuses the ordinary publishes behind it. If there are no others, the next
+        publish can be sent at once, so that its channel's later commands do not overtake it.
+        Otherwise sending to the queue pauses until the leader has answered them all.
         """
+        first, last = self._last_refused.get(queue_id, (0, 0))
+        if first <= number <= last:
+            return []
         if queue_id not in self._refusal_positions:
+            rest = [each for each in self.publishes_to(queue_id) if each.number >= number]
+            if rest and rest[0].number == number and all(each.is_ordinary() for each in rest):
+                for each in rest:
+                    each.is_refused = True
+                self._last_refused[queue_id] = (int(number), int(rest[-1].number))
+                self._started_queues.pop(queue_id, None)
+                self.drop_refused()
+                return rest
             self._refusal_positions[queue_id] = int(position)
             self._held_back_queues[queue_id] = True
             connection.send(protocol.STORAGE_ACK_REQUEST, b"")
-        found: PendingPublish | None = None
+        found: list[PendingPublish] = []
         for publish in self.publishes:
             if publish.number == number and not publish.is_refused:
-                found = publish
+                found.append(publish)
                 publish.is_refused = True
                 break
         self.drop_refused()
@@ -401,6 +420,7 @@ class PublishBuffer:
 
     def forget(self, queue_id: i64) -> None:
         """Discard the sending state of a deleted queue."""
+        self._last_refused.pop(queue_id, None)
         self._started_queues.pop(queue_id, None)
         self._marked_queues.pop(queue_id, None)
 

@@ -30,6 +30,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.releases import EXTERNAL_USERS_RELEASE
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.consume.ack_timeouts import note_uncommitted
 from amqbroker.sessions.consume.reply_to import deliver_reply
 from amqbroker.sessions.remote import proxies, remote_sessions, revoked
 from amqbroker.sessions.remote.prefetch_credit import Grant
@@ -257,6 +258,16 @@ class RemoteSessions:
         elif proxy is not None:
             proxy.run([grant], ignores_budget=True)
 
+    def on_session_uncommitted(self, node: str, unpacker: Unpacker) -> None:
+        """Note the deliveries that a proxy's client has settled in a transaction."""
+        proxy = self.proxy(node, unpacker.number())
+        channel = None if proxy is None else proxy.channels.get(unpacker.number())
+        if channel is not None:
+            tags: list[int] = []
+            while unpacker.has_more():
+                tags.append(unpacker.number())
+            note_uncommitted(channel, tags)
+
     def on_revoked(self, node: str, unpacker: Unpacker) -> None:
         """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
         is malformed.
@@ -268,15 +279,15 @@ class RemoteSessions:
         deliveries: list[tuple[int, int, int]] = []
         while unpacker.has_more():
             deliveries.append((unpacker.number(), unpacker.number(), unpacker.number()))
-        if client is None or queue is None:
+        if client is None:
             return
-        if queue.leader != node or remote_sessions.term_of(queue) > term:
+        if queue is not None and (queue.leader != node or remote_sessions.term_of(queue) > term):
             # The revocation comes from a former leader. The deliveries have been reported to the
             # new leader, and only that leader can revoke them.
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
         if session is not None and channel is not None and number not in session.closing_channels:
-            revoked.on_revoked(channel, queue, deliveries)
+            revoked.on_revoked(channel, node, deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """Close a proxy, or the remote session of a local client."""

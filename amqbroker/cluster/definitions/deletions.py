@@ -93,6 +93,7 @@ class Deletions:
 
     def request(self, queue: Queue) -> i64:
         """Request the deletion of a queue, and return the journal position to wait for."""
+        queue.doom()
         return self._request(queue, ANY_TERM)
 
     def request_if_empty(self, queue: Queue) -> i64:

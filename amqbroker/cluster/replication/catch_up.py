@@ -511,10 +511,13 @@ class CatchUps:
         self._in_flight.setdefault(node, deque()).append((position, size))
         self._in_flight_bytes[node] = self._in_flight_bytes.get(node, 0) + size
 
-    def advance(self, position: i64) -> None:
-        """Advance each transfer whose connection has capacity, in round-robin order."""
+    def advance(self, position: i64) -> bool:
+        """Advance each transfer whose connection has capacity, in round-robin order.
+
+        Return whether that has begun new transfers, which need another turn.
+        """
         if not self._transfers:
-            return
+            return False
         idle: list[Transfer] = []
         busy: list[Transfer] = []
         ended: list[Transfer] = []
@@ -539,6 +542,7 @@ class CatchUps:
             for mirror in dict.fromkeys([each.mirror for each in ended], True):
                 if mirror not in unfinished:
                     mirror.caught_up()
+        return len(self._transfers) > len(idle) + len(busy)
 
     def _has_capacity(self, mirror: CatchUpTarget) -> bool:
         connection = mirror.connection

@@ -870,7 +870,8 @@ class QueueLeaders:
             led.send_settlements()
         if not self.recent_origins.is_empty():
             self._tend_recent_origins()
-        self.catch_ups.advance(self.position())
+        if self.catch_ups.advance(self.position()):
+            self.nodes.pace.postpone()
         if self.required_nodes_changed:
             self.required_nodes_changed = False
             self._stop_waiting_for_former_mirrors()

@@ -86,6 +86,9 @@ SESSION_WORKER: Final = 26
 # Grants or recalls prefetch credit (sessions/remote/prefetch_credit.py). Fields: client id,
 # channel, amount, mode, unused slots elsewhere. Since 0.6.
 SESSION_PREFETCH: Final = 56
+# Suspends the consumer timeout of deliveries that a transaction has settled. Fields: client id,
+# channel, repeated delivery tag. Without tags, it reports a rollback. Ignored before 0.6.
+SESSION_UNCOMMITTED: Final = 57
 # Precedes the close of a client for maintenance. Field: client id. Ignored by older nodes.
 SESSION_DISMISSED: Final = 27
 # Revokes a client's deliveries (sessions/remote/revoked.py). Fields: client id, channel, queue id,

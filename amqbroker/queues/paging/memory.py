@@ -427,6 +427,6 @@ def evictable_head_cost(line: Line) -> int:
     """
     cost = line.ready.head_memory_bytes()
     queue = line.queue
-    if queue.needs_message_checks or queue.consumers.waiting_gets or queue.consumers.can_any_take():
+    if queue.needs_message_checks or queue.consumers.needs_head():
         return cost if cost > HEAD_BYTES_MAX else 0
     return cost

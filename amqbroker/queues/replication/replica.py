@@ -461,9 +461,14 @@ def _oldest(entries: list[Entry], size: i64) -> list[Entry]:
 
 
 def _paged_out_entry(line: Line, index: i64) -> QueueEntry:
-    """Create an outstanding entry for a message that is only on disk on this node."""
+    """Create an outstanding entry for a message that is only on disk on this node.
+
+    Until it is read, its size is estimated as the average of its segment.
+    """
     assert line.log is not None, line.id
-    entry = QueueEntry(evicted_message(0), line, index)
+    segment = line.log.backlog.segment_of(index)
+    size: i64 = 0 if segment is None else segment.body_bytes // segment.count
+    entry = QueueEntry(evicted_message(size), line, index)
     entry.state = WRITTEN
     entry.file = IN_SEGMENT
     entry.redelivered = True

@@ -96,6 +96,38 @@ def watch_restored_deliveries(
         track_basic_get_timeout(channel, queue)
 
 
+def report_uncommitted(channel: Channel, entries: list[QueueEntry]) -> None:
+    """Suspend the timeouts that other nodes track for deliveries that a transaction settles."""
+    tags: dict[str, list[int]] = {}
+    for entry in entries:
+        queue = entry.line.queue
+        is_remote = entry.file == ON_REMOTE_NODE and entry.deliveries != 0
+        if is_remote and timeout_ms(channel, queue, entry.consumer) != NO_LIMIT:
+            tags.setdefault(queue.leader, []).append(int(entry.deliveries))
+    client = channel.client
+    for node, session in client.remote_sessions.items():
+        if node in tags:
+            session.cluster.report_uncommitted(node, client.id, int(channel.number), tags[node])
+
+
+def report_rollback(channel: Channel) -> None:
+    """Resume the timeouts that `report_uncommitted` has suspended."""
+    for node, session in channel.client.remote_sessions.items():
+        session.cluster.report_uncommitted(node, channel.client.id, int(channel.number), [])
+
+
+def note_uncommitted(channel: Channel, tags: list[int]) -> None:
+    """Apply one of these reports to a proxy's channel."""
+    known = channel.uncommitted_tags
+    if known is None or not tags:
+        known = set()
+    elif len(known) > 2 * channel.unacked.count:
+        # Forget the deliveries of earlier commits.
+        known &= {int(entry.delivery_tag) for entry in channel.unacked.entries()}
+    known.update(tags)
+    channel.uncommitted_tags = known
+
+
 def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
     if timeout_ms(channel, queue, consumer) != NO_LIMIT:
         watch = AckWatch(channel, queue, consumer)
@@ -103,7 +135,7 @@ def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | Non
         watch.checkpoint()
 
 
-def timeout_ms(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> i64:
+def timeout_ms(channel: Channel, queue: Queue, consumer: Consumer | None) -> i64:
     """Return how many milliseconds a delivery may stay unacknowledged, or NO_LIMIT."""
     if consumer is not None:
         requested = consumer.arguments.get(TIMEOUT_ARGUMENT)
@@ -232,6 +264,8 @@ class AckWatch(TimerTarget):
         self._checkpoint_tags = self._checkpoint_tags[passed:]
         has_successor = self.queue.consumers.is_single_active and self._is_subscribed()
         overdue: list[QueueEntry] = []
+        uncommitted: list[QueueEntry] = []
+        uncommitted_tags = self.channel.uncommitted_tags or set()
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit and not (has_successor and overdue):
                 break
@@ -241,7 +275,9 @@ class AckWatch(TimerTarget):
                 continue
             is_watched = entry.consumer is self.consumer and entry.line.queue is self.queue
             if is_watched and entry.delivery_tag not in self.exempt_tags:
-                overdue.append(entry)
+                (uncommitted if entry.delivery_tag in uncommitted_tags else overdue).append(entry)
+        if has_successor and overdue:
+            overdue = uncommitted + overdue
         for entry in overdue:
             self.channel.unacked.take(entry.delivery_tag)
         return self._take_uncommitted() + overdue if has_successor and overdue else overdue

@@ -175,6 +175,7 @@ class ChannelConsumer(Consumer):
         channel.blocked_consumers[self] = None
         if channel.prefetch_room() <= 0 and not self.is_full():
             channel.stalled_queues[self.queue.id] = self.queue
+            self.queue.consumers.shares_prefetch = True
             if channel.credit is not None:
                 channel.credit.request(self)
         channel.client.consumer_blocked()

@@ -356,6 +356,8 @@ def qos(channel: Channel, frame: Frame) -> None:
     limit = channel.prefetch_global
     if limit != 0 and (previous_limit == 0 or limit < previous_limit):
         reply_after_leaders(channel, m.BasicQosOk(), holds_deliveries=False)
+    elif limit == 0 and previous_limit != 0:
+        reply_after_leaders(channel, m.BasicQosOk(), holds_deliveries=True)
     else:
         channel.send(m.BasicQosOk())
         share_prefetch(channel)

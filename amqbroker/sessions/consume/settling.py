@@ -17,6 +17,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.runtime.scheduler import TurnExhausted
+from amqbroker.sessions.consume.ack_timeouts import report_uncommitted
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.barriers import reply_after_leaders
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE, Transaction
@@ -124,6 +125,8 @@ def _settle(
     if transaction is None:
         apply_outcome(channel, entries, outcome)
     else:
+        if channel.client.remote_sessions:
+            report_uncommitted(channel, entries)
         transaction.settle(entries, outcome)
 
 

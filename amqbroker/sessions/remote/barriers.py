@@ -3,7 +3,7 @@
 A client that has a reply may act on it through any node. Most commands run on the node that they
 affect, so their reply follows their effect. The exceptions need a barrier:
 
-- basic.recover, and a basic.qos that lowers the channel's limit, affect several leaders;
+- basic.recover, and a basic.qos that lowers or removes the channel's limit, affect several leaders;
 - basic.cancel may delete an auto-delete queue, which is the controller's job;
 - a close may do both (closes.py).
 

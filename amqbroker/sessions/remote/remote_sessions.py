@@ -389,10 +389,7 @@ class RemoteSession:
         elif isinstance(frame, m.ChannelFlowOk):
             remote.barriers.pop(0).on_answer()
         elif isinstance(frame, m.BasicCancel):
-            tag = frame.consumer_tag or ""
-            if remote.consumers.pop(tag, None) is not None:
-                client.cancel_notifier.notify(channel, tag)
-                share_prefetch(channel)
+            _cancel_consumer(channel, remote, frame.consumer_tag or "")
         elif remote.awaiting_reply:
             command = remote.awaiting_reply.popleft()
             for tag, barrier in list(remote.rejoin_barriers.items()):
@@ -464,6 +461,10 @@ class RemoteSession:
             channel.traffic.gets_empty += 1
         if not getattr(request, "nowait", False):
             channel.send(frame)
+        if isinstance(frame, m.QueueDeleteOk):
+            # The leader's cancels follow its reply, but must precede the channel's next command.
+            for each in [each for each in remote.consumers.values() if each.queue is command.queue]:
+                _cancel_consumer(channel, remote, each.tag)
         channel.resume(command)
 
     def settle(self, number: int, tag: i64, outcome: int) -> None:
@@ -474,6 +475,13 @@ class RemoteSession:
             self.send_method(number, m.BasicReject(int(tag), True))
         else:
             self.send_method(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
+
+
+def _cancel_consumer(channel: Channel, remote: RemoteChannel, tag: str) -> None:
+    """Remove a consumer that its leader has cancelled, and notify the client."""
+    if remote.consumers.pop(tag, None) is not None:
+        channel.client.cancel_notifier.notify(channel, tag)
+        share_prefetch(channel)
 
 
 def _must_hold(channel: Channel) -> bool:

@@ -16,12 +16,11 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 
 if TYPE_CHECKING:
-    from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
 
-def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, int]]) -> None:
-    """Drop the deliveries that the queue's leader has revoked.
+def on_revoked(channel: Channel, node: str, deliveries: list[tuple[int, int, int]]) -> None:
+    """Drop the deliveries that the leader `node` has revoked.
 
     Each delivery is a tuple (delivery tag on the leader, line id, index). The tag is 0 if a
     previous leader made the delivery.
@@ -32,7 +31,7 @@ def on_revoked(channel: Channel, queue: Queue, deliveries: list[tuple[int, int, 
         key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
         if entry.file == ON_REMOTE_NODE and missing.pop(key, False):
             revoked.append(entry)
-    session = channel.client.remote_sessions.get(queue.leader)
+    session = channel.client.remote_sessions.get(node)
     remote = None if session is None else session.channels.get(int(channel.number))
     if remote is not None:
         remote.revoke([tag for tag, _, _ in missing if tag != 0])

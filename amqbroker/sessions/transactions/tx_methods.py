@@ -35,6 +35,7 @@ from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     TurnExhausted,
 )
+from amqbroker.sessions.consume.ack_timeouts import report_rollback
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE, apply_outcome
 from amqbroker.sessions.publish.publishing import deliver
 from amqbroker.sessions.remote.settlement_waits import SettlementWait
@@ -210,7 +211,10 @@ def _apply_publish(channel: Channel, transaction: Transaction, publish: Buffered
 
 def rollback(channel: Channel, frame: Frame) -> None:
     """Handle tx.rollback. Deliveries settled in the transaction become unacknowledged again."""
-    channel.roll_back(_require_transaction(channel))
+    transaction = _require_transaction(channel)
+    if transaction.settlements:
+        report_rollback(channel)
+    channel.roll_back(transaction)
     channel.transaction = Transaction()
     channel.send(m.TxRollbackOk())
 

@@ -136,13 +136,15 @@ def test_a_leader_on_release_0_3_skips_the_commit_check_but_enforces_its_length_
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
 
 
-def uncommitted_ack_and_publish(timeout_ms, home="c"):
+def uncommitted_ack_and_publish(timeout_ms, home="c", ack_delay_s=0.0):
     """Return a cluster and a channel with an uncommitted debit ack and credit publish."""
     cluster = bank(QUORUM | {"x-consumer-timeout": timeout_ms})
     channel(cluster, "a").fill("debits", b"10", properties=PERSISTENT)
     ch = channel(cluster, home)
     ch.call(Tx.Select(), Tx.SelectOk)
-    ch.ack(ch.must_get("debits").tag)
+    tag = ch.must_get("debits").tag
+    cluster.advance(ack_delay_s)
+    ch.ack(tag)
     ch.publish(b"10", key="credits", properties=PERSISTENT)
     return cluster, ch
 
@@ -175,7 +177,7 @@ def test_a_commit_after_a_failover_fails_only_if_its_delivery_timed_out(timeout_
 @pytest.mark.parametrize("home", "bc")
 def test_a_commit_fails_if_its_delivery_was_reassigned_before_a_failover(home):
     """The new leader is the client's node in one case, and another node in the other."""
-    cluster, ch = uncommitted_ack_and_publish(1000, home)
+    cluster, ch = uncommitted_ack_and_publish(1000, home, ack_delay_s=1.0)
     cluster.advance(2)
     assert channel(cluster, "a").get_bodies("debits") == [b"10"]
     cluster.advance(1)

@@ -134,14 +134,28 @@ def test_unacknowledged_publishes_are_resent_after_a_reconnect(publishing):
     assert not publishing.outgoing.publishes
 
 
+def test_a_refusal_covers_the_ordinary_publishes_in_flight_behind_it(publishing):
+    for name in "qqrq":
+        publishing.publish(name)
+    publishing.sent()
+    outgoing, queue_id = publishing.outgoing, publishing.queues["q"].id
+    refused = outgoing.mark_refused(publishing.connection, 2, queue_id, 5)
+    assert [each.number for each in refused] == [2, 4]
+    publishing.publish("q")
+    assert outgoing.mark_refused(publishing.connection, 4, queue_id, 6) == []
+    publishing.publish("q")
+    assert publishing.sent() == [(5, OLDEST), (6, 0)]
+
+
 def test_publishes_to_a_queue_pause_until_its_leader_has_seen_our_ack_of_a_refusal(publishing):
     for name in "qqr":
         publishing.publish(name)
     publishing.sent()
+    publishing.kept[2].flags |= RESENT
     queue_id = publishing.queues["q"].id
     outgoing = publishing.outgoing
-    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is publishing.kept[1]
-    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) is None
+    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) == [publishing.kept[1]]
+    assert outgoing.mark_refused(publishing.connection, 1, queue_id, 4) == []
     # The leader skipped the next publish too, and has not seen our ack of the refusal.
     outgoing.mark_for_resend(queue_id)
     publishing.publish("q")

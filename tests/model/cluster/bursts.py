@@ -11,7 +11,7 @@ model. That function takes the channel's next replies from the view.
 
 from functools import partial
 
-from pamqp.commands import Basic, Channel, Connection
+from pamqp.commands import Basic, Channel, Connection, Tx
 from pamqp.commands import Queue as QueueMethod
 
 from tests.model import clients, rules
@@ -34,7 +34,8 @@ class Burst:
         self.consumers = [tag for tag, each in channel.consumers.items() if each.queue is queue]
         self.effects = []
         self.reply_count = 0
-        self.is_last = False
+        self.publish_count = len(channel.confirms or [])
+        self.is_last = self.awaits_confirms = False
 
     def send(self, method):
         self.run.tell(f"{self.channel}, in a burst: {show(method)}")
@@ -50,6 +51,8 @@ class Burst:
         answers = self.run.answers.get(self.channel, [])
         if self.run.wires[self.channel].peer._inbox[0]:
             return True
+        if self.awaits_confirms:
+            return len(self.run.confirms.get(self.channel, [])) == self.publish_count
         return len(answers) >= self.reply_count or Channel.Close in map(type, answers)
 
     def reply(self, view, kind):
@@ -79,25 +82,49 @@ class Burst:
             yield
             try:
                 if self.channel in self.model.channels:
-                    effect(view)
+                    yield from effect(view) or ()
             except RefusedError as error:
                 self._fail(view, *error.args)
             self.model.room_comes_in_turns = True
 
 
-def publish(burst):
+def publish(burst, exchange=""):
     run, channel = burst.run, burst.channel
-    content, method = clients.draw_content(run), Basic.Publish(routing_key=burst.name)
+    content, method = clients.draw_content(run), Basic.Publish(0, exchange, burst.name)
     clients.send_message(run, channel, method, content)
+    burst.publish_count += 1
+    burst.awaits_confirms = burst.is_last
 
     def effect(_view):
         queue = run.model.queues.get(burst.name)
-        is_taken = not queue or queue.publish(content, run.model.held_by(channel))
+        is_taken = not queue or run.model.publish(channel, queue, content)
         if channel.confirms is not None:
             # A channel that closes gets no more confirms.
             shown, *_ = *run.confirms.get(channel, [])[len(channel.confirms) :], is_taken
             assert shown == is_taken, f"{content} is {'confirmed' if shown else 'nacked'}"
             channel.confirms.append(is_taken)
+
+    return effect
+
+
+def publish_through_binding(burst):
+    binding = {"queue": burst.name, "exchange": "amq.topic", "routing_key": burst.name}
+    burst.send(QueueMethod.Bind(**binding, nowait=True))
+    publish_effect = publish(burst, "amq.topic")
+
+    def effect(view):
+        burst.queue()
+        publish_effect(view)
+
+    return effect
+
+
+def commit(burst):
+    burst.send(Tx.Commit())
+
+    def effect(view):
+        burst.reply(view, Tx.CommitOk)
+        yield from burst.channel.commit(view)
 
     return effect
 
@@ -123,18 +150,30 @@ def get(burst):
 
     def effect(view):
         queue = burst.queue()
-        answer = burst.reply(view, Basic.GetOk if queue.next() else Basic.GetEmpty)
-        if queue.next():
+        has_message = not burst.model.hides_waiting(queue) and queue.next()
+        answer = burst.reply(view, Basic.GetOk if has_message else Basic.GetEmpty)
+        if has_message:
             message = clients.expected_for(queue, answer)
             burst.channel.deliver(queue, message, None, no_ack, answer.tag)
 
     return effect
 
 
+def get_from_another_queue(burst):
+    """Make the later commands wait for another leader."""
+    others = [each for each in burst.model.queues.values() if each.name != burst.name]
+    other = Burst(burst.run, burst.channel, burst.run.pick(others) or burst.template)
+    burst.reply_count += 1
+    return get(other)
+
+
 def _check_counts(burst, view):
     queue = burst.queue()
     ok = burst.reply(view, QueueMethod.DeclareOk)
-    counts = len(queue.having(WAITING)), len(queue.consumers)
+    counts = (
+        0 if burst.model.hides_waiting(queue) else len(queue.having(WAITING)),
+        len(queue.consumers),
+    )
     assert (ok.message_count, ok.consumer_count) == counts, f"{show(ok)}, not {counts}"
 
 
@@ -166,7 +205,8 @@ def purge(burst):
     burst.send(QueueMethod.Purge(queue=burst.name, nowait=nowait))
 
     def effect(view):
-        expected = burst.queue().purge()
+        queue = burst.queue()
+        expected = queue.purge([DELAYED]) if burst.model.hides_waiting(queue) else queue.purge()
         purged = expected if nowait else burst.reply(view, QueueMethod.PurgeOk).message_count
         assert purged == expected, f"purged {purged}, not {expected}"
 
@@ -268,19 +308,24 @@ def close_connection(burst):
 # Commands by relative frequency. Those of `ANSWERED` have a reply from the queue.
 ANSWERED = {get: 5, count: 3, declare: 2, consume: 3, cancel: 4, purge: 1, delete: 0.5}
 UNANSWERED = {publish: 12, settle: 8}
+OTHERS = {qos: 1, publish_through_binding: 1}
 CLOSES = {close_channel: 2, close_connection: 1}
 
 
-def _draw_commands(run, *, is_first):
+def _draw_commands(run, channel, *, is_first):
     def draw(weights, counts=(1,)):
         return run.random.choices(list(weights), weights.values(), k=run.random.choice(counts))
 
+    if channel.transaction:
+        return [commit]
+    if is_first and channel.confirms is not None and run.chance(0.3):
+        return [*draw(UNANSWERED, (0, 1)), publish]
     if is_first and run.chance(0.15):
         return draw({qos: 1, recover: 1})
     if is_first and run.chance(0.25):
         # A close discards the commands that still wait for a reply.
         return draw(UNANSWERED, (0, 0, 1, 2)) + draw(CLOSES)
-    return draw(ANSWERED | UNANSWERED | {qos: 1}, (0, 1, 2, 3)) + draw(ANSWERED)
+    return draw(ANSWERED | UNANSWERED | OTHERS, (0, 1, 2, 3)) + draw(ANSWERED)
 
 
 def _draw_channels(run, queue):
@@ -288,9 +333,10 @@ def _draw_channels(run, queue):
     channels = [each for each in run.model.channels if not each.transaction]
     users = [
         channel
-        for channel in channels
+        for channel in run.model.channels
         if channel.connection == queue.owner
         or any(each.queue is queue for each in (*channel.held(), *channel.consumers.values()))
+        if not channel.transaction or clients.is_commit_certain(run, channel)
     ]
     first = run.pick(users) or run.pick(channels) or run.open_channel()
     second = run.pick(each for each in channels if each.node != first.node)
@@ -305,7 +351,9 @@ def play(run):
     bursts = [Burst(run, channel, queue) for channel in _draw_channels(run, queue)]
     with run.one_turn():
         for burst in bursts:
-            commands = _draw_commands(run, is_first=burst is bursts[0])
+            commands = _draw_commands(run, burst.channel, is_first=burst is bursts[0])
+            if commands[-1] in ANSWERED and run.chance(0.3):
+                commands.insert(run.random.randrange(len(commands)), get_from_another_queue)
             for place, command in enumerate(commands, 1):
                 burst.is_last = place == len(commands)
                 burst.effects.append(command(burst))

@@ -1,17 +1,109 @@
 """The model of a healthy cluster: one broker, apart from the differences listed here."""
 
 from tests.model.broker import Broker
+from tests.model.orders import Order
+from tests.model.queue import WAITING
+
+# docs/internals/GUARANTEES.md describes each difference, with its reason.
+DIFFERENCES = (
+    "Order across nodes",  # _next_deliveries, _pass_on
+    "Credit in flight",  # hides_waiting, lacks_credit
+    "Nacks in flight",  # publish
+    "Uncommitted messages",  # publish, Queue.awaits_commit
+    "Commits in two steps",  # Channel.commit
+    "Approved batches",  # _must_wait, _must_refuse
+)
 
 
 class ClusterBroker(Broker):
     """The model of one virtual host on three nodes."""
 
+    is_cluster = True
+
     def __init__(self, *, pages, copies):
         super().__init__(pages=pages)
         self.copies = copies
+        self._waiting_before = []  # the messages that were waiting before this step
+        self._full_channels = []  # those that were at their prefetch limit before this step
+        self._refusals = []  # this step's nacks from other nodes, as pairs of a channel and a queue
 
     def is_replicated(self, queue):
         return queue.durable and (queue.rules.is_quorum or self.copies > 1)
+
+    def settle(self, view, actions):
+        super().settle(view, actions)
+        self._refusals, self.order = [], Order(0)
+        self._waiting_before = [m for each in self.queues.values() for m in each.having(WAITING)]
+        self._full_channels = [each for each in self.channels if each.room() <= 0]
+
+    def lacks_credit(self, queue):
+        """Return whether a queue has yet to learn that its consumers' channels have room again."""
+        were_full = all(each.channel in self._full_channels for each in queue.takers())
+        return were_full and self.order.deviates()
+
+    def restart_nodes(self, names, view):
+        """Model a clean restart of these nodes."""
+        queues = [queue for queue in self.queues.values() if queue.leader in names]
+        channels, others = self.channels, [q for q in self.queues.values() if q not in queues]
+        letters = [each for each in self.letters if each.source.leader not in names]
+        self.letters = [each for each in self.letters if each not in letters]
+        self.queues = {queue.name: queue for queue in queues}
+        self.restart(view, clean=True)
+        for queue in queues:
+            queue.deleted = not queue.durable
+        self.queues |= {queue.name: queue for queue in others}
+        self.channels, self.letters = channels, letters + self.letters
+
+    def publish(self, channel, queue, content):
+        """Handle a publish of a burst. Return False if it is nacked."""
+        if (channel, queue) in self._refusals and self.order.deviates():
+            return queue.refuse(content)
+        held = self.held_by(channel)
+        # An expired message takes space until it is committed, or has been read from disk.
+        expires_late = (queue.awaits_commit() or self.pages) and self.order.deviates()
+        if expires_late and queue.refuses(content) and not queue.is_duplicate(content, held):
+            is_taken = queue.refuse(content)
+        else:
+            is_taken = queue.publish(content, held)
+        if not is_taken and queue.leader != channel.node:
+            self._refusals.append((channel, queue))
+        return is_taken
+
+    def hides_waiting(self, queue):
+        """Return whether a get, count or purge finds nothing, because consumers take it all."""
+        needs_credit = [bool(each.channel.limit) for each in queue.takers()]
+        if any(needs_credit) and self.order.deviates():
+            return False
+        if queue.is_claimed():
+            return True
+        assert self.pages or not (needs_credit and queue.next()), f"{queue.name} skips a consumer"
+        return False
+
+    def drops_late(self, queue):
+        """Return whether the overflow of a requeue waits for a disk read, as it may on one node."""
+        return self.pages and not queue.takers() and self.order.deviates()
+
+    def _must_wait(self, letter, target):
+        is_behind = any(
+            each.target is target and each.source.leader == letter.source.leader
+            for each in self.letters
+        )
+        if letter.source.leader == target.leader or not target.rules.refuses:
+            return is_behind
+        return letter.may_wait() and (is_behind or self.order.deviates())
+
+    def _must_refuse(self, letter, target):
+        if not target.must_refuse(letter.content):
+            return False
+        if letter.source.leader == target.leader or not letter.may_wait():
+            return True
+        # The approval may precede everything that other senders have added in this step.
+        known = [
+            each.content
+            for each in target.having(WAITING)
+            if each in self._waiting_before or each.content.death == letter.content.death
+        ]
+        return target.exceeds_limits([*known, letter.content])
 
     def _next_deliveries(self, channel, view):
         firsts = {}

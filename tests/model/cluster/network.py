@@ -99,7 +99,7 @@ class Network(MemoryCluster):
                 events[partial(self._receive, *pair)] = speeds[pair]
         if events:
             self.random.choices(list(events), list(events.values()))[0]()
-        return bool(events) or self._send_delayed_settlements() or self._finish_catch_ups()
+        return bool(events) or self._send_delayed_settlements()
 
     def _take_turn(self, node):
         node.is_awake = node.turn()
@@ -120,21 +120,60 @@ class Network(MemoryCluster):
             node.is_awake = True
         return bool(waiting)
 
-    def _finish_catch_ups(self):
-        """Write the delayed records for which the catch-up of a new mirror may wait."""
-        if not any(node.broker.cluster.queue_leaders.lagging_queues for node in self.up()):
-            return False
-        waiting = [node for node in self.up() if node.broker.journal.deadline() is not None]
-        for node in waiting:
-            node.broker.journal._settle_deadline, node.is_awake = self.now, True
-        return bool(waiting)
-
     def set_clock(self, now):
         """Advance the clocks, and fire the timers that are due."""
         self.now = now
         for node in self.up():
             node.now = now
             node.pass_deadline()
+
+    # Planned operations.
+
+    def _wake(self):
+        for node in self.up():
+            node.is_awake = True
+        self.run()
+
+    def set_draining(self, name, *, is_draining):
+        gateway = self.nodes[name].broker.cluster
+        gateway.is_draining = is_draining
+        gateway.broadcast_status()
+        self._wake()
+
+    def hand_over(self, *, only_draining):
+        handovers = self.administered.cluster.handovers
+        handovers.rebalance(only_draining)
+        self._wake()
+        self.until(lambda: not handovers._handovers and self._is_whole())
+
+    def dismiss_clients(self, name):
+        node = self.nodes[name]
+        node.broker.cleanup.dismiss(list(node._connections), "maintenance")
+        self._wake()
+        for id in list(node._connections):
+            node.lose(id)
+
+    def restart_nodes(self, names):
+        """Stop nodes cleanly, and start them again. Meanwhile, packets have no delays."""
+        self.run()
+        self.has_delays = False
+        self.stop_cleanly(*names)
+        self.advance(self.random.choice([0, 0.3, 1]))
+        for name in names:
+            self.nodes[name].start()
+        self.advance(0.5)
+        self.until(self._is_whole)
+        self.run()
+        self.has_delays = True
+
+    def _is_whole(self):
+        """Return whether all nodes serve, and all replicas are in sync."""
+        gateways = [node.broker.cluster for node in self.up()]
+        return (
+            all(each.nodes.is_ready and len(each.connected_nodes()) == 2 for each in gateways)
+            and not any(each.queue_leaders.under_replicated_queues for each in gateways)
+            and not self._waits_for_leaders()
+        )
 
     # The interface of `MemoryNode`.
 

@@ -29,8 +29,11 @@ class Cluster:
         self._tick_at = self.now
         self.between_turns = lambda: None
         self._runners = {}
+        self._create_runners()
+
+    def _create_runners(self):
         for name, node in self.network.nodes.items():
-            runner = self._runners[name] = Runner(pages=pages, memory_node=node)
+            runner = self._runners[name] = Runner(pages=self.network.pages, memory_node=node)
             runner._commands.forwarder = self._forward
             runner.between_turns = lambda: self.between_turns()
 
@@ -57,6 +60,18 @@ class Cluster:
     def tick(self):
         self._tick_at += TICK_MS / 1000
         self.network.set_clock(self._tick_at)
+
+    def finish_tick(self):
+        """Advance to the next tick after a planned operation. Return the milliseconds passed."""
+        ticks = int((self.now - self._tick_at) * 1000 / TICK_MS) + 1
+        self._tick_at += ticks * TICK_MS / 1000
+        self.network.set_clock(self._tick_at)
+        return ticks * TICK_MS
+
+    def restart(self, names):
+        self.network.restart_nodes(names)
+        self.close()
+        self._create_runners()
 
     def ctl(self, command, **arguments):
         for runner in self._runners.values():

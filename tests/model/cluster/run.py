@@ -25,10 +25,12 @@ class ClusterRun(Run):
         self.copies = random.choice([1, 2, 3])
         self.shares = Shares()
         super().__init__(random, **options)
-        if self.chance(0.4):
-            self.features = random.sample(PLAIN_FEATURES, 2)
-            self.tell(f"features instead: {self.features}")
         self.tell(f"node a is the controller, and classic queues have {self.copies} replicas")
+
+    def choose_features(self):
+        if self.chance(0.4):
+            self.features = self.random.sample(PLAIN_FEATURES, 2)
+            self.tell(f"features instead: {self.features}")
 
     def create_node(self):
         return Cluster(Random(self.random.random()), copies=self.copies, pages=self.pages)
@@ -56,6 +58,7 @@ class ClusterRun(Run):
 
 def declare_all(run):
     """Declare the queues through connections to random nodes, which become their leaders."""
+    run.choose_features()
     while len({channel.node for channel in run.model.channels}) < 2 or len(run.peers) < 3:
         run.open_channel()
     for name in QUEUES:

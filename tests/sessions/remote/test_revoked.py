@@ -106,9 +106,14 @@ def test_a_late_settlement_of_a_timed_out_delivery_does_not_unblock_its_group_af
 def test_only_the_current_holder_can_commit_after_a_timeout_and_a_failover(homes, acks_early):
     cluster = start(QUORUM | TIMEOUT)
     late, late_tag = take(cluster, homes[0], in_transaction=True)
+    cluster.advance(7.75)
     if acks_early:
+        # The leader learns of the ack only after the timeout.
+        cluster.late.add((homes[0], "a"))
         late.ack(late_tag)
-    cluster.advance(9.5)
+    cluster.advance(1.25)
+    cluster.late.clear()
+    cluster.advance(0.5)
     holder, tag = take(cluster, homes[1], in_transaction=True)
     fail_over(cluster)
     if not acks_early:

@@ -1,0 +1,95 @@
+"""Planned operations. They only close a node's connections, and drop what is not durable.
+
+An operation takes seconds, during which the queues cannot be observed. These runs therefore have no
+TTLs or timeouts, and their retry delays and rate limits outlast the run.
+"""
+
+from functools import partial
+
+from tests.model import clients, rules
+from tests.model.cluster.network import NAMES, node_of
+from tests.model.cluster.run import PLAIN_FEATURES, ClusterRun
+from tests.model.queue import DISMISSED
+
+UNTIMED_FEATURES = [*PLAIN_FEATURES, "length", "bytes", "overflow", "groups", rules.UNTIL_FINISHED]
+
+
+class MaintenanceRun(ClusterRun):
+    witness_type = "quorum"
+
+    def choose_features(self):
+        self.features = self.random.sample([*UNTIMED_FEATURES, *rules.SLOW_FEATURES], 5)
+        self.tell(f"features instead: {self.features}")
+
+    def follow_operation(self, *actions):
+        """Bring the model's clock up to date, and compare."""
+        self.model.now += self.node.finish_tick()
+        if self.observer.peer.transport.closed:
+            self.observer = self.node.network.channel()
+        self.model.room_comes_in_turns = True
+        self.follow(self.model.forget_returns, *actions)
+
+
+def rebalance(run):
+    run.tell("ctl rebalance")
+    run.node.network.hand_over(only_draining=False)
+    run.follow_operation()
+
+
+def drain(run, name=None):
+    """Drain a node, and revive it."""
+    name, network = name or run.random.choice(NAMES), run.node.network
+    run.tell(f"node {name} hands its queues over")
+    network.set_draining(name, is_draining=True)
+    network.hand_over(only_draining=True)
+    run.follow_operation()
+    kept = [
+        q.name for q in run.model.queues.values() if q.leader == name and run.model.is_replicated(q)
+    ]
+    assert not kept, f"node {name} still leads {kept}"
+    _dismiss_clients(run, name)
+    network.set_draining(name, is_draining=False)
+
+
+def _dismiss_clients(run, name):
+    run.tell(f"node {name} closes its connections")
+    run.node.network.dismiss_clients(name)
+    for connection in [each for each, peer in run.peers.items() if node_of(peer).name == name]:
+        del run.peers[connection]
+        run.model.close_connection(connection, DISMISSED)
+    run.wires = {channel: run.wires[channel] for channel in run.model.channels}
+    run.follow_operation()
+
+
+def _stop_and_start(run, names):
+    run.tell(f"clean restart of {', '.join(names)}")
+    run.node.restart(names)
+    run.follow_operation(partial(run.model.restart_nodes, names))
+
+
+def restart(run, name=None):
+    """Restart one node. Its unreplicated queues become unavailable, so their clients leave
+    first.
+    """
+    name = name or run.random.choice(NAMES)
+    drain(run, name)
+    for channel in list(run.model.channels):
+        if any(
+            each.queue.leader == name for each in (*channel.held(), *channel.consumers.values())
+        ):
+            clients.close(run, channel)
+    _stop_and_start(run, name)
+
+
+def rolling_restart(run):
+    for name in run.random.sample(NAMES, len(NAMES)):
+        restart(run, name)
+
+
+def restart_cluster(run):
+    for name in NAMES:
+        _dismiss_clients(run, name)
+    _stop_and_start(run, NAMES)
+
+
+WEIGHTS = {rebalance: 3, drain: 4, restart: 2, rolling_restart: 0.5, restart_cluster: 1}

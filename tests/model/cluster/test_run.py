@@ -1,0 +1,80 @@
+"""Compare a cluster with the model on a fixed set of seeds.
+
+`python -m tests.model --cluster --replay SEED` shrinks a run that fails here.
+"""
+
+import re
+from pathlib import Path
+from random import Random
+
+import pytest
+from pamqp.commands import Basic, Queue
+
+from tests.model.cluster.differences import DIFFERENCES
+from tests.model.cluster.network import Network
+from tests.model.machine import play
+
+GUARANTEES = Path(__file__).parents[3] / "docs/internals/GUARANTEES.md"
+
+
+@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.essential
+def test_a_cluster_matches_the_reference_model(seed):
+    outcome = play(seed, cluster=True)
+    assert not outcome.finding, str(outcome)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_planned_operations_match_the_reference_model(seed):
+    outcome = play(seed, maintenance=True)
+    assert not outcome.finding, str(outcome)
+
+
+def test_the_same_seed_produces_the_same_trace():
+    assert play(1, range(30), cluster=True).story == play(1, range(30), cluster=True).story
+
+
+def test_the_guarantees_list_the_permitted_differences():
+    section = GUARANTEES.read_text().split("## Differences from one broker")[1].split("\n## ")[0]
+    assert tuple(re.findall(r"^\| \*\*(.+?)\*\*", section, re.M)) == DIFFERENCES
+
+
+def test_confirms_of_a_new_deduplicating_queue_wait_for_no_timer():
+    network = Network(Random(0), copies=3, pages=False)
+    for name in map(str, range(30)):
+        network.change_speeds()
+        ch, consumer = network.channel(), network.channel()
+        ch.confirm()
+        ch.declare_queue(name, durable=True, arguments={"x-message-deduplication": True})
+        consumer.consume(name, no_ack=True)
+        properties = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "id"})
+        network.paused = True
+        for _ in range(4):
+            ch.publish(key=name, properties=properties)
+            for _ in range(4):
+                network.turn()
+        network.paused = False
+        ch.expect_confirms(4)
+
+
+def test_a_mirror_acknowledges_a_message_that_is_settled_before_its_write():
+    network = Network(Random(0), copies=3, pages=False)
+    leader = network.nodes["a"]
+    ch, consumer = network.nodes["b"].channel(), leader.channel()
+    ch.confirm()
+    consumer.declare_queue("q", durable=True)
+    network.paused = True
+    ch.publish(key="q")
+    network._take_turn(network.nodes["b"])
+    network._receive("b", "a")
+    network._take_turn(leader)
+    consumer.send(Queue.Purge(queue="q"))
+    network._take_turn(leader)
+    while network._packets["a", "b"]:
+        network._receive("a", "b")
+    while network.nodes["b"].needs_turn():
+        network._take_turn(network.nodes["b"])
+    link = network.nodes["b"].node.cluster.connections["a"]
+    assert link.stored_position == link.seen_position
+    network.paused = False
+    ch.expect_confirms(1)
