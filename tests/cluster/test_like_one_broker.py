@@ -44,12 +44,16 @@ def test_a_paged_out_queue_gets_its_share_of_a_channel_prefetch(cluster, leaders
 
 def test_an_empty_queue_with_groups_claims_no_share_of_a_channel_prefetch(cluster):
     ch = declare(cluster, "a", "empty", {"x-group-header": "g"})
+    ch.consume("empty")
     ch.qos(1, global_=True)
     for node, name in ("ap", "bq"):
         declare(cluster, node, name).fill(name, *[b"m"] * 30)
         ch.consume(name, name)
-    ch.consume("empty")
-    assert 14 <= count_deliveries(ch, 30)["q"] <= 16
+    monitor, shares = channel(cluster, "a"), Counter()
+    for _ in range(30):
+        monitor.wait_ready("empty", 0)
+        shares += count_deliveries(ch, 1)
+    assert 14 <= shares["q"] <= 16
 
 
 def count_deliveries(ch, total):

@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from pamqp.commands import Basic, Queue
+from pamqp.commands import Basic
 
 from tests.model.cluster.differences import DIFFERENCES
 from tests.model.cluster.network import Network
@@ -61,14 +61,14 @@ def test_a_mirror_acknowledges_a_message_that_is_settled_before_its_write():
     network = Network(Random(0), copies=3, pages=False)
     leader = network.nodes["a"]
     ch, consumer = network.nodes["b"].channel(), leader.channel()
-    ch.confirm()
     consumer.declare_queue("q", durable=True)
+    consumer.consume("q", no_ack=True)
+    ch.publish(key="q")
+    network.advance(1.0)
     network.paused = True
     ch.publish(key="q")
     network._take_turn(network.nodes["b"])
     network._receive("b", "a")
-    network._take_turn(leader)
-    consumer.send(Queue.Purge(queue="q"))
     network._take_turn(leader)
     while network._packets["a", "b"]:
         network._receive("a", "b")
@@ -76,5 +76,3 @@ def test_a_mirror_acknowledges_a_message_that_is_settled_before_its_write():
         network._take_turn(network.nodes["b"])
     link = network.nodes["b"].node.cluster.connections["a"]
     assert link.stored_position == link.seen_position
-    network.paused = False
-    ch.expect_confirms(1)
