@@ -33,7 +33,7 @@ from amqbroker.core.recovery.verification import VerificationRead, Verifier
 from amqbroker.core.resources import full_disk
 from amqbroker.core.resources.compaction import Compaction
 from amqbroker.core.resources.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
-from amqbroker.core.resources.page_out import page_out_unacked, reduce_memory
+from amqbroker.core.resources.page_out import page_out_scheduled, page_out_unacked, reduce_memory
 from amqbroker.core.topology.deletions import finish_deletions
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
@@ -777,6 +777,8 @@ class Node:
             memory.write_spills()
         if memory.is_evicting_unacked:
             page_out_unacked(self._broker)
+        elif memory.lines_with_schedules:
+            page_out_scheduled(self._broker)
 
     def take_reads(self) -> list[FileRead]:
         """Take the pending reads. Report each result with `messages_read`."""

@@ -711,6 +711,19 @@ _TABLE: Final = [
         since=3,
     ),
     Option(
+        "schedule-header",
+        "Schedule header",
+        CONSUMERS,
+        AllowedValues(STRING, "the name of a header"),
+        "The header that holds a message's earliest delivery time, as ISO 8601 text with an offset "
+        "or as an AMQP timestamp. Use `eta` for Celery. A message whose time is missing, past or "
+        "unreadable is ready at once.",
+        argument_types=QUEUE_TYPES,
+        policy_noun="header name",
+        origin=AMQBROKER,
+        since=6,
+    ),
+    Option(
         "delivery-rate",
         "Delivery rate limit",
         CONSUMERS,

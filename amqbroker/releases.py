@@ -57,7 +57,7 @@ PREFETCH_CREDIT_RELEASE: Final = 6
 STORED_STATE_RELEASE: Final = 6
 
 # The releases that each append their own JSON object to a forwarded command.
-ARGUMENT_RELEASES: Final = (3, 4, 5)
+ARGUMENT_RELEASES: Final = (3, 4, 5, 6)
 # A command or argument added in this release or later is forwarded to a queue's leader only after
 # checking that the leader's version supports it.
 FIRST_VERSION_CHECKED_RELEASE: Final = 4

@@ -188,14 +188,15 @@ def _disk_rows(health: Response) -> list[tuple[str, str]]:
 
 def _format_message_counts(result: Response) -> str:
     """Format the message total and its breakdown by state."""
-    ready, unacked, blocked, delayed, dead_lettering = (
+    ready, unacked, blocked, delayed, dead_lettering, scheduled = (
         _int_field(result, f"messages_{name}")
-        for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering")
+        for name in ("ready", "unacked", "blocked", "delayed", "dead_lettering", "scheduled")
     )
-    text = f"{ready + unacked + delayed + dead_lettering:,}: {ready:,} ready"
+    text = f"{ready + unacked + delayed + dead_lettering + scheduled:,}: {ready:,} ready"
     text += f" ({blocked:,} of them blocked)" if blocked else ""
     text += f", {unacked:,} unacked"
     text += f", {delayed:,} delayed" if delayed else ""
+    text += f", {scheduled:,} scheduled" if scheduled else ""
     return text + (f", {dead_lettering:,} being dead-lettered" if dead_lettering else "")
 
 

@@ -46,6 +46,7 @@ from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.queues.waiting.schedule import restore_schedule
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
 from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
@@ -558,6 +559,7 @@ class NewLeader:
         resume_dead_letters(queue)
         restore_tokens(queue)
         restore_due_times(queue, is_paced=True)
+        restore_schedule(queue)
         led.hold_inherited_messages()
         if inheritance is not None:
             inheritance.restore_leases(entries)

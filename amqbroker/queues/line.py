@@ -258,6 +258,11 @@ class Line:
         if self.timed_index < self.first_index():
             self._set_timed(NOT_TIMED)
 
+    def stop_timing(self, entry: QueueEntry) -> None:
+        """Exclude an entry from the queueing latency, because it waits on purpose."""
+        if entry.index == self.timed_index:
+            self._set_timed(NOT_TIMED)
+
     def first_index(self) -> i64:
         """Return the index of the oldest ready message, or `next_index` if there is none."""
         ready = self.ready

@@ -47,6 +47,7 @@ from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.types import QueueType, type_of
 from amqbroker.queues.waiting.groups import groups_for
 from amqbroker.queues.waiting.retries import Retries, count_attempts, has_shorter_delay
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.store.journal.journal import Journal
 from amqbroker.store.line_ids import rank_of
@@ -122,6 +123,7 @@ class Queue:
         "rewrites_headers",
         "role",
         "rules",
+        "schedule",
         "share",
         "skipped",
         "stream",
@@ -184,6 +186,7 @@ class Queue:
         self.idle_timeout: IdleTimeout | None = None
         self.pruner: Pruner | None = None
         self.retries: Retries | None = None
+        self.schedule: Schedule | None = Schedule(self) if self.rules.schedule_header else None
         self.skipped: SkippedMessages | None = None
         self.stream: Stream | None = None
         self.watermark: Watermark | None = None
@@ -227,6 +230,12 @@ class Queue:
         """Return the delayed messages. After adding any, call their `update_timer`."""
         return self.retries or Retries(self)
 
+    def ensure_schedule(self) -> Schedule:
+        """Return the schedule. It outlives its option for as long as it has messages."""
+        if self.schedule is None:
+            self.schedule = Schedule(self)
+        return self.schedule
+
     def _journal(self) -> Journal | None:
         log = self.line.log
         return None if log is None else log.journal
@@ -244,6 +253,8 @@ class Queue:
         self.rules = rules
         if self.retries is not None:
             self.retries.apply_maximum()
+        if rules.schedule_header:
+            self.ensure_schedule()
         if rules.has_strict_priorities:
             self._ensure_priority_lines()
         self.groups = groups_for(self, self.groups)
@@ -376,6 +387,8 @@ class Queue:
         if self.stream is not None:
             return self.stream.storage.count()
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
+        if self.schedule is not None:
+            count -= self.schedule.marks.count
         if self.priority_lines is None:
             count += self.line.ready.count
             return count if self.groups is None else count + self.groups.entries.count
@@ -388,6 +401,8 @@ class Queue:
         if self.stream is not None:
             return self.stream.storage.body_bytes()
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
+        if self.schedule is not None:
+            size -= self.schedule.marked_bytes
         if self.priority_lines is None:
             size += self.line.body_bytes()
             return size if self.groups is None else size + self.groups.body_bytes
@@ -735,9 +750,11 @@ class Queue:
         """Prepare for the next delivery pass: unblock the successors of dropped group messages, and
         set the expiry timer.
         """
-        if self.ready_count() == 0 and not (self.rules.needs_message_checks() or self.is_closed):
+        is_empty = self.ready_count() == 0 and self.scheduled_count() == 0
+        if is_empty and not (self.rules.needs_message_checks() or self.is_closed):
             # The last message that could expire is gone.
             self.needs_message_checks = False
+            self.schedule = None
         if self.groups is not None:
             self.groups.sweep()
         if self.may_expire() and not pruner.is_overdue:
@@ -863,15 +880,23 @@ class Queue:
         """Return the number of messages waiting for a delayed retry."""
         return 0 if self.retries is None else self.retries.entries.count
 
+    def scheduled_count(self) -> i64:
+        """Return the number of messages whose earliest delivery time has not come."""
+        return 0 if self.schedule is None else self.schedule.count()
+
     def waiting_count(self) -> i64:
-        """Return the number of ready, blocked and delayed messages."""
-        return self.ready_count() + self.retrying_count()
+        """Return the number of ready, blocked, delayed and scheduled messages."""
+        return self.ready_count() + self.retrying_count() + self.scheduled_count()
 
     def purge(self) -> int:
-        """Drop all ready, blocked and delayed messages, and return the number dropped. Messages
-        that consumers can accept now are delivered instead.
+        """Drop all ready, blocked, delayed and scheduled messages, and return the number dropped.
+        Messages that consumers can accept now are delivered instead.
         """
         unclaimed = self.unclaimed_count()
+        if self.schedule is not None:
+            # Scheduled messages may lie among those that the consumers cannot take at once.
+            self.catch_up()
+            unclaimed = self.ready_count() + self.scheduled_count()
         count = unclaimed + self.retrying_count()
         if count == 0:
             return 0
@@ -890,12 +915,17 @@ class Queue:
         self.context.budget.charge(line.ready.count - line.ready.on_disk_count)
 
     def waiting_lists(self) -> list[WaitingMessages]:
-        """Return the holders of the delayed, blocked and skipped messages."""
-        lists: list[WaitingMessages | None] = [self.retries, self.groups, self.skipped]
+        """Return the holders of the delayed, blocked, skipped and scheduled messages."""
+        lists: list[WaitingMessages | None] = [
+            self.retries,
+            self.groups,
+            self.skipped,
+            self.schedule,
+        ]
         return [each for each in lists if each is not None]
 
     def take_waiting(self) -> list[QueueEntry]:
-        """Remove and return all delayed, blocked and skipped messages."""
+        """Remove and return all delayed, blocked, skipped and scheduled messages."""
         return [entry for each in self.waiting_lists() for entry in each.take_all()]
 
     def _drop_waiting_messages(self, reason: Reason) -> None:
@@ -903,8 +933,8 @@ class Queue:
             entry.line.settle(entry, reason)
 
     def delete(self) -> int:
-        """Delete the queue's contents, and return the number of ready, blocked and delayed
-        messages.
+        """Delete the queue's contents, and return the number of ready, blocked, delayed and
+        scheduled messages.
 
         Unacknowledged messages are dropped when they are settled or requeued.
         """
@@ -1014,6 +1044,9 @@ def take_next(queue: Queue, is_administrator: bool) -> QueueEntry | None:
 
 def _claim(queue: Queue, entry: QueueEntry, is_administrator: bool) -> bool:
     """Count the first ready message against the queue's limits. Return whether they allow it."""
+    if queue.schedule is not None and queue.schedule.clear_head(entry.line):
+        queue.wake()
+        return False
     groups = queue.groups
     if is_administrator:
         if groups is not None:

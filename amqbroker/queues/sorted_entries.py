@@ -117,6 +117,12 @@ class SortedEntries:
         chunk = self._chunks[chunk_index]
         return chunk[self._find_position(chunk, 0, line_id, index)]
 
+    def find(self, line_id: i64, index: i64) -> QueueEntry | None:
+        """Return the entry with this line id and index. The list must be in delivery order."""
+        entry = self.first_from(line_id, index)
+        is_match = entry is not None and entry.queue_id == line_id and entry.index == index
+        return entry if is_match else None
+
     def between(self, line_id: i64, start: i64, end: i64, count_max: i64) -> list[QueueEntry]:
         """Return up to `count_max` entries of a line, from index `start` to before `end`. The list
         must be in delivery order.

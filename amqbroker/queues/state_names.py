@@ -12,10 +12,9 @@ BLOCKED: Final = "blocked"
 DELAYED: Final = "delayed"
 UNACKNOWLEDGED: Final = "unacknowledged"
 DEAD_LETTERING: Final = "dead_lettering"
-STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
-# A search shows the messages in the queues of a delayed exchange
-# (queues/delayed_exchange/delays.py) under this name.
+# A search also shows the messages of a delayed exchange under this name.
 SCHEDULED: Final = "scheduled"
+STATES: Final = (READY, BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING, SCHEDULED)
 
 # The reasons for which a message is dead-lettered, as in `x-death`.
 DEATH_REASONS: Final = ("expired", "maxlen", "rejected", "delivery_limit")

@@ -5,6 +5,7 @@ Every message that a queue has accepted and not settled is in exactly one state:
 - ready: waiting for a consumer.
 - blocked: passed over because its group is at its limit (queues/waiting/groups.py).
 - delayed: requeued and waiting for a retry (queues/waiting/retries.py).
+- scheduled: waiting for the time in its header (queues/waiting/schedule.py).
 - unacknowledged: held by a client, a lease or a move.
 - dead_lettering: kept until its dead letter is safely stored in the target queue.
 
@@ -46,6 +47,8 @@ def count_in(queue: Queue, state: str) -> int:
         return int(queue.ready_count()) - count_in(queue, BLOCKED)
     if state == UNACKNOWLEDGED:
         return int(queue.unacked_messages())
+    if state == SCHEDULED:
+        return int(queue.scheduled_count())
     if state != DEAD_LETTERING:
         waiting = _waiting_messages(queue, state)
         return 0 if waiting is None else int(waiting.entries.count)
@@ -65,6 +68,7 @@ def has_only_ready_messages(queue: Queue) -> bool:
     return (
         queue.unacked_count == 0
         and queue.retrying_count() == 0
+        and queue.scheduled_count() == 0
         and (queue.skipped is None or queue.skipped.entries.count == 0)
         and (queue.groups is None or queue.groups.entries.count == 0)
         and _dead_lettering_count(queue) == 0
@@ -108,6 +112,8 @@ def bytes_in(queue: Queue, state: str) -> int:
     else:
         waiting = _waiting_messages(queue, state)
         size = 0 if waiting is None else waiting.body_bytes
+        if state == SCHEDULED and queue.schedule is not None:
+            size += queue.schedule.marked_bytes
     return int(size)
 
 
@@ -131,8 +137,17 @@ def oldest_arrival(queue: Queue, state: str) -> float:
     for line in queue.lines():
         index = _oldest_index(line, state)
         if index < line.next_index:
-            time = min(time, line.arrivals.arrived_by(index))
+            time = min(time, _waiting_since(line, index, state))
     return time
+
+
+def _waiting_since(line: Line, index: i64, state: str) -> float:
+    """Return when a message arrived, or when it became due if it then began to wait."""
+    time, schedule = line.arrivals.arrived_by(index), line.queue.schedule
+    if schedule is None or state not in (READY, BLOCKED):
+        return time
+    due_since = schedule.due_since(line, index)
+    return time if due_since is None else max(time, due_since)
 
 
 def reported_state(queue: Queue, state: str) -> str:
@@ -157,7 +172,10 @@ def _oldest_index(line: Line, state: str) -> i64:
     if state == UNACKNOWLEDGED:
         return line.oldest_unacked_index if line.queue.unacked_messages() > 0 else line.next_index
     oldest = line.first_index() if state == READY else line.next_index
-    for entries in entry_lists(line.queue, state):
+    lists = entry_lists(line.queue, state)
+    if state == SCHEDULED and line.queue.schedule is not None:
+        lists.append(line.queue.schedule.marks)
+    for entries in lists:
         entry = entries.first_from(line.id, 0)
         if entry is not None and entry.line is line:
             oldest = min(oldest, entry.index)
@@ -169,6 +187,8 @@ def _waiting_messages(queue: Queue, state: str) -> WaitingMessages | None:
         return queue.skipped
     if state == BLOCKED:
         return queue.groups
+    if state == SCHEDULED:
+        return queue.schedule
     assert state == DELAYED, state
     return queue.retries
 

@@ -152,7 +152,8 @@ class QueueType:
         count = 0
         for line in queue.lines():
             count += int(line.ready.on_disk_count)
-        return count
+        # The ready lists may also have scheduled messages.
+        return count if queue.schedule is None else min(count, int(queue.ready_count()))
 
     def message_memory(self, queue: Queue) -> int:
         """Return the memory used by the ready messages, in bytes."""

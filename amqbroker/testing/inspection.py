@@ -89,7 +89,7 @@ class Inspection:
         return [_message_from_row(row) for row in rows]
 
     def states(self, queue: str, vhost: str = "/") -> dict[str, Totals]:
-        """Return a queue's totals for each of the five message states.
+        """Return a queue's totals for each message state.
 
         Raises KeyError if the queue does not exist.
         """

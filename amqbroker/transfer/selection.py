@@ -15,14 +15,13 @@ from amqbroker.message import Message
 from amqbroker.queues.dead_letters.headers import DeadLetterOrigin, origin_of
 from amqbroker.queues.hidden_headers import may_have_hidden_headers, without_hidden_headers
 from amqbroker.queues.line import Line
-from amqbroker.queues.state_names import SCHEDULED, STATES
+from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.streams.stamps import time_of
 from amqbroker.transfer.filter_syntax import FIELDS
 from amqbroker.wire import properties
 from amqbroker.wire.addresses import split_address
 
-SEARCH_STATES: Final = (*STATES, SCHEDULED)
 # The maximum number of values in a list.
 VALUES_MAX: Final = 1000
 # The maximum number of words that `text` may require, each of which costs a pass over the message.
@@ -53,7 +52,7 @@ class Selection:
     - `text`: one or more texts, each of which the body, the properties or the address contain.
     - `died_in`: the queue from which the message was last dead-lettered.
     - `reason`: the reason it was last dead-lettered.
-    - `state`: one or more of SEARCH_STATES.
+    - `state`: one or more of STATES.
     - `older_than`, `newer_than`: bounds on `age_s`, in seconds or with a unit, such as "5m".
       `newer_than` does not match a message that may be older, and then sets `has_skipped_undated`.
     - `ref`: one or more results of `ref_of`.
@@ -283,11 +282,9 @@ def _list_field(fields: Table, name: str, count_max: int) -> list[str]:
 def _state_field(fields: Table) -> list[str]:
     states = _list_field(fields, "state", VALUES_MAX)
     for state in states:
-        if state not in SEARCH_STATES:
-            raise precondition_failed(
-                f"state must be one of {', '.join(SEARCH_STATES)}, not '{state}'"
-            )
-    return [state for state in SEARCH_STATES if state in states or not states]
+        if state not in STATES:
+            raise precondition_failed(f"state must be one of {', '.join(STATES)}, not '{state}'")
+    return [state for state in STATES if state in states or not states]
 
 
 def _duration_field(fields: Table, name: str) -> float:

@@ -24,6 +24,7 @@ PAGE: Final = SUITE.parent / "docs" / "CELERY.md"
 README: Final = SUITE.parent / "README.md"
 BASE: Final = "Recommended settings"
 FEATURES: Final = (
+    "ETA, countdown and consumer timeouts",
     "Retries with backoff",
     "Ordering with message groups",
     "Rate limits",
@@ -129,6 +130,13 @@ class Checks:
         self._expect_count("celery", "unacknowledged", 0)
         self._tasks.add.apply_async([1, 1], countdown=3600)
         self._expect_count("celery", "unacknowledged", 1)
+
+    def scheduled(self) -> None:
+        self._tasks.probe.apply_async(["due.never"], queue="reminders", countdown=86_400)
+        self._tasks.probe.apply_async(["due.flaky"], queue="reminders", countdown=1)
+        self._project.expect_calls("due.", "flaky", "flaky")
+        self._expect_count("reminders", "scheduled", 1)
+        self._expect_count("reminders", "unacknowledged", 0)
 
     def retries(self) -> None:
         self._tasks.charge.delay("pay.broken")

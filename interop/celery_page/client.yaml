@@ -9,6 +9,7 @@ checks:
   - quorum_priorities
   - worker_lost
   - countdown
+  - scheduled
   - retries
   - groups
   - groups_and_reject

@@ -27,7 +27,7 @@ from functools import partial
 
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
-from tests.model.queue import DEAD_LETTERING, DELAYED, MAYBE, WAITING, Queue
+from tests.model.queue import DEAD_LETTERING, DELAYED, MAYBE, SCHEDULED, WAITING, Queue
 from tests.model.rules import DEAD_QUEUES, TICK_MS, UNLIMITED, Rules, definition_for
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
@@ -176,7 +176,8 @@ class Broker:
                 message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= not clean or message.state == DEAD_LETTERING
                 message.offered = True
-                if not (message.state == DELAYED and message.due_at > self.now):
+                is_delayed = message.state == DELAYED and message.due_at > self.now
+                if not is_delayed and message.state != SCHEDULED:
                     message.state, message.has_slot = WAITING, False
         for letter in waiting:
             source = letter.source
@@ -191,7 +192,7 @@ class Broker:
             return message.durable
         # A missing message may also have expired or been dropped right after the restart.
         return (
-            any(view.find(queue, each, message) for each in (WAITING, DELAYED))
+            any(view.find(queue, each, message) for each in (WAITING, DELAYED, SCHEDULED))
             or self.order.deviates()
         )
 
@@ -292,6 +293,7 @@ class Broker:
         self.order.exhaust(
             [
                 lambda: self._continue_settlements() or continue_step(),
+                *(partial(queue.end_schedules, view) for queue in queues),
                 *(queue.end_shortened_delays for queue in queues),
                 *(partial(self._changes, name, self._expire, view) for name in self.queues),
                 *(partial(self._deliver, channel, view, served) for channel in self.channels),
@@ -414,7 +416,9 @@ class Broker:
             self._check_attempts(letter, view.deaths.pop(0).attempts)
         source, target = letter.source, self.queues.get(letter.key)
         target = target if target and target.is_bound else None
-        if not (source.rules.has_groups or source.rules.counts_returns):
+        if not (
+            source.rules.has_groups or source.rules.counts_returns or source.rules.has_schedule
+        ):
             own = (each for each in new if each.source is source)
             first = next(each for each in own if not self._may_overtake(letter, each))
             assert letter is first, f"{letter.content} died before {first.content}"

@@ -2,6 +2,7 @@
 on."""
 
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial, wraps
 
 from pamqp import frame
@@ -13,10 +14,11 @@ from pamqp.header import ContentHeader
 from amqbroker.runtime.scheduler import SHARE_COUNT
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
-from tests.model.queue import DEAD_LETTERING, DELAYED, WAITING, Content, Queue
+from tests.model.queue import DEAD_LETTERING, DELAYED, SCHEDULED, WAITING, Content, Queue
 from tests.model.rules import UNLIMITED
 from tests.model.view import Shown
 from tests.support.messages import Message, show
+from tests.support.transports import WALL_AT_ZERO
 
 CONNECTIONS_MAX = CHANNELS_MAX = 3
 GROUPS = ["ann", "ann", "ann", "bob", "bob", 7, None, ""]
@@ -174,9 +176,9 @@ def delete(run):
     channel, queue = _channel_and_queue(run)
     if not queue:
         return
-    expected = len(queue.having(WAITING, DELAYED))
+    expected = len(queue.having(WAITING, DELAYED, SCHEDULED))
     method = QueueMethod.Delete(queue=queue.name, if_empty=run.chance(0.3))
-    if method.if_empty and queue.having(WAITING, DELAYED, DEAD_LETTERING):
+    if method.if_empty and queue.having(WAITING, DELAYED, SCHEDULED, DEAD_LETTERING):
         run.call(channel, method, Channel.Close)
         run.wires[channel].send(Channel.CloseOk())
         return _closed(run, channel)
@@ -235,6 +237,8 @@ def draw_content(run):
         id=choice(IDS) if has_ids and run.chance(0.7) else None,
         link_id=choice(LINK_IDS) if rules.LINK_IDS in run.features else None,
     )
+    if rules.SCHEDULE in run.features and run.chance(0.5):
+        content = replace(content, not_before=run.model.now + choice([-80, 120, 320, 1520, 9020]))
     is_doubtful = content.id in run.model.doubtful_ids or content.link_id in run.model.doubtful_ids
     return replace(content, id=None, link_id=None) if is_doubtful else content
 
@@ -245,6 +249,9 @@ def send_message(run, channel, method, content):
     # Send None as a missing or a null header, and a number in one of two widths.
     headers = {key: value for key, value in headers.items() if value is not None or run.chance(0.3)}
     headers |= {key: WIDE_SEVEN for key, value in headers.items() if value == 7 and run.chance(0.5)}
+    if content.not_before is not None:
+        seconds = WALL_AT_ZERO + run.node.now + (content.not_before - run.model.now) / 1000
+        headers[rules.TIME_HEADER] = datetime.fromtimestamp(seconds, UTC).isoformat()
     if content.link_id:
         headers[rules.LINK_ID_HEADER] = bytearray(content.link_id)
     properties = Basic.Properties(

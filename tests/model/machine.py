@@ -18,6 +18,7 @@ from tests.model.rules import (
     LONG_RETRIES,
     QUEUES,
     RATE_FEATURES,
+    SCHEDULE,
     STRICT_PRIORITIES,
     UNTIL_FINISHED,
 )
@@ -28,6 +29,8 @@ STEPS_A_RUN = 100
 RATE_REMAINDERS = (3, 6)
 # These remainders by 11 add long retry delays, and more restarts.
 LONG_RETRY_REMAINDERS = (7, 10)
+# These remainders by 13 add scheduled messages.
+SCHEDULE_REMAINDERS = (4, 11)
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
 DEAD_LETTER_REMAINDERS = (8, 9)
 # In these runs, the operator also counts, deletes and releases selected messages.
@@ -108,6 +111,9 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False):
         if seed % 11 in LONG_RETRY_REMAINDERS:
             run.features.append(LONG_RETRIES)
             weights = weights | {operators.restart: 4 * weights[operators.restart]}
+        if seed % 13 in SCHEDULE_REMAINDERS:
+            run.features.append(SCHEDULE)
+            weights = weights | SEARCH_WEIGHTS | {operators.restart: 2 * weights[operators.restart]}
     outcome = Outcome([], run.story)
     try:
         declare(run)

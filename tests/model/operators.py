@@ -6,7 +6,7 @@ from functools import partial
 from amqbroker.management.errors import ManagementError
 from tests.model import rules
 from tests.model.node import Node
-from tests.model.queue import DELAYED, DISMISSED, UNACKNOWLEDGED, WAITING
+from tests.model.queue import DELAYED, DISMISSED, SCHEDULED, UNACKNOWLEDGED, WAITING
 from tests.model.view import Shown
 
 REASONS = ["rejected", "expired", "maxlen", "delivery_limit"]
@@ -85,7 +85,7 @@ def pause(run):
 def change_queue(run):
     """Change or remove a queue's arguments for one feature."""
     queue, feature = _queue(run), run.pick(run.random.sample(run.features, len(run.features)))
-    if not queue or feature in (None, "priorities", "quorum"):
+    if not queue or feature in (None, "priorities", "quorum", rules.SCHEDULE):
         return
     before = queue.history[-1]
     after = {key: value for key, value in before.items() if key not in rules.FEATURES[feature]}
@@ -155,7 +155,7 @@ def retry_now(run):
 
 def _is_calm(queue):
     """Return whether no expiry or delivery would change the queue while an operator uses it."""
-    has_expired = any(map(queue.has_expired, queue.having(WAITING)))
+    has_expired = any(map(queue.has_expired, queue.having(WAITING, SCHEDULED)))
     return not has_expired and not (queue.takers() and queue.having(WAITING))
 
 
@@ -187,7 +187,7 @@ def get(run):
 
 def count_matches(run):
     """Count the messages that match a filter, in any state."""
-    if queue := _queue(run, [WAITING, DELAYED, UNACKNOWLEDGED]):
+    if queue := _queue(run, [WAITING, DELAYED, SCHEDULED, UNACKNOWLEDGED]):
         where, is_meant = run.random.choice(_selections(run))
         groups = run.ctl("search_queue", name=queue.name, where=where, by="queue")["groups"]
         found = sum(group["messages"] for group in groups)
@@ -198,16 +198,22 @@ def count_matches(run):
 
 def _pick_results(run, queue, state):
     """Return a filter for one or two search results in a state, and the model's messages."""
-    shown = {WAITING: ["ready", "blocked"], DELAYED: "delayed"}[state]
+    shown = {
+        WAITING: ["ready", "blocked"],
+    }.get(state, state)
     rows = run.ctl("search_queue", name=queue.name, where={"state": shown})["messages"]
     pairs = list(zip(rows, queue.having(state), strict=True))
     picked = run.random.sample(pairs, min(len(pairs), run.random.choice([1, 2])))
     return {"ref": [row["ref"] for row, _ in picked]}, [message for _, message in picked]
 
 
+def _timed_state(run):
+    return SCHEDULED if rules.SCHEDULE in run.features and run.chance(0.8) else DELAYED
+
+
 def delete(run):
     """Delete search results that are waiting or delayed."""
-    state = run.random.choice([WAITING, WAITING, DELAYED])
+    state = run.random.choice([WAITING, WAITING, _timed_state(run)])
     queue = _queue(run, [state])
     if not queue or not queue.having(state) or not _is_calm(queue):
         return
@@ -223,24 +229,32 @@ def delete(run):
 
 
 def deliver_now(run):
-    """End the retry delay of one search result."""
-    queue = _queue(run, [DELAYED])
-    if queue and queue.having(DELAYED):
-        where, messages = _pick_results(run, queue, DELAYED)
+    """Make one delayed or scheduled search result ready."""
+    state = _timed_state(run)
+    queue = _queue(run, [state])
+    if queue and queue.having(state):
+        where, messages = _pick_results(run, queue, state)
         assert run.ctl("deliver_now", name=queue.name, where={"ref": where["ref"][0]})["messages"]
-        queue.put_back(messages[:1])
+        if state == SCHEDULED:
+            messages[0].state = WAITING
+        else:
+            queue.put_back(messages[:1])
         run.follow()
 
 
 def move(run):
     """Move waiting and delayed messages to another queue, or back to their source queues."""
-    queue, target = _queue(run, [WAITING, DELAYED]), _queue(run)
+    queue, target = _queue(run, [WAITING, DELAYED, SCHEDULED]), _queue(run)
     if not queue or not _is_calm(queue):
         return
     if target is queue or (queue.name in rules.DEAD_QUEUES and run.chance(0.7)):
         target = None
     (where, is_meant), count = run.random.choice(_selections(run)), run.random.choice([0, 0, 1, 2])
-    meant = [message for message in queue.having(WAITING, DELAYED) if is_meant(message.content)]
+    meant = [
+        message
+        for message in queue.having(WAITING, DELAYED, SCHEDULED)
+        if is_meant(message.content)
+    ]
     bodies = [m.content.body for each in run.model.queues.values() for m in each.messages]
     if target and any(bodies.count(message.content.body) > 1 for message in meant):
         return  # two copies of a message in one queue could not be told apart
@@ -289,7 +303,9 @@ def _follow_move(queue, plan, answer, expected, view):
     for message, home in plan:
         if "refused" in expected and message in stayed:
             continue
-        assert message in queue.having(WAITING, DELAYED), f"{message} left before it was moved"
+        assert message in queue.having(WAITING, DELAYED, SCHEDULED), (
+            f"{message} left before it was moved"
+        )
         # An expired message that was paged out takes space until the queue has read it.
         is_unread = queue.broker.pages and queue.broker.order.deviates()
         if home.refuses(message.content) if is_unread else not home.has_room_for(message.content):

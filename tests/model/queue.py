@@ -14,9 +14,10 @@ DISMISSED = "dismissed"
 # which ones may be delivered.
 WAITING = "waiting"
 DELAYED = "delayed"
+SCHEDULED = "scheduled"
 UNACKNOWLEDGED = "unacknowledged"
 DEAD_LETTERING = "dead_lettering"
-STATES = (WAITING, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
+STATES = (WAITING, DELAYED, SCHEDULED, UNACKNOWLEDGED, DEAD_LETTERING)
 # A quorum queue keeps a transient message across a restart. The message counts as persistent
 # afterwards if it was recovered from the journal, but not if it was in a segment. So a copy that is
 # dead-lettered or moved to a classic queue may or may not survive the next restart.
@@ -34,6 +35,7 @@ class Content:
     persistent: bool | str = True  # or MAYBE
     priority: int | None = 0
     ttl: float = UNLIMITED
+    not_before: int | None = None  # the time in its header
     group: object = None
     id: object = None
     link_id: bytes | None = None  # the id with which it arrived over a link
@@ -253,8 +255,8 @@ class Queue:
             self.rules.held_id_of(content) in message.held_ids
             and (message.durable or not self.stores(content))
             and message not in held
-            and not (message.state == WAITING and self.is_overdue(message))
-            for message in self.having(WAITING, DELAYED, UNACKNOWLEDGED)
+            and not (message.state in (WAITING, SCHEDULED) and self.is_overdue(message))
+            for message in self.having(WAITING, DELAYED, SCHEDULED, UNACKNOWLEDGED)
         )
 
     def stores(self, content):
@@ -320,6 +322,12 @@ class Queue:
     def append(self, content):
         """Enqueue a message regardless of deduplication and limits."""
         message = self._insert(content)
+        if self.rules.has_schedule and (content.not_before or 0) > self.broker.now:
+            message.state = SCHEDULED
+            # The queue's TTL starts when the message is due, and its own when it arrives.
+            own_deadline = self.broker.now + content.ttl
+            message.expires_at = min(own_deadline, content.not_before + self.rules.ttl)
+            message.due_at = min(content.not_before, message.expires_at)
         message.has_link_id = self.rules.has_link_ids or content.link_id is not None
         if (id := self.rules.id_of(content)) is not None:
             self._remember(id, message)
@@ -445,12 +453,25 @@ class Queue:
         self.expire_delayed()
         self.end_delays(now)
 
+    def end_schedules(self, view):
+        """Make the due scheduled messages ready, and return whether any has changed its state.
+
+        One that expires before its time dies instead, but may wait until it reaches the head.
+        """
+        scheduled = self.having(SCHEDULED)
+        for message in [each for each in scheduled if each.due_at <= self.broker.now]:
+            if message.due_at < message.expires_at:
+                message.state, message.offered = WAITING, True
+            elif not (view.find(self, SCHEDULED, message) and view.messages[self.name, WAITING]):
+                self.die(message, "expired")
+        return scheduled != self.having(SCHEDULED)
+
     def is_claimed(self):
         """Return whether consumers have room for all waiting messages, which then do not count."""
         room = min(sum(consumer.room() for consumer in self.takers()), self.tokens())
         return not self.rules.has_groups and 0 < len(self.having(WAITING)) <= room
 
-    def purge(self, states=(WAITING, DELAYED)):
+    def purge(self, states=(WAITING, DELAYED, SCHEDULED)):
         """Drop the waiting and delayed messages and the refused dead letters, and return their
         number."""
         refused = [each for each in self.broker.letters if each.source is self and each.target]

@@ -21,6 +21,8 @@ ID_HEADER = "x-deduplication-header"
 LINK_ID_HEADER = "x-link-id"
 LINK_IDS = "link ids"
 JITTER = "jitter"
+SCHEDULE = "schedule"
+TIME_HEADER = "not-before"
 LONG_RETRIES = "long retries"
 STRICT_PRIORITIES = "strict priorities"
 UNTIL_FINISHED = "until-finished"
@@ -61,6 +63,7 @@ FEATURES = {
     "quota": {"delivery-rate": ["1/d"], "delivery-burst": [3, 8, 20]},
     "hourly retries": {"delayed-retry-type": ["all", "failed"], "delayed-retry-min": [3_600_000]},
     "long window": {"message-deduplication": [True], "cache-ttl": [3_600_000]},
+    SCHEDULE: {"schedule-header": [TIME_HEADER]},
     LINK_IDS: {"link-ids": [True]},
     JITTER: {"delayed-retry-jitter": [0, 30, 100, 100]},
     STRICT_PRIORITIES: {"strict-priorities": [True, True, True, False]},
@@ -73,7 +76,9 @@ FEATURES = {
 EXTRAS = (LINK_IDS, *RATE_FEATURES, JITTER, STRICT_PRIORITIES, UNTIL_FINISHED, LONG_RETRIES)
 SLOW_FEATURES = ("quota", "hourly retries", "long window")
 EXTRAS += SLOW_FEATURES
+EXTRAS += (SCHEDULE,)
 ONLY_ARGUMENTS = {"group-header", "max-priority", "single-active-consumer", "queue-type"}
+ONLY_ARGUMENTS.add("schedule-header")
 OF_OPERATORS = {"message-ttl", "max-length", "max-length-bytes", "delivery-limit"}
 OF_OPERATORS |= {*FEATURES["rate"], *FEATURES["group rate"]}
 OF_OPERATORS.add("deduplication-mode")
@@ -179,6 +184,7 @@ class Rules:
         mode = (policy | operator_policy | arguments).get("deduplication-mode")
         self.holds_ids = self.has_publisher_ids and mode == UNTIL_FINISHED
         self.id_ttl = smallest("cache-ttl", 300_000)
+        self.has_schedule = "schedule-header" in arguments
         self.has_groups = "group-header" in arguments
         self.group_limit = min(arguments.get("group-limit", 1), smallest("group-limit"))
         self.strict_priorities = argument_first.get("strict-priorities") and not self.has_groups

@@ -178,7 +178,10 @@ class Run(Driver):
         for queue in broker.all_queues():
             entries += queue.deduplication.entries() if queue.deduplication else []
             entries += [
-                e for part in (queue.retries, queue.groups) if part for e in part.held_entries()
+                e
+                for part in (queue.retries, queue.groups, queue.schedule)
+                if part
+                for e in part.held_entries()
             ]
         for channel in map(self.node.memory_node.core_channel, self.wires.values()):
             entries += channel.unacked.entries()

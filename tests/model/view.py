@@ -3,7 +3,7 @@
 from collections import Counter
 from dataclasses import dataclass, field
 
-from tests.model.queue import DEAD_LETTERING, DELAYED, STATES, WAITING, group_name
+from tests.model.queue import DEAD_LETTERING, DELAYED, SCHEDULED, STATES, WAITING, group_name
 from tests.model.rules import LINK_ID_HEADER
 
 BLOCKED = "blocked"
@@ -14,6 +14,8 @@ METRICS = {
     "messages_unacknowledged": "messages_unacked",
     "messages_blocked": "messages_blocked",
     "messages_delayed": "messages_delayed",
+    "messages_scheduled": "messages_scheduled",
+    "message_bytes_scheduled": "messages_scheduled_bytes",
     "messages_dead_lettering": "messages_dead_lettering",
     "message_bytes": "messages_ready_bytes",
     "message_bytes_unacknowledged": "messages_unacked_bytes",
@@ -146,7 +148,7 @@ class View:
             found = [shown.identity() for shown in self.messages[queue.name, state]]
             is_same = found == wanted if state == WAITING else Counter(found) == Counter(wanted)
             assert is_same, f"{queue.name} has {found} {state}, not {wanted}"
-        for state in (WAITING, DELAYED):
+        for state in (WAITING, DELAYED, SCHEDULED):
             for message in queue.having(state):
                 self.find(queue, state, message).check(message, queue.rules)
 

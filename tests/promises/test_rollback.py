@@ -14,7 +14,7 @@ import pytest
 
 from amqbroker.store.directory import LOCK_NAME
 from amqbroker.testing import broker
-from tests.promises.data import lost
+from tests.promises.data import ask, lost
 
 from .data import ENCRYPTED, contents, settings_for
 from .make_data import SETTINGS, connected, make
@@ -89,6 +89,8 @@ def test_an_earlier_release_reads_a_current_directory(
     make(release / "data", SETTINGS | settings_for(kind), version)
     copy = shutil.copytree(release / "data", tmp_path / "copy")
     with broker(data_dir=copy, **settings_for(kind)) as running:
+        # Releases before 0.6 end retry delays after a crash.
+        assert ask(running, "retry_now", vhost="/", name="retrying")
         current = contents(running)
     # The working directory precedes PYTHONPATH, so the release's package is imported.
     output = subprocess.check_output(

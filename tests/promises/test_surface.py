@@ -16,6 +16,9 @@ RELEASED = sorted(Path(__file__).parent.glob("surface-*.txt"))
 
 # Released lines that were removed because they were wrong, each with the reason why that is safe.
 CORRECTED = {
+    "option amqbroker ctl peek --state ready|blocked|delayed|unacknowledged|dead_lettering": (
+        "it has one choice more, `scheduled`"
+    ),
     'config encryption.on_damage default "stop"': (
         "it kept a cluster node down that the others can repair; a single broker still stops"
     ),

@@ -11,6 +11,7 @@ from amqbroker.queues.state_names import (
     DEAD_LETTERING,
     DELAYED,
     READY,
+    SCHEDULED,
     STATES,
     UNACKNOWLEDGED,
 )
@@ -43,6 +44,8 @@ class Scene:
         ch.declare_queue("other", durable=True)
         if state == DEAD_LETTERING:
             arguments |= {"dead_letter_exchange": "", "dead_letter_routing_key": "full"}
+        if state == SCHEDULED:
+            arguments |= {"schedule_header": "at"}
         declare(ch, **arguments)
         policy(node, delayed_retry_type="all", delayed_retry_min=DELAY_S * 1000)
         self.queue = node.queue("q")
@@ -52,7 +55,7 @@ class Scene:
         self.publish(BODY)
         if state == BLOCKED:
             assert ch.get("q") is None
-        elif state != READY:
+        elif state not in (READY, SCHEDULED):
             tag = ch.must_get("q").tag
             if state != UNACKNOWLEDGED:
                 ch.nack(tag, requeue=state == DELAYED)
@@ -60,7 +63,8 @@ class Scene:
         assert self.state_now() == state
 
     def publish(self, body):
-        properties = Basic.Properties(headers={"customer": "a"}, delivery_mode=2)
+        headers = {"customer": "a", "at": "2100-01-01T00:00Z"}
+        properties = Basic.Properties(headers=headers, delivery_mode=2)
         self.ch.publish(body, key="q", properties=properties)
 
     def state_now(self):
@@ -108,13 +112,13 @@ class Scene:
 
 # The state of the message afterwards, for each of STATES.
 EFFECTS = {
-    "purge": (GONE, GONE, GONE, SAME, GONE),
-    "move": (GONE, GONE, GONE, SAME, SAME),
-    "move_others": (SAME, SAME, SAME, SAME, SAME),
-    "get": (GONE, GONE, SAME, SAME, SAME),
-    "retry_now": (SAME, SAME, READY, SAME, SAME),
-    "shorter_delay": (SAME, SAME, READY, SAME, SAME),
-    "expiry": (GONE, GONE, GONE, SAME, SAME),
+    "purge": (GONE, GONE, GONE, SAME, GONE, GONE),
+    "move": (GONE, GONE, GONE, SAME, SAME, GONE),
+    "move_others": (SAME, SAME, SAME, SAME, SAME, SAME),
+    "get": (GONE, GONE, SAME, SAME, SAME, SAME),
+    "retry_now": (SAME, SAME, READY, SAME, SAME, SAME),
+    "shorter_delay": (SAME, SAME, READY, SAME, SAME, SAME),
+    "expiry": (GONE, GONE, GONE, SAME, SAME, SAME),
 }
 
 
@@ -144,7 +148,7 @@ def test_each_operation_has_the_documented_effect_on_each_state(operation, state
 @each_state
 def test_waiting_messages_count_in_delete_ok_and_make_an_if_empty_delete_fail(state):
     scene = Scene(MemoryNode(), state)
-    is_waiting = state in (READY, BLOCKED, DELAYED)
+    is_waiting = state in (READY, BLOCKED, DELAYED, SCHEDULED)
     is_empty = state == UNACKNOWLEDGED
     if not is_empty:
         other = scene.node.channel()
@@ -193,6 +197,8 @@ def test_a_restart_keeps_a_message_and_marks_it_if_it_was_delivered(state, make_
     node = make_node()
     Scene(node, state)
     node.restart(clean=True)
+    if state == SCHEDULED:
+        assert node.queue("q").schedule.release(node.queue("q").line, 0)
     if (retries := node.queue("q").retries) is not None:
         retries.make_all_due()
         node.advance(0.1)
@@ -200,7 +206,10 @@ def test_a_restart_keeps_a_message_and_marks_it_if_it_was_delivered(state, make_
     if state == BLOCKED:
         ch.ack(ch.must_get("q").tag)
     message = ch.must_get("q")
-    assert (message.body, message.method.redelivered) == (BODY, state not in (READY, BLOCKED))
+    assert (message.body, message.method.redelivered) == (
+        BODY,
+        state not in (READY, BLOCKED, SCHEDULED),
+    )
 
 
 def test_blocked_groups_are_listed_with_their_keys(node, ch):

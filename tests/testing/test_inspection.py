@@ -24,6 +24,7 @@ def test_messages_and_totals_can_be_inspected_by_state(running, ch):
     assert {state: (each.count, each.body_bytes) for state, each in totals.items()} == {
         **{state: (1, len(state)) for state in bodies},
         "dead_lettering": (0, 0),
+        "scheduled": (0, 0),
     }
     for state in bodies:
         assert [each.body for each in running.messages("states", state=state)] == [state.encode()]

@@ -40,8 +40,9 @@ from amqbroker.management.session import queue_down_reason, queue_full_text
 from amqbroker.queues.limits.length_limits import REFUSED as NOT_TAKEN
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.state_names import DELAYED
+from amqbroker.queues.state_names import DELAYED, SCHEDULED
 from amqbroker.queues.states import ALL
+from amqbroker.queues.stored_state import owns_state
 from amqbroker.server.auth.checks import SERVICE_FAILED
 from amqbroker.server.loop.runner import Runner
 from amqbroker.sessions.access.permissions import locked_error
@@ -293,13 +294,20 @@ class MoveCommands:
         return await self._take(request, find_queue(self._runner.node.broker, vhost, name))
 
     async def deliver_now(self, vhost: str, name: str, where: Mapping[str, object]) -> Result:
-        """End the retry delay of the messages that match a filter."""
+        """Make the delayed and scheduled messages that match a filter ready."""
         broker, retry = self._runner.node.broker, RetryNow()
         selection = parse_selection(where)
-        selection.states = [state for state in selection.states if state == DELAYED]
+        selection.states = [state for state in selection.states if state in (DELAYED, SCHEDULED)]
         search = Search(broker, find_queue(broker, vhost, name), selection, retry)
-        await run_search(self._runner, search)
+        try:
+            await run_search(self._runner, search)
+        finally:
+            schedule = search.queue.schedule
+            if schedule is not None and retry.count > 0 and owns_state(search.queue):
+                self._runner.administer(lambda _: schedule.save_released())
         warnings = list(search.problems)
+        if retry.has_early_task:
+            warnings.append("a Celery worker holds a task until its ETA, even if it arrives early")
         if retry.count == 0 and is_for_delays(search.queue):
             warnings.append(f"queue '{name}' delays messages by their TTL, which cannot be ended")
         result: Result = {"messages": retry.count, "in_flight": 0, "warning": "; ".join(warnings)}

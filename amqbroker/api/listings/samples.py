@@ -99,6 +99,7 @@ def add_message_totals(sizes: Item, totals: list[Item]) -> Item:
     for name in TOTALS:
         sizes[name] = sum(each.get(name, 0) for each in totals)
     sizes["messages"] += sizes["messages_delayed"] + sizes["messages_dead_lettering"]
+    sizes["messages"] += sizes["messages_scheduled"]
     return sizes
 
 

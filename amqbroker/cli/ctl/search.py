@@ -162,7 +162,8 @@ def delete_messages(vhost: str, queue: str, exchange: str, where: Filter) -> Non
 def deliver_now(vhost: str, queue: str, exchange: str, where: Filter) -> None:
     """End the delay of the messages that match a filter.
 
-    Acts on the delayed retries of --queue, or on the scheduled messages of --exchange.
+    Acts on the delayed retries and scheduled messages of --queue, or on the scheduled messages of
+    --exchange. A Celery worker still holds a task until its ETA.
     """
     result = _act("deliver_now", "deliver_scheduled", vhost, queue, exchange, where)
     _print_result(result, "released")

@@ -28,7 +28,7 @@ def queues() -> Queues:
     """Return all queues. Their consumer counts include the shovels of a rollback."""
     columns = ["vhost", "name", "type", "state", "exclusive", "auto_delete", "consumers", "ledger"]
     columns += ["messages", "messages_ready", "messages_delayed", "message_bytes"]
-    columns += ["arguments", "effective_policy_definition"]
+    columns += ["messages_scheduled", "arguments", "effective_policy_definition"]
     return {key_of(row): _read_queue(row) for row in rows("list_queues", columns=columns)}
 
 
@@ -74,6 +74,7 @@ def _read_queue(row: Item) -> QueueState:
         is_auto_delete=row["auto_delete"],
         is_paused=row["state"] == "paused",
         waiting_retries=row["messages_delayed"] or 0,
+        scheduled=row["messages_scheduled"] or 0,
         ready=row["messages_ready"] if is_counted else None,
         messages=row["messages"] if is_counted else None,
         size_bytes=row["message_bytes"] or 0,

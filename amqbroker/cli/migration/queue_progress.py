@@ -139,6 +139,9 @@ class QueueProgress:
         if source.waiting_retries:
             count = format_count(source.waiting_retries, "message")
             return f"{count} waiting for a retry: retry_now releases them"
+        if source.scheduled:
+            count = format_count(source.scheduled, "message")
+            return f"{count} scheduled for later: deliver_now releases them"
         if source.messages is None and not source.is_stream:
             return "the source does not report its length"
         if source.messages and source.ready == 0:

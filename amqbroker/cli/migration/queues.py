@@ -35,6 +35,7 @@ class QueueState:
     messages: int | None = 0
     size_bytes: int = 0
     waiting_retries: int = 0
+    scheduled: int = 0
     # The number of messages that a stream retains, as far as it is known.
     stream_length: int | None = None
     # The number of consumers, without the migration's own.

@@ -754,7 +754,7 @@ class QueueLeader(Replicator):
         The most recent of these messages may have reached only this node.
         """
         watermark = self.queue.watermark
-        if watermark is not None and self.queue.ready_count() > 0:
+        if watermark is not None and self.queue.ready_count() + self.queue.scheduled_count() > 0:
             self.await_mirrors()
             watermark.hold_all(self._led_queues.barrier_position())
 

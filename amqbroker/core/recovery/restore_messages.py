@@ -17,6 +17,7 @@ from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.statistics.stored import restore_statistics
 from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
+from amqbroker.queues.waiting.schedule import restore_schedule
 
 
 def restore_messages(
@@ -52,6 +53,7 @@ def restore_messages(
     if queue.placement is None:
         restore_tokens(queue)
         restore_due_times(queue, is_paced=False)
+        restore_schedule(queue)
     carry_over.restore(delayed)
     if queue.placement is not None:
         open_ledger(queue, held_count(queue))

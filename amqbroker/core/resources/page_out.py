@@ -193,6 +193,13 @@ def page_out_unacked(broker: Broker) -> None:
         _end_round(broker, memory.excess_bytes(), True)
 
 
+def page_out_scheduled(broker: Broker) -> None:
+    """Add the held messages of a line with many scheduled ones to the next disk write."""
+    lines = broker.memory.lines_with_schedules
+    line_id = next(iter(lines))
+    _page_out_oldest(broker, {line_id: lines.pop(line_id)}, is_forced=True)
+
+
 def _candidates(broker: Broker) -> Iterator[tuple[int, int]]:
     """Yield the lines that may have held messages to page out, as items of `lines_to_evict`.
 
@@ -211,7 +218,7 @@ def _candidates(broker: Broker) -> Iterator[tuple[int, int]]:
 
 
 def _may_have_waiting_messages(queue: Queue) -> bool:
-    if queue.retries is not None or queue.groups is not None:
+    if queue.retries is not None or queue.groups is not None or queue.schedule is not None:
         return True
     return queue.skipped is not None or queue.dead_letters is not None
 
@@ -243,12 +250,12 @@ def _page_out_next_lines(broker: Broker) -> bool:
     return has_progressed
 
 
-def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
+def _page_out_oldest(broker: Broker, chosen: dict[int, int], *, is_forced: bool = False) -> bool:
     """Page out the oldest held messages of the `chosen` lines. Return whether any were written or
-    evicted.
+    evicted. Unless `is_forced`, stop when memory is no longer short.
     """
     memory = broker.memory
-    if not chosen or memory.excess_bytes() <= 0:
+    if not chosen or not (is_forced or memory.excess_bytes() > 0):
         return False
     before = memory.bytes
     held = LazyHeldIndexes(broker, list(broker.internal_channels))
@@ -256,7 +263,7 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
     stored: i64 = 0
     unfinished: dict[int, int] = {}
     for oldest in _oldest_by_line(broker, memory.unacked_scan_max, chosen):
-        if memory.excess_bytes() <= 0:
+        if not is_forced and memory.excess_bytes() <= 0:
             break
         line = oldest.line
         candidates: list[Entry] = []
@@ -269,14 +276,14 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int]) -> bool:
                 candidates.append(entry)
             else:
                 skipped.append(int(entry.index))
-        if candidates and budget > stored and memory.excess_bytes() > 0:
+        if candidates and budget > stored and (is_forced or memory.excess_bytes() > 0):
             skipped.extend(held.of_line(line.id))
             stored += line.page_out_unacked(candidates, skipped, budget - stored)
         if oldest.first_omitted_index < INDEX_MAX:
             unfinished[line.id] = chosen[line.id]
     if stored == 0 and memory.bytes >= before:
         return False
-    memory.lines_to_evict.update(unfinished)
+    (memory.lines_with_schedules if is_forced else memory.lines_to_evict).update(unfinished)
     return True
 
 

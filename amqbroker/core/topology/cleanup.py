@@ -170,6 +170,7 @@ class DeletedQueues(Job):
         queue.groups = None
         queue.pruner = None
         queue.replicator = None
+        queue.schedule = None
         queue.stream = None
         queue.watermark = None
         queue.needs_message_checks = queue.is_closed

@@ -14,7 +14,7 @@ from amqbroker.management.listings.state_columns import (
     BYTES_COLUMN_BY_STATE,
     COUNT_COLUMN_BY_STATE,
 )
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 
 if TYPE_CHECKING:
     from amqbroker.management.listings.queue_item import QueueItem
@@ -49,14 +49,14 @@ def _state_columns(
         Column(
             BYTES_COLUMN_BY_STATE[state],
             f"{state}.body_bytes",
-            since=4,
+            since=max(count_since, 4),
             leader_only=True,
             gauges=(size,),
         ),
         Column(
             AGE_COLUMN_BY_STATE[state],
             f"{state}.oldest_s",
-            since=4,
+            since=max(count_since, 4),
             leader_only=True,
             gauges=(age,),
         ),
@@ -113,6 +113,8 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         count_in_api=ApiVisibility.ALWAYS,
     ),
     *_state_columns(DEAD_LETTERING, "being dead-lettered", count_since=4),
+    *_state_columns(SCHEDULED, "waiting for their delivery time", count_since=6),
+    Column("unreadable_times", "unreadable_times", since=6, leader_only=True),
     Column("deduplicated", "deduplicated", since=3, leader_only=True),
     Column("ledger", "ledger", since=5, leader_only=True, is_individual=True),
     *STREAM_COLUMNS,

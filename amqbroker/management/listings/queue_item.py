@@ -30,7 +30,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.queues.rules.policies import effective_definition
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.statistics.figures import memory_of
 from amqbroker.queues.statistics.name_index import properties_of
 
@@ -121,6 +121,15 @@ class QueueItem:
     @property
     def unacknowledged(self) -> MessagesInState:
         return MessagesInState(self.queue, UNACKNOWLEDGED)
+
+    @property
+    def scheduled(self) -> MessagesInState:
+        return MessagesInState(self.queue, SCHEDULED)
+
+    @property
+    def unreadable_times(self) -> int:
+        schedule = self.queue.schedule
+        return 0 if schedule is None else int(schedule.unreadable_count)
 
     @property
     def dead_lettering(self) -> MessagesInState:

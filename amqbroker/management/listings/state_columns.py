@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 
-STATES_WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING)
+STATES_WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING, SCHEDULED)
 # The names of the count, size and age columns, each by message state.
 COUNT_COLUMN_BY_STATE: Final = {state: f"messages_{state}" for state in STATES_WITH_COLUMNS}
 BYTES_COLUMN_BY_STATE: Final = {state: f"message_bytes_{state}" for state in STATES_WITH_COLUMNS}
@@ -22,5 +22,5 @@ STATE_COLUMNS: Final = (
 )
 # Maps the name of each total that RabbitMQ does not report to the message state that it counts.
 TOTALS: Final = {
-    COUNT_COLUMN_BY_STATE[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING)
+    COUNT_COLUMN_BY_STATE[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING, SCHEDULED)
 }

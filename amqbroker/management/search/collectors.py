@@ -14,9 +14,10 @@ from amqbroker.queues.dead_letters.headers import origin_of
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
-from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.unacked import Holder
+from amqbroker.queues.waiting.header_times import eta_of
 from amqbroker.store.ranges import Ranges
 from amqbroker.transfer.selection import ID_HEADER, visible_header
 from amqbroker.wire.addresses import split_address
@@ -216,7 +217,7 @@ class Extent(Collector):
     def add(self, match: Match) -> None:
         if self._ignores_due and remaining_delay_ms(match.message, match.line.queue.context) <= 0:
             return
-        if match.state in (READY, BLOCKED, DELAYED):
+        if match.state in (READY, BLOCKED, DELAYED, SCHEDULED):
             self.indexes[match.line.id].add(match.position[1], match.position[1])
             self.waiting_count += 1
             if self.waiting_count <= IDS_MAX:
@@ -227,21 +228,29 @@ class Extent(Collector):
 
 @final
 class RetryNow(Collector):
-    """Ends the retry delay of each delayed match."""
+    """Makes each delayed or scheduled match ready."""
 
     def __init__(self) -> None:
         self.count = 0
         self.ids: list[str] = []
+        # Whether any of them is a Celery task whose `eta` is in the future.
+        self.has_early_task = False
 
     def add(self, match: Match) -> None:
-        queue = match.line.queue
-        if queue.retries is not None and match.state == DELAYED:
-            entry = queue.retries.take_by_index(match.line.id, match.position[1])
-            if entry is not None:
-                queue.make_ready([entry])
-                self.count += 1
-                if self.count <= IDS_MAX:
-                    self.ids += _ids_of(match.message)
+        if self._make_ready(match):
+            self.count += 1
+            self.has_early_task |= eta_of(match.message) > match.line.queue.context.wall_ms()
+            if self.count <= IDS_MAX:
+                self.ids += _ids_of(match.message)
+
+    def _make_ready(self, match: Match) -> bool:
+        queue, index = match.line.queue, match.position[1]
+        if match.state == SCHEDULED:
+            return queue.schedule is not None and queue.schedule.release(match.line, index)
+        entry = None if queue.retries is None else queue.retries.take_by_index(match.line.id, index)
+        if entry is not None:
+            queue.make_ready([entry])
+        return entry is not None
 
 
 def _ids_of(message: Message) -> list[str]:

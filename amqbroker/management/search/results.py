@@ -16,7 +16,7 @@ from amqbroker.management.listings.listing import channel_name, describe_client
 from amqbroker.management.search.collectors import Match
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.waiting.groups import NO_KEY, format_key, key_of
@@ -66,6 +66,8 @@ def _why(match: Match) -> str:
         return _why_held(match)
     if match.state == DELAYED:
         return "waits for a retry"
+    if match.state == SCHEDULED:
+        return "waits for its delivery time"
     if match.state == DEAD_LETTERING:
         return "waits until a dead-letter queue accepts it"
     if match.state == BLOCKED:
@@ -110,6 +112,11 @@ def _due_in_s(broker: Broker, match: Match) -> float | None:
     queue, entry = match.line.queue, match.entry
     if queue.is_delay_queue:
         return _seconds(remaining_delay_ms(match.message, broker.context))
+    if match.state == SCHEDULED and queue.schedule is not None:
+        found = queue.schedule.find(match.line.id, match.position[1])
+        if found is None or 0 < found.expires_at < found.delivery_tag:
+            return 0.0
+        return _seconds(int(found.delivery_tag - broker.wall_ms()))
     retries = queue.retries
     if match.state != DELAYED or retries is None or entry is None:
         return _until_eta_s(match)

@@ -12,7 +12,7 @@ from amqbroker.queues import states
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.state_names import READY, STATES, UNACKNOWLEDGED
+from amqbroker.queues.state_names import READY, SCHEDULED, STATES, UNACKNOWLEDGED
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.streams.storage import offset_in
 from amqbroker.queues.streams.stream import Stream
@@ -33,6 +33,16 @@ class LineSource:
             for state in STATES
             if state != UNACKNOWLEDGED and states.reported_state(line.queue, state) in wanted
         ]
+        # The ready list has the scheduled messages that have not reached its head.
+        has_marks = line.queue.schedule is not None and line.queue.schedule.marks.count > 0
+        self._wants_ready_list = READY in self._states or (has_marks and SCHEDULED in wanted)
+
+    def state_of(self, index: int, listed_state: str) -> str:
+        """Return the state of a message that is in a list for `listed_state`."""
+        schedule = self.line.queue.schedule
+        if listed_state != READY or schedule is None:
+            return listed_state
+        return READY if schedule.find(self.line.id, index) is None else SCHEDULED
 
     def slice_end(self, start: int, end: int, size: int) -> int:
         """Return the end, up to `end`, of an index range with about `size` entries per list."""
@@ -51,14 +61,14 @@ class LineSource:
             for state in self._states
             for entries in states.entry_lists(line.queue, state)
         ]
-        if READY in self._states:
+        if self._wants_ready_list:
             found += [(READY, part) for part in line.ready.between(start, end, count_max)]
         return found
 
     def next_segment(self, start: int) -> Segment | None:
         """Return the first segment that may be the only place of a message from `start` onward."""
         backlog = self.line.backlog
-        if backlog is None or READY not in self._states:
+        if backlog is None or not self._wants_ready_list:
             return None
         segments = backlog.segments
         later = range(bisect_segments(segments, start), len(segments))

@@ -160,7 +160,11 @@ class Search:
         """Advance the walk to index `end`, and return the entries that it has passed."""
         start, self._index = self._index, max(self._index, end)
         lists = source.entries(start, end) if start < end else []
-        return [(state, entry, entry.message) for state, entries in lists for entry in entries]
+        return [
+            (source.state_of(entry.index, state), entry, entry.message)
+            for state, entries in lists
+            for entry in entries
+        ]
 
     # Segments.
 
@@ -237,14 +241,15 @@ class Search:
     ) -> None:
         line = source.line
         position = (-rank_of(line.id), index, 0)
-        if not self._is_wanted(position) or not self._selects(message, line, index, READY):
+        state = source.state_of(index, READY)
+        if not self._is_wanted(position) or not self._selects(message, line, index, state):
             return
         redelivered = flags & FLAG_REDELIVERED != 0
         if line.backlog is not None and not redelivered:
             redelivered = line.backlog.redelivered.contains(index)
         deliveries = line.unread_delivery_count(index, deliveries)
         self._collector.add(
-            Match(position, line, message, READY, redelivered, deliveries, expires_at_ms)
+            Match(position, line, message, state, redelivered, deliveries, expires_at_ms)
         )
 
     def _report(self, segment: Segment, offset: int, problem: str) -> None:

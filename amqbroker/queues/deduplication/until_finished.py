@@ -60,7 +60,7 @@ from amqbroker.queues.deduplication.records import (
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.limits.ttl import may_be_overdue
 from amqbroker.queues.replication.replica import sole_owner
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, READY
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import entry_lists
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.store.line_ids import offset_of, slot_of
@@ -367,7 +367,7 @@ def _entries_not_ready(queue: Queue) -> list[QueueEntry]:
     """Return the messages of a queue that are not in its ready lists."""
     entries = [
         entry
-        for state in (READY, BLOCKED, DELAYED, DEAD_LETTERING)
+        for state in (READY, BLOCKED, DELAYED, DEAD_LETTERING, SCHEDULED)
         for waiting in entry_lists(queue, state)
         for entry in waiting.entries()
         if state != DEAD_LETTERING or entry.delivery_tag != NEVER_ENQUEUED

@@ -86,7 +86,10 @@ def append(queue: Queue, line: Line, message: Message) -> i64:
 def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
     if queue.stream is not None:
         return queue.stream.append(message)
-    return line.append(message, expires_at)
+    position = line.append(message, expires_at)
+    if queue.schedule is not None and (entry := line.ready.last_appended()) is not None:
+        queue.schedule.arrived(entry)
+    return position
 
 
 def _refuses_arrival(queue: Queue, message: Message, flags: i64) -> bool:
@@ -308,6 +311,9 @@ def _drop_until_within_limits(
         if drops == drops_max:
             queue.ensure_pruner().is_overdue = True
             break
+        if queue.schedule is not None and queue.schedule.clear_head(line):
+            drops_max -= 1
+            continue
         if not line.is_head_loaded():
             if not _drop_whole_segment(queue, line, excess, excess_bytes):
                 queue.ensure_pruner().needs_head_read = True
@@ -355,6 +361,9 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
     segment = backlog.next_segment()
     fits = segment.unread <= excess or (excess_bytes > 0 and segment.unread_bytes <= excess_bytes)
     if not fits or queue.rules.dead_letter_exchange is not None:
+        return False
+    if queue.schedule is not None:
+        # Scheduled messages do not count towards the limits.
         return False
     if segment.evicted.total > 0:
         # Messages that were paged out again after a read must be settled individually.

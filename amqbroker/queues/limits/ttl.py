@@ -53,6 +53,10 @@ def deadline_of(queue: Queue, message: Message) -> i64:
     The `expiration` property is known to be valid, because it was checked on publish.
     """
     ttl_ms = queue.rules.message_ttl_ms
+    if queue.schedule is not None and ttl_ms != NO_LIMIT:
+        # The queue's TTL starts when a scheduled message is due.
+        arrival_ms = queue.context.wall_clock.arrival_ms(queue.context.now)
+        ttl_ms += max(queue.schedule.time_of(message) - arrival_ms, 0)
     own_ms = properties.expiration_ms(message.header)
     if own_ms >= 0 and (ttl_ms == NO_LIMIT or own_ms < ttl_ms):
         ttl_ms = own_ms
@@ -110,6 +114,8 @@ def is_head_live(queue: Queue, wall_ms: i64) -> bool:
         return False
     if queue.dead_letters is not None and queue.dead_letters.is_resuming:
         return False
+    if queue.schedule is not None:
+        return False
     expires_at = ready.head().expires_at
     return expires_at == 0 or expires_at > wall_ms
 
@@ -139,7 +145,7 @@ def may_be_overdue(line: Line, index: i64, expires_from: i64) -> bool:
 
 def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     """Discard up to `drops_max` expired messages from the head of the queue, and return the number
-    of drops.
+    of drops. Setting aside a scheduled message counts as a drop.
 
     Messages not yet offered to consumers are kept unless `include_new` is set. If the head is on
     disk and may have expired, the pruner is told to read it. If more drops are due than `drops_max`
@@ -153,6 +159,15 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     while True:
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:
             drops += queue.dead_letters.resume(drops_max - drops)
+        if queue.schedule is not None:
+            cleared = queue.schedule.clear_heads(max(drops_max - drops, 1))
+            if cleared > 0 and drops + cleared >= drops_max:
+                queue.ensure_pruner().is_overdue = True
+                drops = drops_max
+                break
+            if cleared > 0:
+                drops += cleared
+                continue
         line = _line_with_expired_head(queue, wall_ms, include_new)
         if line is None:
             break
@@ -289,6 +304,8 @@ def handle_clock_jump(queue: Queue, step_s: float) -> None:
     """Re-evaluate a queue's timers after the wall clock has jumped by `step_s` seconds."""
     if queue.retries is not None and step_s > 0:
         queue.retries.advance_clock(step_s)
+    if queue.schedule is not None:
+        queue.schedule.update_timer()
     for limit in (queue.rate_limit, None if queue.groups is None else queue.groups.rate_limit):
         if limit is not None and step_s > 0:
             limit.advance_clock(step_s)

@@ -24,6 +24,7 @@ from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message, evicted_message
 from amqbroker.queues.streams.buffers import ReadBuffers
+from amqbroker.queues.waiting.header_times import NO_TIME, eta_of, eta_placeholder
 from amqbroker.store.format.segment_file import SegmentWriter
 from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.outbox import (
@@ -186,6 +187,8 @@ class Memory:
         self.is_evicting_unacked = False
         # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
+        # Likewise, the lines whose scheduled messages are paged out even without memory pressure.
+        self.lines_with_schedules: dict[int, int] = {}
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
         self._retry_above_bytes: i64 = 0
@@ -213,7 +216,13 @@ class Memory:
         """
         message = entry.message
         self.release(message)
-        entry.message = self.placeholder(len(message.body))
+        size: i64 = len(message.body)
+        # A requeue before a task's `eta` is no attempt (queues/waiting/retries.py).
+        may_count = entry.consumer is not None and entry.line.queue.rules.counts_deliveries
+        eta_ms = eta_of(message) if may_count else NO_TIME
+        entry.message = (
+            self.placeholder(size) if eta_ms == NO_TIME else eta_placeholder(size, eta_ms)
+        )
         self.evicted_unacked_count += 1
 
     def placeholder(self, size: i64) -> Message:

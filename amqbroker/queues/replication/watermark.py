@@ -177,8 +177,9 @@ class Watermark:
         """Withhold every ready message until `position` is committed. A new leader must do this,
         because it does not know which messages are committed.
         """
-        for line in self._queue.lines():
-            if line.ready.count > 0 or self._queue.stream is not None:
+        queue = self._queue
+        for line in queue.lines():
+            if line.ready.count > 0 or queue.stream is not None or queue.scheduled_count() > 0:
                 self.withhold(line, 0, line.ready.count, line.body_bytes(), position)
                 # A stream may already be withholding newer messages for the same position.
                 line.first_uncommitted_index = 0

@@ -122,7 +122,7 @@ def argument_error(key: str, arguments: Table) -> tuple[str, str] | None:
     if key == "x-queue-type" and is_registered(value):
         return None
     reason = value_error(option.values, value)
-    if key == GROUP_HEADER and value == "":
+    if key in (GROUP_HEADER, "x-schedule-header") and value == "":
         reason = _wrong_type_reason(value)
     if reason:
         return reason, describe_invalid(key, value)

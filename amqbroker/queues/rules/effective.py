@@ -92,6 +92,7 @@ class Rules:
         "policy",
         "queue_type",
         "records_attempts",
+        "schedule_header",
     )
 
     def __init__(
@@ -124,6 +125,7 @@ class Rules:
             # Dropping a message would leave a gap in its group, so `drop-head` is ignored even if a
             # policy sets it.
             self.overflow = REJECT_PUBLISH
+        self.schedule_header = options.string("schedule-header") or ""
         self.delivery_rate = options.rate("delivery-rate", "delivery-burst")
         self.group_rate = options.rate("group-delivery-rate", "group-delivery-burst")
         self.has_strict_priorities = (
@@ -166,11 +168,12 @@ class Rules:
 
     def needs_message_checks(self) -> bool:
         """Return whether each published message must be checked because of a TTL, a length limit,
-        a rate limit, message groups or deduplication, or because the queue is a stream.
+        a rate limit, a schedule, groups or deduplication, or because the queue is a stream.
         """
         return (
             self.deduplication_header is not None
             or self.group_header != ""
+            or self.schedule_header != ""
             or self.delivery_rate is not None
             or self.message_ttl_ms != NO_LIMIT
             or self.has_length_limit()

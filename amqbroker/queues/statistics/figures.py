@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, UNACKNOWLEDGED
+from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.runtime.traffic import TRAFFIC_COUNTERS
 
@@ -32,6 +32,7 @@ FIGURES: Final = [
     "messages_blocked",
     "messages_delayed",
     "messages_dead_lettering",
+    "messages_scheduled",
     "messages_without_consumer",
     "messages_ram",
     "messages_paged_out",
@@ -40,6 +41,7 @@ FIGURES: Final = [
     "message_bytes_blocked",
     "message_bytes_delayed",
     "message_bytes_dead_lettering",
+    "message_bytes_scheduled",
     "memory",
     "consumers",
     "consumer_capacity",
@@ -67,16 +69,18 @@ def figures_of(queue: Queue) -> list[int]:
     """Return the queue's current figures."""
     ready, unacked = int(queue.ready_count()), int(queue.unacked_messages())
     delayed, dead_lettering = int(queue.retrying_count()), count_in(queue, DEAD_LETTERING)
+    scheduled = int(queue.scheduled_count())
     paged_out = queue.type.paged_out_count(queue)
     consumers, placement, stream = queue.consumers, queue.placement, queue.stream
     figures = [
         1,
-        ready + unacked + delayed + dead_lettering,
+        ready + unacked + delayed + dead_lettering + scheduled,
         ready,
         unacked,
         count_in(queue, BLOCKED),
         delayed,
         dead_lettering,
+        scheduled,
         0 if consumers.all or stream is not None else ready,
         ready - paged_out + unacked,
         paged_out,
@@ -85,6 +89,7 @@ def figures_of(queue: Queue) -> list[int]:
         bytes_in(queue, BLOCKED),
         bytes_in(queue, DELAYED),
         bytes_in(queue, DEAD_LETTERING),
+        bytes_in(queue, SCHEDULED),
         memory_of(queue),
         len(consumers.all),
         int(consumers.capacity() * FULL_CAPACITY),

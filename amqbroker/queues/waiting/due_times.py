@@ -1,4 +1,4 @@
-"""Stores when a queue's delayed messages are due, as state records (queues/stored_state.py).
+"""Stores when delayed and scheduled messages are due, as state records (queues/stored_state.py).
 
 Each record is a *page*, with a row for each such message among PAGE_INDEXES consecutive indexes of
 a line. A row has all that the queue must know about a message that is paged out, so restoring the
@@ -20,8 +20,9 @@ from zlib import crc32
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from mypy_extensions import i32, i64
 
-from amqbroker.message import VOLATILE
-from amqbroker.queues.paging.lookup import take_unread
+from amqbroker.message import VOLATILE, WRITTEN
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.paging.lookup import take_unread, unread_segment_of
 from amqbroker.queues.stored_state import (
     RECORD_COST,
     StateWriter,
@@ -35,7 +36,6 @@ from amqbroker.runtime.scheduler import Budget, Job
 from amqbroker.store.format.records import as_i32
 
 if TYPE_CHECKING:
-    from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
@@ -43,10 +43,11 @@ PREFIX: Final = "due."
 PAGE_INDEXES: Final = 64
 PAGE_HEADER_BYTES: Final = 4
 ROW_FIXED_BYTES: Final = 14
-# The flags of a row, for its optional fields.
+# The flags of a row.
 HAS_DEADLINE: Final = 1
 HAS_COUNT: Final = 2
 HAS_GROUP_KEY: Final = 4
+IS_SCHEDULED: Final = 8
 # Shorter delays are not worth a sync, because a machine takes longer to restart.
 SYNCED_DELAY_MS_MIN: Final = 1000
 UNLIMITED_WORK: Final = 1 << 60
@@ -59,11 +60,21 @@ Page = tuple[int, int]
 class Row:
     """A decoded row. `end` is the offset of the next one."""
 
-    __slots__ = ("deliveries", "due_ms", "end", "expires_at", "group_key", "index", "size")
+    __slots__ = (
+        "deliveries",
+        "due_ms",
+        "end",
+        "expires_at",
+        "group_key",
+        "index",
+        "is_scheduled",
+        "size",
+    )
 
     def __init__(self, data: bytes, offset: i64, first_index: i64) -> None:
         flags: i64 = data[offset + 1]
         self.index: i64 = first_index + i64(data[offset])
+        self.is_scheduled = flags & IS_SCHEDULED != 0
         self.due_ms: i64 = read_i64_be(data, offset + 2)
         self.size: i64 = i64(read_i32_be(data, offset + 10))
         self.expires_at: i64 = 0
@@ -83,8 +94,10 @@ class Row:
         self.end: i64 = offset
 
 
-def _write_row(out: BytesWriter, entry: QueueEntry, due_ms: i64, group_key: bytes) -> None:
-    flags = HAS_GROUP_KEY if group_key else 0
+def _write_row(
+    out: BytesWriter, entry: QueueEntry, due_ms: i64, group_key: bytes, flags: int
+) -> None:
+    flags |= HAS_GROUP_KEY if group_key else 0
     flags |= (HAS_DEADLINE if entry.expires_at else 0) | (HAS_COUNT if entry.deliveries else 0)
     out.append(int(entry.index % PAGE_INDEXES))
     out.append(flags)
@@ -173,7 +186,7 @@ class DueTimes(StateWriter):
         self.write_urgent()
         for _ in range(budget.take(len(self._later_pages), RECORD_COST)):
             page, is_changed = self._later_pages.popitem()
-            if is_changed or not self._delayed_in(page):
+            if is_changed or not (self._delayed_in(page) or self._scheduled_in(page)):
                 self._save(page)
         if self._needs_sync:
             self._needs_sync = False
@@ -193,6 +206,15 @@ class DueTimes(StateWriter):
             return []
         return retries.entries.between(page[0], first, first + PAGE_INDEXES, PAGE_INDEXES)
 
+    def _scheduled_in(self, page: Page) -> list[QueueEntry]:
+        schedule, first = self.queue.schedule, page[1] * PAGE_INDEXES
+        if schedule is None:
+            return []
+        set_aside = schedule.entries.between(page[0], first, first + PAGE_INDEXES, PAGE_INDEXES)
+        return set_aside + schedule.marks.between(
+            page[0], first, first + PAGE_INDEXES, PAGE_INDEXES
+        )
+
     def _save(self, page: Page) -> None:
         if self.loader is not None:
             self.loader.load(page)
@@ -205,8 +227,11 @@ class DueTimes(StateWriter):
                 remaining_ms = i64((retries.due_at(entry) - now) * 1000 + 0.5)
                 if remaining_ms > 0 and entry.state != VOLATILE:
                     key = b"" if groups is None else groups.key_at(entry.index)
-                    _write_row(out, entry, wall_ms + remaining_ms, key)
+                    _write_row(out, entry, wall_ms + remaining_ms, key, 0)
                     self._needs_sync = self._needs_sync or remaining_ms > SYNCED_DELAY_MS_MIN
+        for entry in self._scheduled_in(page):
+            if entry.state != VOLATILE:
+                _write_row(out, entry, entry.delivery_tag, b"", IS_SCHEDULED)
         save_state(queue, _name_of(page), out.getvalue() if len(out) > PAGE_HEADER_BYTES else b"")
 
 
@@ -259,8 +284,13 @@ class PageLoader(Job):
             offset = rows[-1].end
         # The keys of another group header would block the wrong groups.
         has_keys = queue.groups is None or read_i32_be(data, 0) == _grouping_of(queue)
-        if not (lines and has_keys and self._restore_delays(lines[0], rows)):
+        delayed = [row for row in rows if not row.is_scheduled]
+        if delayed and not (lines and has_keys and self._restore_delays(lines[0], delayed)):
             self._times.rewrite(page)
+        wall_ms = queue.context.wall_ms()
+        for row in rows:
+            if row.is_scheduled and not (lines and _restore_scheduled(lines[0], row, wall_ms)):
+                self._times.rewrite(page)
 
     def _restore_delays(self, line: Line, rows: list[Row]) -> bool:
         """Delay the messages of these rows. Return whether all of them have kept their times."""
@@ -284,6 +314,25 @@ class PageLoader(Job):
                 kept_count += 1 if remaining_ms == row.due_ms - wall_ms else 0
         retries.update_timer()
         return kept_count == len(rows)
+
+
+def _restore_scheduled(line: Line, row: Row, wall_ms: i64) -> bool:
+    """Schedule a row's message, if it is ready and not due. Return whether it was."""
+    queue, loaded = line.queue, line.ready.find(row.index)
+    segment = unread_segment_of(line, row.index)
+    if loaded is None and (segment is None or segment.settled.contains(row.index)):
+        return False
+    schedule = queue.ensure_schedule()
+    if row.due_ms <= wall_ms and row.due_ms != row.expires_at:
+        schedule.note_due(line, row.index, queue.context.now - float(wall_ms - row.due_ms) / 1000)
+        return False
+    taken = take_unread(line, row.index, row.size) if loaded is None else None
+    entry = taken or QueueEntry(line.memory.placeholder(row.size), line, row.index)
+    entry.state = WRITTEN
+    entry.expires_at = row.expires_at
+    entry.deliveries = row.deliveries
+    schedule.add(entry, row.due_ms, is_mark=taken is None)
+    return True
 
 
 def _take(line: Line, row: Row) -> QueueEntry | None:

@@ -275,6 +275,8 @@ class MessageGroups(WaitingMessages):
                 or self._line.is_head_uncommitted()
             ):
                 return work
+            if queue.schedule is not None and queue.schedule.clear_head(self._line):
+                return work + 1
             entry = ready.head()
             group = self._released_groups.get(entry.index)
             key = self._key_of(entry) if group is None else group.key

@@ -1,4 +1,4 @@
-"""A scan of a queue's ready, blocked and delayed messages, in delivery order.
+"""A scan of a queue's ready, blocked, delayed and scheduled messages, in delivery order.
 
 A move uses the scan to examine each message and either take it or leave it. A message that is left
 keeps its state and position, and consumers keep running meanwhile: blocked and delayed messages are
@@ -21,7 +21,7 @@ from amqbroker.queues.limits.ttl import drop_expired
 from amqbroker.queues.paging.lookup import EvictedMessageReader, UnreadLoader, unread_segment_of
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.sorted_entries import precedes
-from amqbroker.queues.state_names import BLOCKED, DELAYED, READY
+from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import is_restoring
 from amqbroker.queues.waiting.retries import delay_again
@@ -54,7 +54,7 @@ class ScannedMessage:
     out. `is_first_visit` is False if the scan has visited it before.
     """
 
-    __slots__ = ("due_at", "entry", "is_first_visit", "message", "state")
+    __slots__ = ("due_at", "entry", "is_first_visit", "message", "scheduled_ms", "state")
 
     def __init__(
         self, entry: QueueEntry, message: Message, state: str, is_first_visit: bool
@@ -65,6 +65,8 @@ class ScannedMessage:
         self.is_first_visit = is_first_visit
         # If a delayed message was taken, the time at which its delay would have ended.
         self.due_at = 0.0
+        # If a scheduled message was taken, its due time in Unix milliseconds.
+        self.scheduled_ms: i64 = 0
 
 
 @final
@@ -107,19 +109,13 @@ class QueueScan(ReadHandler):
         if queue.needs_message_checks and queue.may_expire() and drop_expired(queue, 1, False) > 0:
             queue.wake()
             return AGAIN
+        if queue.schedule is not None and queue.schedule.clear_heads(1) > 0:
+            return AGAIN
         if self._awaits_commit():
             return AWAITING_HEAD
         if self._wanted is not None:
             return self._step_to_wanted(self._wanted)
-        blocked, delayed = (
-            self._next_waiting_entry(queue.groups),
-            self._next_waiting_entry(queue.retries),
-        )
-        waiting, state = blocked, BLOCKED
-        if delayed is not None and (
-            blocked is None or precedes(delayed, blocked.queue_id, blocked.index)
-        ):
-            waiting, state = delayed, DELAYED
+        waiting, state = self._next_waiting()
         if not self._has_more_ready():
             return END if waiting is None else self._visit_waiting(waiting, state)
         line = queue.first_line()
@@ -140,6 +136,13 @@ class QueueScan(ReadHandler):
             assert queue.retries is not None, queue.name
             scanned.due_at = queue.retries.due_at(entry)
             queue.retries.take_by_index(entry.queue_id, entry.index)
+        elif scanned.state == SCHEDULED:
+            listed = queue.ensure_schedule().find(entry.queue_id, entry.index)
+            assert listed is not None, queue.name
+            scanned.scheduled_ms = listed.delivery_tag
+            queue.ensure_schedule().remove(listed)
+            if listed is not entry:
+                entry.line.pick(entry)
         elif scanned.state == BLOCKED:
             assert queue.groups is not None, queue.name
             queue.groups.take(entry)
@@ -178,6 +181,10 @@ class QueueScan(ReadHandler):
                 self._line_id, self._index = entry.queue_id, entry.index
             if scanned.state == DELAYED:
                 delay_again(self._queue, entry, scanned.due_at)
+            elif scanned.state == SCHEDULED:
+                self._queue.ensure_schedule().mark(entry, scanned.scheduled_ms)
+                self._queue.needs_message_checks = True
+                ready.append(entry)
             else:
                 ready.append(entry)
         if ready:
@@ -217,15 +224,14 @@ class QueueScan(ReadHandler):
     def _visit_index(self, line: Line, index: i64) -> int:
         """Visit a message in whichever state it waits. Pass it if it has left or is in flight."""
         self._line_id, self._index = line.id, index
-        blocked = self._next_waiting_entry(self._queue.groups)
-        if blocked is not None and blocked.line is line and blocked.index == index:
-            return self._visit_waiting(blocked, BLOCKED)
-        delayed = self._next_waiting_entry(self._queue.retries)
-        if delayed is not None and delayed.line is line and delayed.index == index:
-            return self._visit_waiting(delayed, DELAYED)
+        waiting, state = self._next_waiting()
+        if waiting is not None and waiting.line is line and waiting.index == index:
+            return self._visit_waiting(waiting, state)
         entry = line.ready.find(index)
         if entry is not None:
-            return self._set_found(entry, entry.message, READY)
+            schedule = self._queue.schedule
+            is_marked = schedule is not None and schedule.find(line.id, index) is not None
+            return self._set_found(entry, entry.message, SCHEDULED if is_marked else READY)
         segment = unread_segment_of(line, index)
         if segment is not None:
             if self._loader.advance(line, segment, index):
@@ -257,6 +263,22 @@ class QueueScan(ReadHandler):
             ):
                 return True
         return False
+
+    def _next_waiting(self) -> tuple[QueueEntry | None, str]:
+        """Return the next message that waits outside the ready lists, and its state."""
+        queue = self._queue
+        first, state = self._next_waiting_entry(queue.groups), BLOCKED
+        others: list[tuple[WaitingMessages | None, str]] = [
+            (queue.retries, DELAYED),
+            (queue.schedule, SCHEDULED),
+        ]
+        for waiting, other_state in others:
+            entry = self._next_waiting_entry(waiting)
+            if entry is not None and (
+                first is None or precedes(entry, first.queue_id, first.index)
+            ):
+                first, state = entry, other_state
+        return first, state
 
     def _next_waiting_entry(self, waiting: WaitingMessages | None) -> QueueEntry | None:
         if waiting is None:

@@ -24,6 +24,7 @@ from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import due_times_of
+from amqbroker.queues.waiting.header_times import NO_TIME, eta_of
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -51,7 +52,8 @@ def count_attempts(
 ) -> list[QueueEntry]:
     """Mark requeued entries as redelivered, and return those that become ready at once.
 
-    A delivery to a link is never an attempt, because a link does not process its messages.
+    A delivery to a link is never an attempt, because a link does not process its messages. Nor is
+    that of a Celery task that returns before its `eta`, because its worker has only held it.
     """
     attempted: list[QueueEntry] = []
     unattempted: list[QueueEntry] = []
@@ -60,7 +62,8 @@ def count_attempts(
         if not is_attempt or (entry.consumer is not None and entry.consumer.link_name):
             unattempted.append(entry)
         else:
-            entry.deliveries += 1
+            if not queue.rules.counts_deliveries or _until_eta_ms(queue, entry) <= 0:
+                entry.deliveries += 1
             attempted.append(entry)
         entry.consumer = None
         if entry.line.traced is not None:
@@ -68,6 +71,11 @@ def count_attempts(
     if queue.rules.counts_deliveries and attempted:
         attempted = record_requeues(queue, attempted, failed)
     return unattempted + attempted if unattempted else attempted
+
+
+def _until_eta_ms(queue: Queue, entry: QueueEntry) -> i64:
+    eta_ms = eta_of(entry.message)
+    return 0 if eta_ms == NO_TIME else eta_ms - queue.context.wall_ms()
 
 
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:
@@ -114,8 +122,11 @@ def _apply_backoff(
     groups = queue.groups
     immediate: list[QueueEntry] = []
     for entry in entries:
-        delay_ms = backoff.delay_ms(entry.deliveries, failed)
+        delay_ms = backoff.delay_ms(max(entry.deliveries, 1), failed)
         delay_ms = backoff.with_jitter(delay_ms, entry.queue_id, entry.index, entry.deliveries)
+        if (until_eta_ms := _until_eta_ms(queue, entry)) > 0:
+            # The task must not be late, but a worker that keeps returning it must not spin either.
+            delay_ms = min(delay_ms, until_eta_ms)
         if entry.expires_at != 0:
             # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
             delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.context.wall_ms(), 1))
@@ -331,8 +342,8 @@ class Retries(WaitingMessages):
         """Remove and return the delayed message with this index, if any. The message still counts
         against its group's in-flight limit.
         """
-        entry = self.entries.first_from(line_id, index)
-        if entry is None or entry.queue_id != line_id or entry.index != index:
+        entry = self.entries.find(line_id, index)
+        if entry is None:
             return None
         self._remove(entry)
         self._store(entry)

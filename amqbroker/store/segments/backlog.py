@@ -404,6 +404,8 @@ class Backlog:
         available = self._read_limit(segment) - self._cursor_offset
         if available <= 0:
             return None
+        if self._is_rereading and segment.reread_end() > self._cursor_offset:
+            length = min(length, segment.reread_end() - self._cursor_offset)
         length = min(max(length, self._min_read_bytes), available)
         length = self._outbox.read_length(segment.name, self._cursor_offset, length)
         self.is_reading = True
@@ -444,6 +446,7 @@ class Backlog:
         first, last = reader.first, reader.last
         self.wanted_flags = FLAG_DURABLE if segment.recovered else 0
         if self._is_rereading:
+            segment.add_block_boundary(last + 1, reader.offset)
             self.is_partial_block = not segment.evicted.covers(first, last)
             return segment.evicted.overlaps(first, last)
         self.is_partial_block = segment.recovered and segment.settled.overlaps(first, last)
@@ -527,7 +530,8 @@ class Backlog:
         if damaged:
             segment.is_damaged = True
         if self._is_rereading:
-            if segment.evicted.total == 0:
+            evicted = segment.evicted
+            if evicted.total == 0 or segment.offset_of(evicted.first()) > self._cursor_offset:
                 self._seek_first_unread()
         elif self._cursor_offset >= segment.size and (segment.unread > 0 or segment.is_damaged):
             lost = segment.unread
@@ -568,7 +572,10 @@ class Backlog:
             self.unread_bytes += entry.message.body_bytes()
             if entry.redelivered:
                 self.redelivered.add(index, index)
-        if len(remaining) < len(entries):
+        current = self._segment_being_read
+        # A read of an earlier segment continues. Otherwise a steady flow of evictions could cancel
+        # every read before it has finished.
+        if len(remaining) < len(entries) and (current is None or entries[0].index <= current.last):
             self._cursor_position = 0
             while self.segments[self._cursor_position].unread == 0:
                 self._cursor_position += 1

@@ -340,6 +340,27 @@ class Segment:
         self._seek_indexes.append(self.next_read_index)
         self._seek_offsets.append(self.offset)
 
+    def add_block_boundary(self, index: i64, offset: i64) -> None:
+        """Remember that the messages from `index` on start at `offset`, which a reread has
+        found.
+        """
+        position = bisect_right(self._seek_indexes, index)
+        if offset < self.offset and self._seek_offsets[position - 1] < offset:
+            self._seek_indexes.insert(position, index)
+            self._seek_offsets.insert(position, offset)
+
+    def reread_end(self) -> i64:
+        """Return the offset at which a read for the first evicted message should stop: at the next
+        seek point, unless more evicted messages follow it directly.
+        """
+        indexes = self._seek_indexes
+        position = bisect_right(indexes, self.evicted.first())
+        if position + 1 >= len(indexes) or self.evicted.overlaps(
+            indexes[position], indexes[position + 1] - 1
+        ):
+            return self.offset
+        return self._seek_offsets[position]
+
     def offset_of(self, index: i64) -> i64:
         """Return the offset of the last seek point at or before `index`."""
         return self._seek_offsets[bisect_right(self._seek_indexes, index) - 1]

@@ -16,7 +16,7 @@ from pamqp.commands import Queue as QueueMethod
 
 from tests.model import clients, rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer
-from tests.model.queue import DELAYED, WAITING, Queue
+from tests.model.queue import DELAYED, SCHEDULED, WAITING, Queue
 from tests.support.messages import Message, show
 
 
@@ -206,7 +206,9 @@ def purge(burst):
 
     def effect(view):
         queue = burst.queue()
-        expected = queue.purge([DELAYED]) if burst.model.hides_waiting(queue) else queue.purge()
+        expected = (
+            queue.purge([DELAYED, SCHEDULED]) if burst.model.hides_waiting(queue) else queue.purge()
+        )
         purged = expected if nowait else burst.reply(view, QueueMethod.PurgeOk).message_count
         assert purged == expected, f"purged {purged}, not {expected}"
 
@@ -223,7 +225,7 @@ def delete(burst):
             queue = burst.queue()
             if if_unused and queue.consumers:
                 raise RefusedError(406)
-            expected = len(queue.having(WAITING, DELAYED))
+            expected = len(queue.having(WAITING, DELAYED, SCHEDULED))
             burst.model.delete(queue)
         deleted = expected if nowait else burst.reply(view, QueueMethod.DeleteOk).message_count
         assert deleted == expected, f"deleted {deleted}, not {expected}"

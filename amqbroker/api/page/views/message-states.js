@@ -6,6 +6,7 @@ export const STATES = [
   { id: "ready", label: "Ready", meaning: "Waiting for a consumer, or for an earlier message in the same group." },
   { id: "blocked", label: "Blocked", meaning: "Waiting for an earlier message in the same group." },
   { id: "delayed", label: "Delayed", meaning: "Waiting for a retry." },
+  { id: "scheduled", label: "Scheduled", meaning: "Waiting for the delivery time in a header." },
   { id: "unacknowledged", label: "Unacknowledged", meaning: "Delivered to a consumer, but not yet acknowledged." },
   { id: "dead_lettering", label: "Dead-lettering", meaning: "Waiting to be accepted by the dead-letter queue." },
 ];
@@ -23,7 +24,7 @@ export const stateStats = (queue) =>
   ]);
 
 // The messages that a move affects. The ready count includes blocked messages.
-export const waitingCount = (queue) => (queue.messages_ready ?? 0) + (queue.messages_delayed ?? 0);
+export const waitingCount = (queue) => (queue.messages_ready ?? 0) + (queue.messages_delayed ?? 0) + (queue.messages_scheduled ?? 0);
 
 export const purgeableCount = (queue) => waitingCount(queue) + (queue.messages_dead_lettering ?? 0);
 

@@ -60,6 +60,7 @@ const COLUMNS = [
     cell: (queue) => [
       count(queue.messages_ready),
       queue.messages_blocked > 0 && h("small", {}, `${number(queue.messages_blocked)} blocked`),
+      queue.messages_scheduled > 0 && h("small", {}, `+${number(queue.messages_scheduled)} scheduled`),
     ],
   },
   { title: "Trend", numeric: true, cell: trend },

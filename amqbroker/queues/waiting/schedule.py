@@ -1,0 +1,417 @@
+"""Scheduled messages: a header, which `schedule-header` names, holds their earliest delivery time.
+
+A scheduled message is enqueued, stored and replicated like any other. It leaves the ready list only
+at the head, because a gap elsewhere would count as settled once that part of the list is paged out.
+Until then a *mark* stands in for it, so that it counts as scheduled from its arrival. For example,
+with s for scheduled and r for ready messages:
+
+                        ready list      marks    set aside
+    published           s1 r2 s3 r4     s1 s3
+    after the turn      r2 s3 r4        s3       s1
+    r2 is delivered     r4                       s1 s3
+    s3 is due           s3 r4                    s1
+
+A message that becomes due while it is marked only loses its mark. Whoever takes a message from the
+head must call `clear_heads` first.
+
+The due times are stored (due_times.py), so that a restart or a failover reads no message. They are
+only an index: the header of each unmarked message is checked again at the head. That also covers
+the messages that were enqueued before the queue had the option. The exceptions, which an operator
+has *released*, have a state record of their own.
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import TYPE_CHECKING, Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.message import TERM_BITS, Message
+from amqbroker.queues.dead_letters.discard import EXPIRED
+from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.paging.lookup import take_unread, unread_segment_of
+from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
+from amqbroker.queues.states import oldest_index
+from amqbroker.queues.stored_state import load_state, save_state
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.due_times import due_times_of
+from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, time_in
+from amqbroker.runtime.log import WARNING
+from amqbroker.runtime.scheduler import Budget, Job, JobQueue
+from amqbroker.store.ranges import Ranges
+
+if TYPE_CHECKING:
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+
+RELEASED_RECORD: Final = "released"
+# A line id, and the first and last index of a range.
+RELEASED_RANGE: Final = Struct(">qqq")
+NEVER: Final = 1 << 62
+SLEEP_MS_MAX: Final = 86_400_000
+# Messages are paged out, even without memory pressure, whenever this many bytes have been set aside
+# for at least LONG_WAIT_MS.
+PAGE_OUT_BYTES: Final = 4 * 1024 * 1024
+LONG_WAIT_MS: Final = 10_000
+# The work of making a message ready.
+DUE_COST: Final = 2
+
+
+def restore_schedule(queue: Queue) -> None:
+    """Prepare the schedule of a queue that this node begins to serve."""
+    if not queue.rules.schedule_header:
+        save_state(queue, RELEASED_RECORD, b"")
+        return
+    schedule = queue.ensure_schedule()
+    schedule.load_released()
+    if queue.placement is not None:
+        # A new leader has stored the publishes of its term without examining them.
+        for line in queue.lines():
+            start = line.next_index >> TERM_BITS << TERM_BITS
+            for part in line.ready.between(start, line.next_index, line.ready.count):
+                for entry in part:
+                    schedule.arrived(entry)
+
+
+@final
+class Schedule(WaitingMessages):
+    """The scheduled messages of one queue. `entries` holds those that are set aside.
+
+    The `delivery_tag` of such an entry or of a mark is its due time in Unix milliseconds, or its
+    deadline if that is earlier. A mark is an entry that has no message and is not `outstanding`.
+    """
+
+    __slots__ = (
+        "_by_due_time",
+        "_due_since",
+        "_job",
+        "_queue",
+        "_released",
+        "_unpaged_bytes",
+        "marked_bytes",
+        "marks",
+        "unreadable_count",
+    )
+
+    def __init__(self, queue: Queue) -> None:
+        super().__init__()
+        self._queue = queue
+        self.marks = SortedEntries()
+        self.marked_bytes: i64 = 0
+        self._by_due_time = SortedEntries(BY_TAG)
+        # The indexes of the released messages, by line id.
+        self._released: dict[int, Ranges] = {}
+        # By line id: the highest index that has become due, and the monotonic time since which the
+        # messages up to it have been waiting for a consumer.
+        self._due_since: dict[int, tuple[int, float]] = {}
+        self._unpaged_bytes: i64 = 0
+        self._job: ScheduleJob | None = None
+        self.unreadable_count: i64 = 0
+
+    def count(self) -> i64:
+        return self.entries.count + self.marks.count
+
+    def find(self, line_id: i64, index: i64) -> QueueEntry | None:
+        """Return the entry or the mark of a message, if it is scheduled."""
+        return self.marks.find(line_id, index) or self.entries.find(line_id, index)
+
+    # Arrivals.
+
+    def arrived(self, entry: QueueEntry) -> None:
+        """Mark a message that has just been enqueued, if its time is in the future."""
+        due_ms = self.time_of(entry.message)
+        if due_ms == UNREADABLE:
+            self._count_unreadable()
+        elif due_ms != NO_TIME and due_ms > self._queue.context.wall_ms():
+            self.mark(entry, due_ms)
+
+    def time_of(self, message: Message) -> i64:
+        """Return the time in a message's header, NO_TIME or UNREADABLE."""
+        name = self._queue.rules.schedule_header
+        return time_in(message.header, name) if name else NO_TIME
+
+    def mark(self, entry: QueueEntry, due_ms: i64) -> None:
+        """Schedule a message that is in the ready list, or is about to return there."""
+        line = entry.line
+        mark = QueueEntry(line.memory.placeholder(entry.message.body_bytes()), line, entry.index)
+        mark.state = entry.state
+        mark.expires_at = entry.expires_at
+        mark.deliveries = entry.deliveries
+        mark.redelivered = entry.redelivered
+        self.add(mark, due_ms, is_mark=True)
+        self._store(mark)
+
+    def add(self, entry: QueueEntry, due_ms: i64, *, is_mark: bool) -> None:
+        """Add a mark, or an entry that has left the ready list, without storing its time."""
+        context = self._queue.context
+        entry.delivery_tag = entry.expires_at if 0 < entry.expires_at < due_ms else due_ms
+        if is_mark:
+            self.marks.add(entry)
+            self.marked_bytes += entry.message.body_bytes()
+        else:
+            self.add_entry(entry)
+        self._by_due_time.add(entry)
+        if self._job is None:
+            context.holders.add(self)
+            self._job = ScheduleJob(context.scheduler.background, self)
+        if self._by_due_time.first() is entry:
+            self.update_timer()
+
+    def _count_unreadable(self) -> None:
+        queue = self._queue
+        self.unreadable_count += 1
+        if self.unreadable_count == 1:
+            queue.context.log(
+                WARNING,
+                f"queue '{queue.name}' cannot read the time in the header "
+                f"'{queue.rules.schedule_header}' of a message, and does not hold such messages "
+                "back. Use ISO 8601 with an offset, or an AMQP timestamp in seconds",
+                queue=queue.name,
+            )
+
+    # The heads of the ready lists.
+
+    def clear_heads(self, count_max: i64) -> i64:
+        """Set aside up to `count_max` scheduled messages from the heads of the lines, and return
+        their number. If it is `count_max`, more may remain.
+        """
+        count: i64 = 0
+        for line in self._queue.lines():
+            while count < count_max and self.clear_head(line):
+                count += 1
+            if self._due_since and self.due_since(line, self._first_waiting(line)) is None:
+                self._due_since.pop(line.id, None)
+        return count
+
+    def clear_head(self, line: Line) -> bool:
+        """Set aside the first message of a line if it is scheduled. Return whether anything has
+        changed.
+        """
+        is_loaded = line.is_head_loaded()
+        mark = self.marks.first_from(line.id, 0)
+        if mark is not None and (mark.line is not line or mark.index > line.first_index()):
+            mark = None
+        if mark is not None and mark.index < line.first_index():
+            # The message has expired with its whole segment, or has been lost to damage.
+            self.remove(mark)
+            return True
+        if line.ready.count == 0 or line.is_head_uncommitted():
+            return False
+        if mark is not None:
+            entry = line.ready.take() if is_loaded else _take_marked_from_disk(mark)
+            if entry is not None:
+                self._unlist(mark)
+                self._set_aside(entry, mark.delivery_tag)
+            else:
+                # Otherwise the age of this message would pass for that of a backlog.
+                self._queue.ensure_pruner().needs_head_read = True
+            return entry is not None
+        due_ms = self._unmarked_time(line.ready.head()) if is_loaded else NO_TIME
+        if due_ms == NO_TIME:
+            return False
+        self._store(line.ready.head())
+        self._set_aside(line.ready.take(), due_ms)
+        return True
+
+    def _unmarked_time(self, entry: QueueEntry) -> i64:
+        due_ms = self.time_of(entry.message)
+        if due_ms <= NO_TIME or due_ms <= self._queue.context.wall_ms():
+            return NO_TIME
+        released = self._released.get(entry.queue_id)
+        return NO_TIME if released is not None and released.contains(entry.index) else due_ms
+
+    def _set_aside(self, entry: QueueEntry, due_ms: i64) -> None:
+        queue, line = self._queue, entry.line
+        self.add(entry, due_ms, is_mark=False)
+        line.stop_timing(entry)
+        if queue.groups is not None:
+            queue.groups.free_slot(entry)
+        if not entry.message.is_evicted() and due_ms > queue.context.wall_ms() + LONG_WAIT_MS:
+            self._unpaged_bytes += entry.message.cost
+            if self._unpaged_bytes >= PAGE_OUT_BYTES:
+                self._unpaged_bytes = 0
+                line.memory.lines_with_schedules[line.id] = 0
+
+    # Due messages.
+
+    def update_timer(self) -> None:
+        """Set the timer for the next due message."""
+        context, first, job = self._queue.context, self._by_due_time.first(), self._job
+        if job is None:
+            return
+        if first is None:
+            job.cancel()
+            self._job = None
+            context.holders.remove(self)
+        else:
+            # The extra millisecond covers rounding errors between the two clocks.
+            sleep_ms = min(max(first.delivery_tag + 1 - context.wall_ms(), 0), SLEEP_MS_MAX)
+            job.schedule_at(context.now + float(sleep_ms) / 1000)
+
+    def end_due_waits(self, budget: Budget) -> bool:
+        """Make due messages ready, and discard those that have expired. Return whether more are
+        due.
+        """
+        queue, wall_ms = self._queue, self._queue.context.wall_ms()
+        due: list[QueueEntry] = []
+        expired: list[QueueEntry] = []
+        while (entry := self._first_due(wall_ms)) is not None and budget.take_one(DUE_COST):
+            has_expired = entry.delivery_tag == entry.expires_at
+            if entry.outstanding:
+                (expired if has_expired else due).append(entry)
+            elif has_expired:
+                # It can leave only at the head, and must not count as ready until then.
+                self._by_due_time.remove(entry)
+                entry.delivery_tag = NEVER
+                self._by_due_time.add(entry)
+                continue
+            self._unlist(entry)
+            if has_expired:
+                self._store(entry)
+                continue
+            self.note_due(entry.line, entry.index, queue.context.now)
+            if queue.due_times is not None:
+                queue.due_times.elapsed(entry)
+        self.update_timer()
+        if expired:
+            queue.discard(expired, EXPIRED)
+        # Like new messages, these are offered to consumers before a length limit applies.
+        queue.put_back(due)
+        queue.wake()
+        return entry is not None
+
+    def _first_due(self, wall_ms: i64) -> QueueEntry | None:
+        entry = self._by_due_time.first()
+        return entry if entry is not None and entry.delivery_tag <= wall_ms else None
+
+    def note_due(self, line: Line, index: i64, time: float) -> None:
+        """Note that a message has waited for a consumer only since this monotonic time."""
+        first = self._first_waiting(line)
+        known = self._due_since.get(line.id)
+        if known is not None:
+            self._due_since[line.id] = (max(known[0], int(index)), min(known[1], time))
+        elif first < line.next_index and first != index:
+            self._due_since[line.id] = (int(index), min(line.arrivals.arrived_by(first), time))
+        else:
+            self._due_since[line.id] = (int(index), time)
+
+    def due_since(self, line: Line, index: i64) -> float | None:
+        """Return a time before which a ready or blocked message cannot have been deliverable, or
+        None if its arrival is that time.
+        """
+        known = self._due_since.get(line.id)
+        return None if known is None or index > known[0] else known[1]
+
+    def _first_waiting(self, line: Line) -> i64:
+        groups = self._queue.groups
+        blocked = None if groups is None else groups.entries.first()
+        return line.first_index() if blocked is None else min(blocked.index, line.first_index())
+
+    # Releases.
+
+    def release(self, line: Line, index: i64) -> bool:
+        """Make a message ready before its time. Return False if it is not scheduled."""
+        entry = self.find(line.id, index)
+        if entry is None:
+            return False
+        queue, is_set_aside = self._queue, entry.outstanding
+        self.remove(entry)
+        self.note_due(line, index, queue.context.now)
+        self._released.setdefault(line.id, Ranges()).add(index, index)
+        if is_set_aside:
+            queue.put_back([entry])
+        queue.wake()
+        return True
+
+    def save_released(self) -> None:
+        """Store the indexes of the released messages that may still be in the queue."""
+        for line in self._queue.lines():
+            if line.id in self._released:
+                self._released[line.id].remove_through(oldest_index(line) - 1)
+        self._write_released()
+
+    def _write_released(self) -> None:
+        rows: list[bytes] = []
+        for line in self._queue.lines():
+            indexes = self._released.get(line.id)
+            if indexes is not None:
+                # A restart can make the index of a transient message available again.
+                indexes.remove_after(line.next_index - 1)
+                for first, last in indexes.items():
+                    rows.append(RELEASED_RANGE.pack(line.id, first, last))
+        save_state(self._queue, RELEASED_RECORD, b"".join(rows))
+
+    def load_released(self) -> None:
+        self._released = {}
+        line_ids = [int(line.id) for line in self._queue.lines()]
+        for row in RELEASED_RANGE.iter_unpack(load_state(self._queue, RELEASED_RECORD)):
+            if row[0] in line_ids:
+                self._released.setdefault(row[0], Ranges()).add(row[1], row[2])
+        self._write_released()
+
+    # Removal.
+
+    def remove(self, entry: QueueEntry) -> None:
+        """Remove a result of `find`. The caller must dispose of an entry that was set aside."""
+        self._unlist(entry)
+        self._store(entry)
+        self.update_timer()
+
+    def _unlist(self, entry: QueueEntry) -> None:
+        self._by_due_time.remove(entry)
+        if entry.outstanding:
+            self.remove_entry(entry)
+        else:
+            self.marks.remove(entry)
+            self.marked_bytes -= entry.message.body_bytes()
+
+    def _store(self, entry: QueueEntry) -> None:
+        times = due_times_of(self._queue)
+        if times is not None:
+            times.changed(entry)
+
+    def detach_entries(self) -> SortedEntries:
+        """Return the entries that are set aside. The marked messages count as ready afterwards."""
+        self._clear_indexes()
+        if self._queue.due_times is not None:
+            self._queue.due_times.all_changed()
+        return super().detach_entries()
+
+    def release_entries(self) -> None:
+        self._clear_indexes()
+        self.remove_all_entries()
+
+    def _clear_indexes(self) -> None:
+        chunks = self._by_due_time.chunks() + self.marks.chunks()
+        self._queue.context.disposal.add(chunks, self.count())
+        self._by_due_time = SortedEntries(BY_TAG)
+        self.marks = SortedEntries()
+        self.marked_bytes = 0
+        self._due_since = {}
+        self.update_timer()
+
+
+def _take_marked_from_disk(mark: QueueEntry) -> QueueEntry | None:
+    """Take a marked message without reading it, if its segment allows that."""
+    segment = unread_segment_of(mark.line, mark.index)
+    if segment is None or segment.readable_bytes < segment.size or not segment.knows_holes():
+        return None
+    entry = take_unread(mark.line, mark.index, mark.message.body_bytes())
+    if entry is not None:
+        entry.expires_at = mark.expires_at
+        entry.deliveries = mark.deliveries
+        entry.redelivered = entry.redelivered or mark.redelivered
+    return entry
+
+
+@final
+class ScheduleJob(Job):
+    """Makes the due messages of one queue ready."""
+
+    def __init__(self, phase: JobQueue, schedule: Schedule) -> None:
+        super().__init__(phase)
+        self._messages = schedule
+
+    def step(self, budget: Budget) -> bool:
+        return self._messages.end_due_waits(budget)

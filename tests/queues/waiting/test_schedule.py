@@ -1,0 +1,248 @@
+"""Messages wait in their queue until the time in their header."""
+
+from datetime import UTC, datetime, timedelta, timezone
+
+import pytest
+from pamqp.commands import Basic
+
+from amqbroker.management.errors import ManagementError
+from amqbroker.management.policies import set_policy
+from amqbroker.management.queue_settings import change_queue
+from amqbroker.queues import states
+from amqbroker.queues.stored_state import delete_state, state_names
+from amqbroker.sessions.monitoring.sampling import SamplingPass
+from tests.queues.waiting.groups import GROUPS, bodies
+from tests.queues.waiting.retries import RETRIES, consumer, policy
+from tests.support.admin.memory_command import Command
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
+from tests.support.cluster.versions import run_version
+from tests.support.queues.paging import PagingNode, press
+from tests.support.transports import WALL_AT_ZERO
+
+SCHEDULE = {"x-schedule-header": "eta"}
+
+
+def after(node, seconds):
+    return datetime.fromtimestamp(WALL_AT_ZERO + node.now + seconds, UTC)
+
+
+def send(ch, body, eta, headers=None, **properties):
+    headers = {"task": "t", "eta": eta, "customer": "ann", **(headers or {})}
+    properties = Basic.Properties(delivery_mode=2, headers=headers, **properties)
+    ch.publish(body, key="q", properties=properties)
+
+
+def schedule(node, ch, *delays_s, size=0, **more):
+    """Publish one message for each delay. Its body is that delay."""
+    with ch.peer.one_write():
+        for delay_s in delays_s:
+            send(ch, (b"%d" % delay_s).ljust(size), after(node, delay_s).isoformat(), **more)
+
+
+def declare(node, arguments=None):
+    ch = node.channel()
+    ch.declare_queue("q", durable=True, arguments=SCHEDULE | (arguments or {}))
+    return ch
+
+
+def counts(of):
+    return of.ready_count(), of.scheduled_count()
+
+
+@pytest.mark.parametrize(
+    "encode",
+    [
+        lambda time: time,
+        datetime.isoformat,
+        lambda time: time.strftime("%Y%m%dT%H%M%SZ"),
+        lambda time: time.astimezone(timezone(timedelta(hours=-5.5))).isoformat(),
+    ],
+)
+def test_a_message_is_delivered_at_its_time_and_holds_up_no_other(node, encode):
+    ch, worker = declare(node), consumer(node)
+    send(ch, b"later", encode(after(node, 10)))
+    send(ch, b"now", None)
+    node.advance(9.999)
+    assert list(bodies(worker)) == [b"now"]
+    node.advance(0.004)
+    delivery = worker.expect_delivery()
+    assert (delivery.body, delivery.redelivered) == (b"later", False)
+
+
+def test_a_missing_past_or_unreadable_time_means_now(node):
+    ch = declare(node)
+    readable = [None, "", "0001-01-01T00:00:00+23:00", after(node, -1)]
+    unreadable = ["soon", "2999-01-01T00:00:00", "2999-13-01T00:00Z", "é" * 99, 1 << 40, [1], True]
+    for eta in readable + unreadable:
+        send(ch, b"", eta)
+    ch.publish(b"", key="q")
+    assert counts(node.queue("q")) == (12, 0)
+    assert node.queue("q").schedule.unreadable_count == len(unreadable)
+    assert sum("cannot read the time" in line for line in node.log_lines) == 1
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+@pytest.mark.parametrize("clean", [False, True])
+def test_the_counts_and_times_survive_a_restart(node, is_paged, clean):
+    node = PagingNode() if is_paged else node
+    schedule(node, declare(node), 30, 31, 0, 20, 0, 10, 40)
+    assert counts(node.queue("q")) == (2, 5)
+    node.restart(clean=clean)
+    assert counts(node.queue("q")) == (2, 5)
+    ch = node.channel()
+    for expected in ([b"0", b"0"], [b"10"], [b"20"], [b"30", b"31"], [b"40"]):
+        assert ch.get_bodies("q") == expected
+        node.advance(10.5)
+    assert state_names(node.queue("q"), "due.") == []
+
+
+def test_no_message_is_early_if_the_stored_times_are_lost(node):
+    schedule(node, declare(node), 0, 60, 0)
+    delete_state(node.queue("q"))
+    node.restart(clean=True)
+    assert node.channel().get_bodies("q") == [b"0", b"0"]
+    assert counts(node.queue("q")) == (0, 1)
+
+
+def test_a_policy_also_schedules_earlier_and_returned_messages(node, ch):
+    ch.declare_queue("q", durable=True)
+    schedule(node, ch, 60, 61)
+    tag = ch.must_get("q").tag
+    policy(node, schedule_header="eta")
+    ch.nack(tag)
+    assert counts(node.queue("q")) == (0, 2)
+
+
+def test_scheduled_messages_keep_their_times_without_the_option(node):
+    ch = declare(node)
+    schedule(node, ch, 60, 0, 61)
+    change_queue(node.broker, "/", "q", {"x-schedule-header": None})
+    schedule(node, ch, 62)
+    node.restart(clean=False)
+    ch = node.channel()
+    assert ch.get_bodies("q") == [b"0", b"62"]
+    node.advance(61.0)
+    assert ch.get_bodies("q") == [b"60", b"61"]
+    assert node.queue("q").schedule is None
+
+
+def test_the_queue_ttl_starts_when_due_and_an_expiration_on_arrival(node):
+    ch = declare(node, {"x-message-ttl": 5000})
+    schedule(node, ch, 60)
+    schedule(node, ch, 60, expiration="30000")
+    for seconds, expected in ((29, (0, 2)), (2, (0, 1)), (33, (1, 0)), (2, (0, 0))):
+        node.advance(seconds)
+        assert counts(node.queue("q")) == expected
+
+
+def test_a_message_that_expires_before_its_time_displaces_no_other(node):
+    ch = declare(node, {"x-max-length": 1})
+    schedule(node, ch, 0)
+    schedule(node, ch, 60, expiration="1000")
+    node.advance(2.0)
+    node.restart(clean=True)
+    assert node.channel().get_bodies("q") == [b"0"]
+    node.advance(0.01)
+    assert counts(node.queue("q")) == (0, 0)
+
+
+def test_a_length_limit_applies_only_when_a_message_is_due(node):
+    ch = declare(node, {"x-max-length": 1})
+    schedule(node, ch, 0, 10, 11, 0, 60, 0)
+    assert counts(node.queue("q")) == (1, 3)
+    ch.get_bodies("q")
+    node.advance(12.0)
+    assert ch.get_bodies("q") == [b"11"]
+
+
+def test_a_message_is_deduplicated_on_arrival_and_joins_its_group_when_due(node):
+    ch = declare(node, GROUPS | {"x-message-deduplication": True})
+    worker = consumer(node)
+    schedule(node, ch, 10, 5, headers={"x-deduplication-header": "once"})
+    schedule(node, ch, 0, -1)
+    node.advance(11.0)
+    for expected in (b"0", b"10", b"-1"):
+        ((body, tag),) = bodies(worker).items()
+        assert body == expected
+        worker.ack(tag)
+
+
+def test_a_message_follows_the_wall_clock(node):
+    schedule(node, declare(node), 100)
+    node.clock_set_s = -50.0
+    node.advance(120.0)
+    node.node.check_clock(node.now)
+    assert counts(node.queue("q")) == (0, 1)
+    node.clock_set_s = 0.0
+    node.node.check_clock(node.now)
+    node.advance(0.01)
+    assert counts(node.queue("q")) == (1, 0)
+
+
+def test_the_age_of_a_backlog_excludes_the_scheduled_wait(node):
+    schedule(node, declare(node), 600)
+    sampling = SamplingPass(node.broker)
+    while sampling.step():
+        pass
+    node.advance(607.0)
+    node.run()
+    assert states.oldest_ready_s(node.queue("q")) == pytest.approx(7.0, abs=0.1)
+
+
+def test_distant_messages_leave_memory_and_are_read_back_singly(node):
+    ch = declare(node)
+    delays = [100 + number * 77 % 600 for number in range(600)]
+    schedule(node, ch, *delays, size=20_000)
+    node.advance(1.0)
+    assert node.broker.memory.bytes < 5_000_000
+    node.restart(clean=False)
+    worker = consumer(node)
+    node.advance(700.0)
+    assert [int(body) for body in bodies(worker)] == sorted(delays)
+
+
+def test_a_large_purge_drops_set_aside_and_marked_messages(node):
+    ch = declare(node)
+    schedule(node, ch, *[60] * 300, 0, *[60] * 300)
+    node.broker.budget.size = 64
+    node.run()
+    assert node.broker.purge_queue(node.queue("q")) == 601
+    node.advance(1.0)
+    assert (counts(node.queue("q")), state_names(node.queue("q"), "due.")) == ((0, 0), [])
+
+
+def test_a_failover_keeps_the_schedule_and_an_early_release():
+    cluster = MemoryCluster()
+    schedule(cluster, declared(cluster, "b", **SCHEDULE), 0, 60, 9000)
+    result = Command(cluster, "b", "deliver_now", name="q", where={"body": "9000"}).end()
+    assert (result["messages"], "until its ETA" in result["warning"]) == (1, True)
+    cluster.advance(0.1)
+    cluster.nodes["b"].stop()
+    cluster.advance(10.0)
+    assert counts(queue(cluster, queue(cluster, "c").leader)) == (2, 1)
+    assert channel(cluster, "c").get_bodies("q") == [b"0", b"9000"]
+    cluster.advance(51.0)
+    assert channel(cluster, "c").get_bodies("q") == [b"60"]
+
+
+def test_the_option_needs_all_nodes_to_know_it():
+    cluster = MemoryCluster()
+    run_version(cluster, "c", "0.5.0")
+    with pytest.raises(ManagementError, match=r"0\.5\.0"):
+        set_policy(broker(cluster, "a"), "/", "p", "q", {"schedule-header": "eta"})
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_a_celery_task_that_returns_before_its_eta_costs_no_attempt(node, ch, is_paged):
+    ch.declare_queue("q", durable=True, arguments=RETRIES | {"x-delivery-limit": 0})
+    schedule(node, ch, 90, size=200_000)
+    worker = consumer(node)
+    for seconds in (60.1, 30.0, 0.1):
+        if is_paged:
+            press(node)
+            assert node.broker.memory.evicted_unacked_count == 1
+        worker.reject(worker.expect_delivery().tag)
+        node.advance(seconds)
+    assert states.held_count(node.queue("q")) == 0

@@ -1,0 +1,93 @@
+"""Workers process scheduled messages, and schedule more, while nodes fail.
+
+No message may arrive before its time or be lost, and the last leader must count those that remain.
+"""
+
+from datetime import UTC, datetime
+
+from pamqp.commands import Basic
+
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from tests.sim.parts import Part
+from tests.sim.transactions import Caller
+from tests.support.peer import Message
+from tests.support.transports import WALL_AT_ZERO
+
+WORK = "scheduled work"
+COUNT = 80
+ARGUMENTS = {"x-queue-type": "quorum", "x-schedule-header": "at"}
+COMPANIONS = ({}, {"x-group-header": "customer"}, {"x-strict-priorities": True})
+SOON_S = 15.0
+NEVER_S = 1e6
+# The nodes agree on the time only this well.
+TOLERANCE_S = 0.06
+
+
+class Worker(Caller):
+    """A slow consumer, so that scheduled messages also wait behind ready ones."""
+
+    opening = (Basic.Qos(prefetch_count=2), Basic.Consume(queue=WORK, consumer_tag=WORK))
+
+    def connect(self):
+        super().connect()
+        self.taken = []
+
+    def hear(self, item):
+        if isinstance(item, Message):
+            self.part.delivered(item.body)
+            self.taken.append(item)
+        elif isinstance(item, Basic.Cancel):
+            self.close()
+
+    def act(self, channel):
+        chance = self.random.random()
+        if chance < 0.03:
+            self.part.publish(channel, self.random.uniform(0, SOON_S))
+        elif chance < 0.1 and self.taken:
+            channel.ack(self.taken.pop().tag)
+
+
+class Schedules(Part):
+    """A replicated queue with a schedule header, and its workers."""
+
+    def __init__(self, run):
+        super().__init__(run)
+        self.due_at, self.arrived = {}, set()
+
+    def declare(self, channel):
+        arguments = ARGUMENTS | self.random.choice(COMPANIONS)
+        channel.declare_queue(WORK, durable=True, arguments=arguments)
+        channel.confirm()
+        for _ in range(COUNT):
+            self.publish(channel, self.random.choice((0, self.random.uniform(0, SOON_S), NEVER_S)))
+        channel.expect_confirms(COUNT)
+
+    def publish(self, channel, delay_s):
+        body = b"%d" % len(self.due_at)
+        self.due_at[body] = self.cluster.now + delay_s
+        at = datetime.fromtimestamp(WALL_AT_ZERO + self.due_at[body], UTC).isoformat()
+        headers = {"at": at, "customer": self.random.randrange(9)}
+        priority = self.random.randrange(3)
+        properties = Basic.Properties(delivery_mode=2, headers=headers, priority=priority)
+        channel.publish(body, key=WORK, properties=properties)
+
+    def delivered(self, body):
+        early_s = self.due_at[body] - self.cluster.now
+        assert early_s <= TOLERANCE_S, f"{body} has arrived {early_s:.3f} s early"
+        self.arrived.add(body)
+
+    def clients(self):
+        return [Worker(self) for _ in range(2)]
+
+    def check(self, channel):
+        if any(part.loses for part in self.run.parts):
+            return
+        self.cluster.advance(SOON_S + 1.0)
+        distant = {body for body, at in self.due_at.items() if at > self.cluster.now}
+        queues = [node.node.broker.vhosts["/"].queues[WORK] for node in self.cluster.up()]
+        counts = [queue.scheduled_count() for queue in queues if queue.role != REMOTE_LEADER]
+        assert counts == [len(distant)], f"{counts} are scheduled, not {len(distant)}"
+        for body in channel.get_bodies(WORK):
+            self.delivered(body)
+        lost = {b"%d" % number for number in range(COUNT)} - self.arrived - distant
+        assert not lost, f"never delivered: {sorted(lost)}"
