@@ -53,6 +53,8 @@ WITNESS_RELEASE: Final = 5
 
 # Delivers against credit under a channel's prefetch limit (sessions/remote/shared_prefetch.py).
 PREFETCH_CREDIT_RELEASE: Final = 6
+# Knows the settlement CONSUMER_LEFT (sessions/remote/remote_sessions.py).
+LEFT_CONSUMERS_RELEASE: Final = 6
 # Stores and replicates the state of queues (queues/stored_state.py).
 STORED_STATE_RELEASE: Final = 6
 

@@ -588,6 +588,7 @@ class ClusterGateway(ClusterApi):
         self.cluster.resume_input(self._broker.now)
         if self.new_leader.has_backlog:
             self.new_leader.serve_ready_queues()
+        self.new_leader.delete_left_queues()
         if self.forwarding.has_backlog:
             self.forwarding.resend(self.node_id)
         self.forwarding.resume_separation()

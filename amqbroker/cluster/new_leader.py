@@ -53,6 +53,7 @@ from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_r
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.remote import leader_changes, proxies, remote_sessions, revoked
 from amqbroker.sessions.remote.leader_changes import Claim
+from amqbroker.sessions.remote.remote_sessions import CONSUMER_LEFT
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.wire.tables import decode_table
 
@@ -290,6 +291,8 @@ class NewLeader:
         self._settlements: dict[int, list[Settlement]] = {}
         # Whether some takeovers have all their claims, and wait for the budget of a later turn.
         self.has_backlog = False
+        # The auto-delete queues that have lost a consumer during their takeover.
+        self._left_queues: list[Queue] = []
 
     def begin(self, queue: Queue, term: i64, *, is_forced: bool) -> None:
         """Start taking over a queue. With `is_forced`, this node leads even if its replica is
@@ -413,6 +416,9 @@ class NewLeader:
                 # learns of the next leader.
                 send_settlements_ignored(self._nodes.connections[node], queue)
             return
+        if settlement.index == CONSUMER_LEFT:
+            self._delete_if_unused(queue)
+            return
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
         key = settlement.message_key()
@@ -427,6 +433,21 @@ class NewLeader:
         found = self._reclaim(queue, node, settlement.client_id, settlement.channel_number, [key])
         for entry in found.values():
             _apply_settlement(queue, entry, settlement)
+
+    def delete_left_queues(self) -> None:
+        """Apply auto-delete after takeovers, which may end in the middle of a definition change."""
+        while self._left_queues:
+            queue = self._left_queues.pop()
+            if queue.role == LEADER and not queue.deleted:
+                self._delete_if_unused(queue)
+
+    def _delete_if_unused(self, queue: Queue) -> None:
+        """Delete an auto-delete queue whose last consumer has left during a leader change."""
+        broker = self._broker
+        assert queue.vhost is not None, queue.name
+        if broker.cluster is not None and not broker.cluster.is_being_deleted(queue):
+            queue.consumers.had_consumer = True
+            broker.on_consumer_removed(broker.vhosts[queue.vhost.name], queue)
 
     def _reclaim(
         self,
@@ -537,7 +558,9 @@ class NewLeader:
         led.is_awaiting_claims = False
         claims = self._take_remote_claims(queue.id, takeover.term)
         own = self._local_claims.pop(int(queue.id), [])
-        settlements = sorted(self._settlements.pop(int(queue.id), []), key=_precedence)
+        reported = sorted(self._settlements.pop(int(queue.id), []), key=_precedence)
+        settlements = [each for each in reported if each.index != CONSUMER_LEFT]
+        has_lost_consumer = len(settlements) < len(reported) or any(each.has_left() for each in own)
         _remove_settled(own, claims, settlements)
         settlements = _without_guarded(queue, settlements)
         inheritance = self.handover_states.take(queue, takeover.term)
@@ -585,6 +608,8 @@ class NewLeader:
         queue.wake()
         for claim in own:
             _revoke_ungranted(claim)
+        if has_lost_consumer and queue.auto_delete:
+            self._left_queues.append(queue)
 
     def _apply_remote_claim(
         self, queue: Queue, claim: RemoteClaim, entries: dict[tuple[int, int], QueueEntry]

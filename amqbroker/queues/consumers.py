@@ -281,6 +281,7 @@ class Consumers:
         "_eligible_groups",
         "_only_consumer",
         "_priority_max",
+        "_refusals",
         "_unblocked_groups",
         "_undecided_priority",
         "active_consumer",
@@ -316,6 +317,8 @@ class Consumers:
         # The undecided consumers, if any, and an upper bound on their priorities.
         self.undecided: dict[Consumer, None] | None = None
         self._undecided_priority = 0
+        # How many of them have turned out to be full since a consumer was last unblocked.
+        self._refusals: i64 = 0
         # Created when all consumers are busy, and dropped after a period in which they never were.
         self._capacity_meter: CapacityMeter | None = None
         # An auto-delete queue is deleted only after it has had a consumer.
@@ -513,10 +516,7 @@ class Consumers:
             return None
         while self._eligible_groups:
             consumer = self._eligible_groups[0].first
-            if self.undecided is not None and (
-                consumer.priority < self._undecided_priority
-                or consumer.queue.ready_count() <= len(self.undecided)
-            ):
+            if self.undecided is not None and self._must_wait(consumer, len(self.undecided)):
                 return None
             if consumer.can_take():
                 return consumer
@@ -524,6 +524,17 @@ class Consumers:
             # continues with the next priority.
             self.block(consumer)
         return None
+
+    def _must_wait(self, consumer: Consumer, undecided_count: i64) -> bool:
+        """Return whether the next consumer must wait for the undecided ones.
+
+        After each refusal, one more consumer is asked at a time, so that a message passes n busy
+        consumers in log n round trips.
+        """
+        if consumer.priority < self._undecided_priority:
+            return True
+        spare = consumer.queue.ready_count() - undecided_count
+        return spare <= 0 and (spare + self._refusals <= 0 or consumer.can_take())
 
     def rotate(self) -> None:
         """Advance the rotation past the consumer that `next_consumer` returned."""
@@ -534,6 +545,7 @@ class Consumers:
         """Add a consumer at the end of the rotation for its priority."""
         if self._capacity_meter is not None:
             self._capacity_meter.end_busy(consumer.queue.context.now)
+        self._refusals = 0
         self._insert_into_rotation(consumer)
         self._update_only_consumer()
 
@@ -567,6 +579,8 @@ class Consumers:
         """Stop keeping a message for a consumer, if it is undecided."""
         if self.undecided is not None and consumer in self.undecided:
             del self.undecided[consumer]
+            if consumer.blocked:
+                self._refusals += 1
             if not self.undecided:
                 self.undecided = None
                 self._update_only_consumer()

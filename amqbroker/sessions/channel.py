@@ -509,6 +509,8 @@ class Channel(Holder):
             watch.end()
         consumers = list(self.consumers.values())
         self.consumers = {}
+        for consumer in self.detached_consumers.values():
+            remote_sessions.report_left(consumer)
         self.detached_consumers = {}
         # The newest consumer of a queue leaves it in constant time.
         for consumer in reversed(consumers):

@@ -548,6 +548,8 @@ class Client(TimerTarget):
 
     def _remove_channel(self, channel: Channel) -> None:
         del self.channels[int(channel.number)]
+        # A takeover that holds one of its claims must not restore the consumer.
+        channel.closing = True
         self._adjust_channel_count(-1)
         if self._channel is channel:
             self._channel = None

@@ -22,11 +22,15 @@ class Worker:
     def connect(self):
         node = self.random.choice(self.cluster.up() or [None])
         if node is not None:
-            self.peer, self.held = log_in(node), []
-            self.peer.send(1, Channel.Open())
-            self.change_limit()
-            for queue in QUEUES:
-                self.consume(queue)
+            self.peer = log_in(node)
+            self.open()
+
+    def open(self):
+        self.held, self.is_closing = [], False
+        self.peer.send(1, Channel.Open())
+        self.change_limit()
+        for queue in QUEUES:
+            self.consume(queue)
 
     def consume(self, queue):
         self.peer.send(1, Basic.Consume(queue=queue, consumer_tag=queue))
@@ -36,7 +40,7 @@ class Worker:
         self.peer.send(1, Basic.Qos(prefetch_count=self.limit, global_=True))
 
     def read(self):
-        """Process received frames, and return whether the worker has stayed connected."""
+        """Process received frames, and return whether the worker has an open channel."""
         if self.peer is None or self.peer.transport.closed:
             self.connect()
             return False
@@ -44,9 +48,11 @@ class Worker:
             self.peer._inbox[number].popleft()
             if isinstance(item, Message):
                 self.held.append(item.tag)
+            elif isinstance(item, Channel.CloseOk):
+                self.open()
             elif isinstance(item, (Basic.Cancel, Channel.Close, Connection.Close)):
                 self.peer.transport.close()
-        return not self.peer.transport.closed
+        return not (self.peer.transport.closed or self.is_closing)
 
     def step(self):
         if not self.read():
@@ -59,6 +65,9 @@ class Worker:
         elif chance < 0.115:
             self.peer.send(1, Basic.Cancel(queue))
             self.consume(queue)
+        elif chance < 0.125:
+            self.is_closing = True
+            self.peer.send(1, Channel.Close(200, "", 0, 0))
         elif chance < 0.4 and self.held:
             tag = self.held.pop(0)
             self.peer.send(1, Basic.Nack(tag, requeue=True) if chance < 0.15 else Basic.Ack(tag))
@@ -97,6 +106,8 @@ class SharingWorkers(Part):
     def check(self, channel):
         for queue in QUEUES:
             self.finish_work()
+            count = channel.declare_queue(queue, passive=True).consumer_count
+            assert count == len(self.workers), f"{queue} has {count} consumers"
             for _ in range(sum(each.limit for each in self.workers) + 1):
                 channel.publish(b"task", key=queue)
             self.cluster.advance(1.0)

@@ -44,6 +44,13 @@ class Claim:
         self.queue = queue
         self.consumer = consumer
         self.deliveries: list[QueueEntry] = []
+        self._had_consumer = consumer is not None
+
+    def has_left(self) -> bool:
+        """Return whether the client has cancelled or closed the consumer since the claim."""
+        client = self.channel.client
+        is_gone = self.consumer is None or self.channel.closing or client.is_closing()
+        return self._had_consumer and is_gone and not client.is_dismissed
 
 
 def create_placeholder(entry: QueueEntry) -> QueueEntry:

@@ -35,7 +35,11 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.groups import key_of, key_placeholder
-from amqbroker.releases import COMMIT_CHECKS_RELEASE, PREFETCH_CREDIT_RELEASE
+from amqbroker.releases import (
+    COMMIT_CHECKS_RELEASE,
+    LEFT_CONSUMERS_RELEASE,
+    PREFETCH_CREDIT_RELEASE,
+)
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
 )
@@ -62,6 +66,8 @@ if TYPE_CHECKING:
 # The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
 # in the meantime, because its window is much larger (1 MiB, see proxies.py).
 CREDIT_STEP_BYTES: Final = 64 * 1024
+# In place of an index, this makes a settlement report that a consumer has left the queue.
+CONSUMER_LEFT: Final = -1
 
 
 @final
@@ -455,7 +461,7 @@ class RemoteSession:
                 start, is_named = self._stream_start, name_of(arguments) != ""
                 remote.consumers[tag].progress = Progress(start.offset, start.since_ms, is_named)
         elif isinstance(frame, m.BasicCancelOk):
-            remote.consumers.pop(frame.consumer_tag or "", None)
+            report_left(remote.consumers.pop(frame.consumer_tag or "", None))
             share_prefetch(channel)
         elif isinstance(frame, m.BasicGetEmpty):
             channel.traffic.gets_empty += 1
@@ -723,6 +729,25 @@ def close_channel(channel: Channel) -> None:
         if remote is not None:
             session.closing_channels.setdefault(number, []).append(remote)
             session.send_method(number, m.ChannelClose(200, "", 0, 0))
+            for consumer in remote.consumers.values():
+                report_left(consumer)
+
+
+def report_left(consumer: ChannelConsumer | None) -> None:
+    """Tell the leader of a replicated auto-delete queue that a consumer has left.
+
+    During a leader change, no leader sees the cancel or the close. The report travels as a
+    settlement, because settlements are resent until a serving leader has applied them.
+    """
+    if consumer is None or not consumer.queue.auto_delete or consumer.queue.placement is None:
+        return
+    channel, queue = consumer.channel, consumer.queue
+    client, cluster = channel.client, channel.client.broker.cluster
+    assert cluster is not None
+    if not (queue.deleted or client.is_dismissed or cluster.why_too_old(LEFT_CONSUMERS_RELEASE)):
+        entry = QueueEntry(RELEASED_MESSAGE, queue.line, CONSUMER_LEFT)
+        cluster.on_delivery_settled(client.id, int(channel.number), entry, ACK)
+        record_settlement(channel, queue)
 
 
 def close_sessions(client: Client) -> None:

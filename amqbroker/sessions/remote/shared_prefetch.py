@@ -9,14 +9,16 @@ The limit is one budget. Each slot holds an unacknowledged delivery, is lent to 
 - Otherwise the nodes get equal parts in advance, so that a new message needs no round trip. The
   remainder stays on the client's node, from where it can be granted without a recall.
 
+One of several leaders never holds more than half of the limit as credit, so that the others can
+continue if it stalls.
+
 For example, the limit is 4, and the client's node A and the nodes B and C each lead one queue:
 
     event                                  unacknowledged    A   B   C
     all queues are empty                   0                 2   1   1
     B gets ten messages, and sends one     1                 2   0   1
-    B reports that it waits                1                 0   1   1
-    B sends one, and still waits           2                 0   1   1
-    B sends one; C's credit is recalled    3                 0   1   0
+    B reports that it waits                1                 0   2   1
+    B sends two; C's credit is recalled    3                 0   1   0
     B sends one                            4                 0   0   0
 
 A leader that runs a release before PREFETCH_CREDIT_RELEASE applies the whole limit by itself, and
@@ -30,6 +32,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.rules.effective import DROP_HEAD
+from amqbroker.runtime.timers import TimerTarget
 from amqbroker.sessions.remote.prefetch_credit import (
     FULL,
     MAY_HAVE_ROOM,
@@ -45,6 +48,8 @@ if TYPE_CHECKING:
 
 # The mode of a node that has not been sent a grant yet.
 NO_MODE: Final = -1
+# The longest time for which free slots wait for a node that has yet to spend its credit.
+TURN_TIMEOUT_S: Final = 0.1
 
 
 @final
@@ -52,10 +57,10 @@ class Share:
     """The client's node's record of one node's credit. `node` is empty for the local queues."""
 
     __slots__ = (
+        "awaited_until",
         "due",
         "elsewhere",
         "has_consumers",
-        "is_backlogged",
         "is_recalled",
         "last_turn",
         "lent",
@@ -80,8 +85,8 @@ class Share:
         self.elsewhere: i64 = 0
         # The number of the node's queues that wait for credit.
         self.waiting: i64 = 0
-        # Whether queues were waiting in both of its last two reports.
-        self.is_backlogged = False
+        # If the others wait for this node's report: the time from which they skip its turns.
+        self.awaited_until = 0.0
         # When the node's last turn ended, and how many slots it has had in its current one.
         self.last_turn: i64 = 0
         self.slots_in_turn: i64 = 0
@@ -92,21 +97,22 @@ class Share:
 
     def on_report(self, spent: i64, waiting: i64) -> None:
         self.lent -= spent
-        self.is_backlogged = waiting > 0 and self.waiting > 0
+        self.awaited_until = 0.0
         self.waiting = waiting
 
 
 @final
-class SharedPrefetch:
+class SharedPrefetch(TimerTarget):
     """The prefetch limit of a local client's channel that consumes from other nodes."""
 
-    __slots__ = ("_channel", "_local", "_local_credit", "_turns")
+    __slots__ = ("_channel", "_has_timer", "_local", "_local_credit", "_turns")
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._local = Share("")
         self._local_credit = channel.credit = PrefetchCredit(channel)
         self._turns: i64 = 0
+        self._has_timer = False
 
     def on_local_report(self, waiting: i64) -> None:
         """Record how many local queues wait for credit."""
@@ -124,18 +130,19 @@ class SharedPrefetch:
             self._local_credit.available = 0
         shares = self._shares()
         consuming = [] if is_paused else [each for each in shares if each.has_consumers]
-        waiting = [each for each in consuming if each.waiting > 0]
+        waiting = [each for each in consuming if each.waiting > 0 and not self._is_silent(each)]
+        lent_max = channel.prefetch_global
+        if len(consuming) > 1:
+            lent_max = max(lent_max // 2, 1)
         lent: i64 = sum([each.lent for each in shares])
         free = channel.prefetch_global - channel.global_prefetch_used - lent
         if free > 0 and consuming:
             lent += free
             if waiting:
-                if len(waiting) < len(consuming):
-                    free = min(free, self._need_of(waiting, len(consuming)))
-                self._grant_in_turn(waiting, free)
+                free = self._grant_in_turn(waiting, free, lent_max)
             else:
                 self._grant_in_advance(consuming, free)
-        is_short = any(each.lent + each.due == 0 for each in waiting)
+        is_short = free <= 0 and any(each.lent + each.due == 0 for each in waiting)
         for share in shares:
             is_active = share.has_consumers and not is_paused
             has_all = share.lent + share.due == lent
@@ -144,7 +151,23 @@ class SharedPrefetch:
                 mode = ONLY_LEADER
             elif is_active and share.waiting > 0 and (has_all or share.mode == FULL):
                 mode = FULL
-            self._send(share, mode, not is_active or (is_short and share.waiting == 0))
+            has_surplus = share.waiting == 0 and (is_short or share.lent > lent_max)
+            self._send(share, mode, has_surplus or not is_active)
+
+    def _is_silent(self, share: Share) -> bool:
+        return 0.0 < share.awaited_until <= self._channel.client.broker.now
+
+    def _await_report(self, share: Share) -> None:
+        broker = self._channel.client.broker
+        share.awaited_until = share.awaited_until or broker.now + TURN_TIMEOUT_S
+        if not self._has_timer:
+            self._has_timer = True
+            broker.timers.set(share.awaited_until, self, 0)
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._has_timer = False
+        if self._channel.shared_prefetch is self:
+            self.distribute()
 
     def _shares(self) -> list[Share]:
         channel, local = self._channel, self._local
@@ -158,34 +181,33 @@ class SharedPrefetch:
                 shares.append(remote.share)
         return shares
 
-    def _need_of(self, waiting: list[Share], node_count: int) -> i64:
-        """Return how much the waiting nodes may get while others are idle.
+    def _grant_in_turn(self, shares: list[Share], free: i64, lent_max: i64) -> i64:
+        """Give one slot to each waiting queue in turn, continuing where the last call ended.
 
-        A node first gets only its equal part. Otherwise single messages on alternating nodes would
-        each need a recall.
+        Stop at a node that has `lent_max` unspent, and return the number of slots that remain.
         """
-        limit = self._channel.prefetch_global
-        if any(each.is_backlogged for each in waiting):
-            return limit
-        part = max(limit // node_count, 1)
-        return sum([max(part - each.lent, 0) for each in waiting])
-
-    def _grant_in_turn(self, shares: list[Share], free: i64) -> None:
-        """Give one slot to each waiting queue in turn, continuing where the last call ended."""
         queue_count: i64 = sum([each.waiting for each in shares])
+        rounds = free // queue_count
         for share in shares:
-            share.due = free // queue_count * share.waiting
-        remainder = free % queue_count
-        while remainder > 0:
+            rounds = min(rounds, max(lent_max - share.lent, 0) // share.waiting)
+        for share in shares:
+            share.due = rounds * share.waiting
+        free -= rounds * queue_count
+        while free > 0:
             share = min(shares, key=_last_turn_of)
-            count = min(remainder, max(share.waiting - share.slots_in_turn, 1))
-            remainder -= count
+            count = min(free, max(share.waiting - share.slots_in_turn, 1))
+            count = min(count, lent_max - share.lent - share.due)
+            if count <= 0:
+                self._await_report(share)
+                break
+            free -= count
             share.due += count
             share.slots_in_turn += count
             if share.slots_in_turn >= share.waiting:
                 self._turns += 1
                 share.last_turn = self._turns
                 share.slots_in_turn = 0
+        return free
 
     def _grant_in_advance(self, shares: list[Share], free: i64) -> None:
         """Bring each node's credit up to an equal part, as far as the free slots allow."""

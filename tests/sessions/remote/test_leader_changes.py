@@ -5,12 +5,13 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Channel
 
 from amqbroker.cluster.handover import DEAD_LETTER_WAIT_S
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
 from amqbroker.queues.queue import is_head_known
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.sessions.elsewhere import RandomClient
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
@@ -199,3 +200,25 @@ def test_x_expires_is_tracked_by_the_new_leader_after_a_handover() -> None:
         assert ch.get("q") is None
     cluster.advance(4.0)
     assert not ch.queue_exists("q")
+
+
+@pytest.mark.parametrize("is_taking_over", [False, True])
+@pytest.mark.parametrize("own", "abc")
+@pytest.mark.parametrize("ending", [Basic.Cancel("t"), Channel.Close(200, "", 0, 0)])
+def test_an_auto_delete_queue_is_deleted_if_its_consumer_leaves_during_a_handover(
+    ending, own, is_taking_over
+):
+    cluster = MemoryCluster()
+    definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
+    set_policy(cluster.administered, "/", "ha", "^q", definition)
+    channel(cluster, "b").declare_queue("q", durable=True, auto_delete=True)
+    cluster.advance(1.0)
+    ch = channel(cluster, own)
+    ch.consume("q", "t")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "c")
+    cluster.until(lambda: queue(cluster, "b").role == REMOTE_LEADER)
+    if is_taking_over:
+        cluster.until(lambda: broker(cluster, "c").cluster.new_leader.takeovers)
+    ch.send(ending)
+    cluster.advance(1.0)
+    assert not channel(cluster, "a").queue_exists("q")

@@ -182,6 +182,19 @@ def test_a_lower_limit_applies_on_all_leaders_at_qos_ok(previous):
     assert [each.body for each in items(ch)] == [b"3"]
 
 
+def test_a_stalled_leader_does_not_stop_the_other_queues():
+    cluster = spread("abc", 20)
+    ch = worker(cluster, 4, 3)
+    cluster.late = {("c", "b")}
+    served = Counter()
+    for _ in range(2):
+        while messages := items(ch):
+            served.update(each.method.consumer_tag for each in messages)
+            ch.ack(messages[-1].tag, multiple=True)
+        cluster.advance(0.2)
+    assert served == {"q0": 20, "q2": 20}
+
+
 def test_the_credit_of_a_dead_leader_returns_to_the_others():
     cluster = spread("ab")
     ch = worker(cluster, 4, 2)
