@@ -38,6 +38,7 @@ from amqbroker.queues.replication.horizon import forget_horizons, marks_from_hor
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.replication.succession import restore_succession, save_succession
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
@@ -368,6 +369,7 @@ class NewLeader:
             self._apply_remote_claim(queue, claim, entries)
             for entry in entries.values():
                 queue.requeue([entry], True)
+            save_succession(queue)
             queue.wake()
             return
         if queue_id in self.takeovers or term > own_term:
@@ -791,15 +793,9 @@ def _assign_slot(queue: Queue, entry: QueueEntry, group_key: bytes | None) -> No
 
 
 def _restore_active_consumer(queue: Queue) -> None:
-    """Restore the single active consumer, and that of each link, after a failover, by choosing
-    the consumer that has unacknowledged messages.
-    """
+    """Restore the single active consumer, and that of each link, after a leader change."""
     consumers = queue.consumers
     for each in consumers.all:
         if each.link_name:
             consumers.choose_link_consumer(each.link_name)
-    if consumers.is_single_active:
-        for consumer in consumers.all:
-            if consumer.unacked > 0:
-                consumers.active_consumer = consumer
-                return
+    restore_succession(queue)

@@ -136,6 +136,10 @@ class Consumer:
         """Notify the consumer that the queue was deleted. The consumer must unsubscribe."""
         raise NotImplementedError
 
+    def cluster_wide_name(self) -> str:
+        """Return a name by which every leader of the queue knows this consumer."""
+        return self.tag
+
     def channel_key(self) -> int:
         """Return a number that all consumers of one channel share."""
         return 0
@@ -366,11 +370,11 @@ class Consumers:
         # to the rotation.
         consumer.clear_blocked()
         if self.active_consumer is consumer:
-            self.active_consumer = self._oldest_of_highest_priority()
+            self.active_consumer = self.oldest_of_highest_priority()
         if consumer.link_name:
             self.choose_link_consumer(consumer.link_name)
 
-    def _oldest_of_highest_priority(self) -> Consumer | None:
+    def oldest_of_highest_priority(self) -> Consumer | None:
         best: Consumer | None = None
         for candidate in self.all:
             if candidate.priority == self._priority_max:
@@ -391,6 +395,12 @@ class Consumers:
             if not each.is_standby:
                 each.unblock()
 
+    def reorder(self, consumers: list[Consumer]) -> None:
+        """Treat the consumers as if they had joined in this order."""
+        self.all[:] = consumers
+        for sequence, consumer in enumerate(self.all):
+            consumer.sequence = sequence
+
     def clear_rotation(self) -> None:
         """Unlink all consumers, because this object is being discarded."""
         for consumer in self.all:
@@ -400,9 +410,7 @@ class Consumers:
         """Cancel all consumers, those of one channel in the order of their tags, as in RabbitMQ."""
         ordered = _in_cancel_order(self.all)
         # Each consumer then leaves from the end of the list, which needs no search.
-        self.all[:] = ordered[::-1]
-        for sequence, consumer in enumerate(self.all):
-            consumer.sequence = sequence
+        self.reorder(ordered[::-1])
         for consumer in ordered:
             consumer.queue_deleted()
         if ordered:

@@ -70,6 +70,7 @@ class Channel(Holder):
     __slots__ = (
         "_source_id",
         "ack_watches",
+        "awaited_queues",
         "blocked_consumers",
         "claimed_tags",
         "client",
@@ -99,7 +100,6 @@ class Channel(Holder):
         "repeated_frame",
         "reply_consumer",
         "revoked_tags",
-        "settled_queues",
         "shared_prefetch",
         "stalled_queues",
         "traffic",
@@ -148,7 +148,7 @@ class Channel(Holder):
         self.shared_prefetch: SharedPrefetch | None = None
         # The journal position, and the ids of the queues, that close-ok awaits (remote/closes.py).
         self.effects_position: i64 = 0
-        self.settled_queues: dict[int, None] | None = None
+        self.awaited_queues: dict[int, None] | None = None
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
         self.fair_shares: FairShares | None = None

@@ -22,7 +22,7 @@ class Worker:
     def connect(self):
         node = self.random.choice(self.cluster.up() or [None])
         if node is not None:
-            self.peer = log_in(node)
+            self.node, self.peer = node, log_in(node)
             self.open()
 
     def open(self):
@@ -65,7 +65,7 @@ class Worker:
         elif chance < 0.115:
             self.peer.send(1, Basic.Cancel(queue))
             self.consume(queue)
-        elif chance < 0.125:
+        elif chance < (0.2 if self.node.node.broker.cluster.new_leader.takeovers else 0.12):
             self.is_closing = True
             self.peer.send(1, Channel.Close(200, "", 0, 0))
         elif chance < 0.4 and self.held:

@@ -46,6 +46,7 @@ from amqbroker.queues.states import oldest_ready_s as oldest_ready_s
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import DONE, Client
 from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.remote.remote_sessions import consumer_count
 from amqbroker.wire import handshake
 
 T = TypeVar("T")
@@ -473,7 +474,7 @@ CHANNELS: Final[ListingSpec[Channel]] = ListingSpec(
         Column("vhost", lambda channel: channel.vhost.name),
         Column("transactional", lambda channel: channel.transaction is not None),
         Column("confirm", lambda channel: channel.confirms is not None),
-        Column("consumer_count", lambda channel: len(channel.consumers)),
+        Column("consumer_count", consumer_count),
         Column("messages_unacknowledged", lambda channel: int(channel.unacked.count)),
         Column(
             "messages_unconfirmed",

@@ -12,6 +12,7 @@ from amqbroker.message import Message
 from amqbroker.queues.consumers import UNLIMITED, Consumer
 from amqbroker.queues.deduplication import link_ids
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.replication.succession import save_succession
 from amqbroker.queues.statistics import reasons
 from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_consumer
 from amqbroker.sessions.monitoring import events
@@ -52,6 +53,7 @@ class ChannelConsumer(Consumer):
     def join(self) -> None:
         """Register the consumer with its queue."""
         self.queue.consumers.add(self)
+        save_succession(self.queue)
         if self.channel.shared_prefetch is not None:
             self.channel.shared_prefetch.distribute()
         events.consumer_created(self)
@@ -59,9 +61,13 @@ class ChannelConsumer(Consumer):
     def leave(self) -> None:
         """Remove the consumer from its queue, after it has been removed from its channel."""
         self.queue.consumers.remove(self)
+        save_succession(self.queue)
         unwatch_if_finished(self.channel, self)
         # Emit the event last, because publishing the event may trigger a delivery from this queue.
         events.consumer_deleted(self)
+
+    def cluster_wide_name(self) -> str:
+        return f"{self.channel.client.id}.{self.channel.number}.{self.tag}"
 
     def channel_key(self) -> int:
         return id(self.channel)

@@ -41,7 +41,7 @@ class CloseBarrier(Barrier):
 
 @final
 class SettlingClose(SettlementWait):
-    """A close that waits for the leaders of the unique jobs that its channel has settled."""
+    """A close that waits for the leaders of `Channel.awaited_queues`."""
 
     def __init__(self, channel: Channel, barrier: Barrier) -> None:
         super().__init__(channel)
@@ -111,10 +111,10 @@ class Closes:
             if closing and closing[-1].is_source and closing[-1].close_barrier is None:
                 closing[-1].close_barrier = barrier
                 barrier.expect()
-        if channel.settled_queues and SettlingClose(channel, barrier).ask_leaders():
+        if channel.awaited_queues and SettlingClose(channel, barrier).ask_leaders():
             barrier.expect()
         channel.effects_position = 0
-        channel.settled_queues = None
+        channel.awaited_queues = None
         self._start(barrier)
 
     def is_delayed(self, number: int) -> bool:

@@ -48,7 +48,7 @@ from amqbroker.sessions.monitoring.celery_names import share_name
 from amqbroker.sessions.remote.barriers import Barrier, LeadersWait
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.remote.prefetch_credit import Grant
-from amqbroker.sessions.remote.settlement_waits import record_settlement
+from amqbroker.sessions.remote.settlement_waits import await_leader
 from amqbroker.sessions.remote.shared_prefetch import Share, share_prefetch
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.sessions.waits import Wait
@@ -747,7 +747,7 @@ def report_left(consumer: ChannelConsumer | None) -> None:
     if not (queue.deleted or client.is_dismissed or cluster.why_too_old(LEFT_CONSUMERS_RELEASE)):
         entry = QueueEntry(RELEASED_MESSAGE, queue.line, CONSUMER_LEFT)
         cluster.on_delivery_settled(client.id, int(channel.number), entry, ACK)
-        record_settlement(channel, queue)
+        await_leader(channel, queue)
 
 
 def close_sessions(client: Client) -> None:
@@ -780,6 +780,15 @@ def has_consumer(channel: Channel, tag: str) -> bool:
     )
 
 
+def consumer_count(channel: Channel) -> int:
+    """Return the number of the channel's consumers on all nodes."""
+    count = len(channel.consumers) + len(channel.detached_consumers)
+    for session in channel.client.remote_sessions.values():
+        remote = session.channels.get(int(channel.number))
+        count += 0 if remote is None else len(remote.consumers)
+    return count
+
+
 def forward_qos(channel: Channel, method: m.BasicQos) -> None:
     """Forward basic.qos to the channel's counterparts on other nodes."""
     number = int(channel.number)
@@ -805,7 +814,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         if progress is not None and outcome in (ACK, REJECT):
             progress.settled(entry.index)
         if queue.rules.holds_ids_until_finished or _is_checked_commit(channel, queue):
-            record_settlement(channel, queue)
+            await_leader(channel, queue)
         if supports_claims(queue) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome
@@ -858,7 +867,11 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
     position = cluster.publish(queue, message, flags, channel.publisher, sequence)
     if queue.role == REMOTE_LEADER:
         channel.client.last_publish_node = queue.leader
-        channel.effects_position = max(channel.effects_position, position)
+        # close-ok waits for the publish, but for its storage only if the client wants confirms.
+        if confirms is not None:
+            channel.effects_position = max(channel.effects_position, position)
+        elif channel.transaction is None:
+            await_leader(channel, queue)
     return position
 
 

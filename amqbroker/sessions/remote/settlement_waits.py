@@ -1,9 +1,10 @@
 """Delays tx.commit-ok and close-ok until leaders have applied settlements, even after a failover.
 
-A commit waits for all its settlements, and a close for those of unique jobs. A queue whose ids last
-until finished drops a job while its original is unacknowledged. A client that has one of these
-replies may publish the job again through any node. If that publish overtook the forwarded
-settlement, it would be confirmed and dropped, and the job would not run again.
+A commit waits for all its settlements. A close waits for its channel's unconfirmed publishes, and
+for the settlements of unique jobs. A queue whose ids last until finished drops a job while its
+original is unacknowledged. A client that has one of these replies may publish the job again through
+any node. If that publish overtook the forwarded settlement, it would be confirmed and dropped, and
+the job would not run again.
 
 The request is an empty commit check (cluster/clients/commit_checks.py). It follows the settlements,
 also when they are resent after a failure, and only a serving leader accepts it. A commit waits for
@@ -29,7 +30,7 @@ class SettlementWait(Committer):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel.client.id, int(channel.number))
         self._broker = channel.client.broker
-        self._queue_ids = list(channel.settled_queues or {})
+        self._queue_ids = list(channel.awaited_queues or {})
 
     def ask_leaders(self) -> bool:
         """Ask the leaders on other nodes. Return False if there is nothing to wait for."""
@@ -55,9 +56,9 @@ class SettlementWait(Committer):
         raise NotImplementedError
 
 
-def record_settlement(channel: Channel, queue: Queue) -> None:
+def await_leader(channel: Channel, queue: Queue) -> None:
     """Make the channel's next commit or close wait for the remote leader of `queue`."""
-    ids, existing = channel.settled_queues, channel.client.broker.queues_by_id
+    ids, existing = channel.awaited_queues, channel.client.broker.queues_by_id
     if ids is None or len(ids) > 2 * len(existing):
-        ids = channel.settled_queues = {each: None for each in ids or {} if each in existing}
+        ids = channel.awaited_queues = {each: None for each in ids or {} if each in existing}
     ids[int(queue.id)] = None

@@ -8,6 +8,7 @@ from pamqp.commands import Basic, Channel, Connection, Queue
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
 from tests.support.node import items
 from tests.support.peer import Peer
 
@@ -61,12 +62,14 @@ def test_the_reply_does_not_wait_for_a_dead_or_frozen_leader(cluster, ending, is
 
 
 @pytest.mark.parametrize("ending", CLOSES)
-def test_close_ok_follows_an_unconfirmed_publish(cluster, ending):
+def test_close_ok_follows_an_unconfirmed_publish_but_not_its_sync(cluster, ending):
+    channel(cluster, "b").declare_queue("stored", durable=True)
     ch = channel(cluster, "c")
     cluster.late = {("c", "b")}
-    ch.publish(b"m", key="q")
+    cluster.disks_are_slow = True
+    ch.publish(b"m", key="stored", properties=PERSISTENT)
     expect_delayed_reply(cluster, ch, *ENDINGS[ending])
-    assert queue(cluster, "b").ready_count() == 1
+    assert queue(cluster, "b", "stored").ready_count() == 1
 
 
 @pytest.mark.parametrize("node", "bc")

@@ -222,3 +222,17 @@ def test_an_auto_delete_queue_is_deleted_if_its_consumer_leaves_during_a_handove
     ch.send(ending)
     cluster.advance(1.0)
     assert not channel(cluster, "a").queue_exists("q")
+
+
+@pytest.mark.parametrize("nodes", ["abc", "cba", "bac"])
+def test_single_active_consumers_keep_their_order_across_a_handover(nodes):
+    cluster = MemoryCluster()
+    publisher = declared(cluster, "b", **{"x-single-active-consumer": True})
+    channels = [channel(cluster, node) for node in nodes]
+    for ch in channels:
+        ch.consume("q", "t", no_ack=True)
+    move(cluster, "q", "c")
+    for ch in channels:
+        publisher.publish(b"m", key="q")
+        ch.expect_delivery(b"m")
+        ch.close()

@@ -8,7 +8,8 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.sessions.remote.prefetch_credit import ANSWER_TIMEOUT_S
-from tests.support.cluster.access import channel, queue
+from amqbroker.sessions.remote.remote_sessions import consumer_count
+from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.versions import run_version
 from tests.support.node import items
@@ -221,3 +222,9 @@ def test_the_limit_holds_with_an_older_leader():
         (message,) = items(ch)
         ch.ack(message.tag)
     assert items(ch) == []
+
+
+def test_a_channel_counts_its_consumers_on_all_nodes():
+    cluster = spread("abc")
+    ch = worker(cluster, 1, 3)
+    assert consumer_count(broker(cluster, "c").local_clients()[-1].channels[ch.number]) == 3
