@@ -207,7 +207,11 @@ class Schedule(WaitingMessages):
                 # Otherwise the age of this message would pass for that of a backlog.
                 self._queue.ensure_pruner().needs_head_read = True
             return entry is not None
-        due_ms = self._unmarked_time(line.ready.head()) if is_loaded else NO_TIME
+        if not is_loaded:
+            # The message may be older than the option, or its stored time may have been lost.
+            self._queue.ensure_pruner().needs_head_read = True
+            return False
+        due_ms = self._unmarked_time(line.ready.head())
         if due_ms == NO_TIME:
             return False
         self._store(line.ready.head())

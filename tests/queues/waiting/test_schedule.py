@@ -115,6 +115,16 @@ def test_a_policy_also_schedules_earlier_and_returned_messages(node, ch):
     assert counts(node.queue("q")) == (0, 2)
 
 
+def test_a_policy_schedules_a_backlog_on_disk_without_a_consumer():
+    node = PagingNode()
+    ch = node.channel()
+    ch.declare_queue("q", durable=True)
+    schedule(node, ch, *range(60, 70))
+    policy(node, schedule_header="eta")
+    node.run()
+    assert counts(node.queue("q")) == (0, 10)
+
+
 def test_scheduled_messages_keep_their_times_without_the_option(node):
     ch = declare(node)
     schedule(node, ch, 60, 0, 61)
