@@ -296,6 +296,7 @@ class ClusterGateway(ClusterApi):
         """Remove a deleted queue from all cluster components."""
         self._broker.queues_by_id.pop(queue.id, None)
         self.leader_counts.leader_changed(queue.leader, "")
+        self.commit_checks.has_deletions = True
         self.forwarding.forget(queue)
         self.placements.forget(queue)
         self.failover.queue_deleted(queue)
@@ -595,6 +596,8 @@ class ClusterGateway(ClusterApi):
         self.placements.resume()
         self.handovers.resume()
         self.deletions.resume()
+        if self.commit_checks.has_deletions:
+            self.commit_checks.tick()
         self._upkeep.resume()
         self.mirrored_queues.resume()
         self.sessions.resume()

@@ -158,3 +158,24 @@ def test_the_removal_of_a_channel_prefetch_is_answered_once_the_leader_knows(clu
     cluster.late.clear()
     ch.expect(Basic.QosOk)
     ch.expect_delivery(b"2")
+
+
+def test_a_consumer_keeps_its_priority_while_recover_waits_for_another_node(cluster):
+    declare(cluster, "b", "remote")
+    ch = declare(cluster, "a")
+    ch.consume("remote")
+    ch.consume("q", arguments={"x-priority": 1})
+    channel(cluster, "a").consume("q")
+    ch.publish(key="q")
+    ch.expect_delivery()
+    ch.call(Basic.Recover(requeue=True), Basic.RecoverOk)
+    assert ch.expect_delivery().redelivered
+
+
+def test_a_close_that_deletes_a_queue_of_unique_jobs_waits_for_no_timer(cluster):
+    unique = {"x-message-deduplication": True, "x-deduplication-mode": "until-finished"}
+    declare(cluster, "a", "q", unique, auto_delete=True).fill("q", b"m")
+    ch = channel(cluster, "c")
+    ch.consume("q")
+    ch.ack(ch.expect_delivery().tag)
+    ch.close()

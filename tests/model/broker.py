@@ -361,8 +361,9 @@ class Broker:
 
     def _try_again(self, view):
         """Retry the dead letters that a full queue has refused. Return whether one was accepted."""
-        firsts = {letter.target: letter for letter in reversed(self.letters) if letter.target}
-        for target, first in firsts.items():
+        firsts = {letter.route(): letter for letter in reversed(self.letters) if letter.target}
+        for first in self._arrange_routes(firsts.values(), view):
+            target = first.target
             letter = self._next_in_line(first, view)
             if not target.deleted and target.refuses(letter.content):
                 letter.refused_at = self.now
@@ -373,13 +374,16 @@ class Broker:
                 return self._arrive(letter, target)
         return False
 
+    def _arrange_routes(self, letters, view):
+        return letters
+
     def _next_in_line(self, first, view):
         """Return the dead letter that arrives next in the target queue of the dead letter `first`.
 
         Normally that is `first` itself. After a restart, however, the order is unknown between dead
         letters that have already reached the `witness` queue and those that have not.
         """
-        waiting = [each for each in self.letters if each.target is first.target]
+        waiting = [each for each in self.letters if each.route() == first.route()]
         heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
         for other in sorted(heads.values(), key=waiting.index)[1:]:
             is_unordered = first.message.was_witnessed or other.message.was_witnessed

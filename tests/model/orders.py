@@ -20,6 +20,7 @@ class Order:
 
     def __init__(self, number):
         self._random = Random(number) if number else None
+        self.follows_hints = number % 2 == 0  # where the result suggests an order
         # Orders range from fixed priorities, which form batches, to a new choice for each event.
         self._change = self._random.choice([0, 0.1, 0.3, 1]) if number else 0
 

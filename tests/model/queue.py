@@ -98,6 +98,10 @@ class Letter:
     refused_at: float = 0
     attempts: int | None = None
 
+    def route(self):
+        """Return the node and the target. Refused dead letters keep their order on each route."""
+        return self.source.leader, self.target
+
     def may_wait(self):
         """Return whether the dead letter waits if its target queue refuses it.
 

@@ -103,6 +103,8 @@ class CommitChecks:
         self._sessions = sessions
         self._pending_checks: dict[int, PendingCheck] = {}
         self._last_request_number = 0
+        # Whether a queue has been deleted since the pending checks were last examined.
+        self.has_deletions = False
         # The refused requests for one dead letter: their number and message, by node and queue.
         self._awaiting_room: dict[tuple[str, Queue], tuple[int, Message]] = {}
         # The barriers that have not been reached, by node and request number.
@@ -164,6 +166,7 @@ class CommitChecks:
 
     def tick(self) -> None:
         """Retry the commits whose checks can no longer complete."""
+        self.has_deletions = False
         for number, check in list(self._pending_checks.items()):
             if check.is_outdated():
                 del self._pending_checks[number]

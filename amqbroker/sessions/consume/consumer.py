@@ -184,6 +184,8 @@ class ChannelConsumer(Consumer):
             self.queue.consumers.shares_prefetch = True
             if channel.credit is not None:
                 channel.credit.request(self)
+        elif self.awaits_barrier and not (self.is_full() or channel.client.proxy_for):
+            self.queue.consumers.keep_turn(self)
         channel.client.consumer_blocked()
 
     def clear_blocked(self) -> None:

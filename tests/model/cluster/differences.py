@@ -3,6 +3,8 @@
 from tests.model.broker import Broker
 from tests.model.orders import Order
 from tests.model.queue import WAITING
+from tests.model.rules import DEAD_QUEUES
+from tests.model.view import Shown
 
 # docs/internals/GUARANTEES.md describes each difference, with its reason.
 DIFFERENCES = (
@@ -84,10 +86,7 @@ class ClusterBroker(Broker):
         return self.pages and not queue.takers() and self.order.deviates()
 
     def _must_wait(self, letter, target):
-        is_behind = any(
-            each.target is target and each.source.leader == letter.source.leader
-            for each in self.letters
-        )
+        is_behind = any(each.route() == (letter.source.leader, target) for each in self.letters)
         if letter.source.leader == target.leader or not target.rules.refuses:
             return is_behind
         return letter.may_wait() and (is_behind or self.order.deviates())
@@ -112,11 +111,24 @@ class ClusterBroker(Broker):
             firsts.setdefault(consumer and consumer.queue, shown)
         return self.order.arrange(firsts.values())
 
+    def _arrange_routes(self, letters, view):
+        return self._arrange_arrivals(letters, view, lambda letter: letter.content.identity())
+
+    def _arrange_arrivals(self, items, view, identity):
+        """Order dead letters from several nodes at random, or as their targets show them."""
+        items = self.order.arrange(items)
+        if self.order.follows_hints and len(items) > 1:
+            shown = [each for _, each in view.deliveries]
+            shown += [m for name in DEAD_QUEUES for m in view.messages.get((name, WAITING), [])]
+            places = {each.identity(): place for place, each in enumerate(shown)}
+            items.sort(key=lambda each: places.get(identity(each), -1))
+        return items
+
     def _pass_on(self, view):
         firsts = {}
         for shown in view.deaths:
             firsts.setdefault(shown.death[0], shown)
-        for shown in self.order.arrange(firsts.values()):
+        for shown in self._arrange_arrivals(firsts.values(), view, Shown.identity):
             view.deaths.sort(key=lambda each: each is not shown)
             if super()._pass_on(view):
                 return True
