@@ -179,3 +179,16 @@ def test_a_close_that_deletes_a_queue_of_unique_jobs_waits_for_no_timer(cluster)
     ch.consume("q")
     ch.ack(ch.expect_delivery().tag)
     ch.close()
+
+
+def test_queues_take_turns_under_a_channel_prefetch_if_the_client_recovers(cluster):
+    ch = channel(cluster, "c")
+    ch.qos(1, global_=True)
+    for name in "ab":
+        declare(cluster, name, name).fill(name, b"1", b"2")
+        ch.consume(name, name)
+    shares = Counter()
+    for _ in range(10):
+        shares[ch.expect_delivery().method.consumer_tag] += 1
+        ch.call(Basic.Recover(requeue=True), Basic.RecoverOk)
+    assert 4 <= shares["a"] <= 6

@@ -20,6 +20,7 @@ from amqbroker.runtime.scheduler import TurnExhausted
 from amqbroker.sessions.consume.ack_timeouts import report_uncommitted
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.barriers import reply_after_leaders
+from amqbroker.sessions.remote.shared_prefetch import share_prefetch
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE, Transaction
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Ack
@@ -221,17 +222,22 @@ def unknown_delivery_tag(delivery_tag: i64) -> AmqpError:
 
 def recover(channel: Channel, frame: Frame) -> None:
     """Handle basic.recover."""
-    recover_async(channel, frame)
+    _requeue_all(channel, frame)
     reply_after_leaders(channel, m.BasicRecoverOk(), holds_deliveries=True)
 
 
 def recover_async(channel: Channel, frame: Frame) -> None:
     """Handle basic.recover-async, which requeues all unacknowledged deliveries on the channel."""
+    _requeue_all(channel, frame)
+    share_prefetch(channel)
+
+
+def _requeue_all(channel: Channel, frame: Frame) -> None:
     if not cast("m.BasicRecover", frame).requeue:
         raise not_implemented("requeue=false")
     if channel.recover_last_tag == 0:
         channel.recover_last_tag = channel.unacked.last_tag()
     _settle_in_batches(channel, channel.recover_last_tag, REQUEUE, None)
     entries = channel.unacked.take_below(channel.recover_last_tag + 1)
-    channel.recover_last_tag = 0
     apply_outcome(channel, entries, REQUEUE)
+    channel.recover_last_tag = 0

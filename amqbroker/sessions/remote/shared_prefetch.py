@@ -125,7 +125,8 @@ class SharedPrefetch(TimerTarget):
         if channel.prefetch_global == 0:
             return
         # No credit may be in use while deliveries are in flight that the limit has not counted.
-        is_paused = channel.awaits_leaders()
+        # A grant during basic.recover would be recalled at once, and cost its node a turn.
+        is_paused = channel.awaits_leaders() or channel.recover_last_tag != 0
         if is_paused or local.waiting == 0 or not channel.consumers:
             self._local_credit.available = 0
         shares = self._shares()
