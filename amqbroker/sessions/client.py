@@ -147,7 +147,7 @@ class Client(TimerTarget):
         self.vhost_name = ""
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
-        # The numbers of channels closed by the broker. Late acks and nacks on them are ignored.
+        # The numbers of the closed channels. Late acks and nacks on them are ignored.
         self._closed_channels: dict[int, bool] = {}
         self._channel: Channel | None = None
         self.cancel_notifier = CancelNotifier()
@@ -412,6 +412,9 @@ class Client(TimerTarget):
                     block_publisher(self)
                     if not self.broker.journal.broken:
                         raise MustWait(None)
+                if self.is_dismissed and channel.confirms is not None:
+                    # The client will repeat a publish that gets no confirm.
+                    raise MustWait(None)
                 self.has_published = True
                 if self.broker.context.is_cut_off and not self.proxy_for:
                     raise MustWait(self.broker.backpressure_ended)
@@ -475,12 +478,11 @@ class Client(TimerTarget):
         return channel
 
     def is_late_settlement(self, number: i64, command: object) -> bool:
-        """Return whether the command is an ack, nack or reject for a channel the broker closed.
+        """Return whether the command is an ack, nack or reject for a closed channel.
 
-        Such commands are dropped, as in LavinMQ. So are those that precede a delayed close-ok.
+        Such commands are dropped, as in LavinMQ.
         """
-        is_delayed = self._closes is not None and self._closes.is_delayed(number)
-        return (is_delayed or number in self._closed_channels) and is_settlement(command)
+        return number in self._closed_channels and is_settlement(command)
 
     def _handle_channel_method(self, command: Method) -> None:
         frame = command.frame
@@ -538,16 +540,15 @@ class Client(TimerTarget):
         replies with close-ok. A proxy then removes the channel at once, because the client's node
         will send no close-ok. All other methods are ignored.
         """
-        number = int(channel.number)
         is_simultaneous = isinstance(frame, m.ChannelClose)
         if is_simultaneous:
             self._send_after_close(channel, m.ChannelCloseOk())
         if isinstance(frame, m.ChannelCloseOk) or (is_simultaneous and self.proxy_for):
             self._remove_channel(channel)
-            self._closed_channels[number] = True
 
     def _remove_channel(self, channel: Channel) -> None:
         del self.channels[int(channel.number)]
+        self._closed_channels[int(channel.number)] = True
         # A takeover that holds one of its claims must not restore the consumer.
         channel.closing = True
         self._adjust_channel_count(-1)
@@ -799,6 +800,13 @@ class Client(TimerTarget):
     def is_closing(self) -> bool:
         """Return whether the connection is closing or closed."""
         return self.state != RUNNING
+
+    def awaits_confirms(self) -> bool:
+        """Return whether a publish has been executed, and its confirm can be expected soon."""
+        return not self.broker.journal.is_disk_full() and any(
+            each.confirms is not None and (each.confirms_due or each.confirms.has_pending())
+            for each in self.channels.values()
+        )
 
     def has_unfinished_commit(self) -> bool:
         """Return whether a commit has begun on any channel, and has not been answered."""

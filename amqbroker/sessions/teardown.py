@@ -12,6 +12,7 @@ from amqbroker.runtime.scheduler import (
     TurnExhausted,
 )
 from amqbroker.sessions.consume.settling import SETTLE_BATCH_SIZE
+from amqbroker.sessions.consume.stopped_workers import take_free_return
 from amqbroker.sessions.transactions.tx_methods import apply_commit
 
 if TYPE_CHECKING:
@@ -49,6 +50,7 @@ class RequeueJob(Job):
         super().__init__(channel.client.broker.scheduler.requeues)
         self._channel = channel
         self._is_attempt = not channel.client.is_dismissed
+        self._had_consumers = bool(consumers)
         self._consumers = consumers
         self._left_queues = left_queues
         # The waiting queues. Each is paired with its `consumers`, which a leader change replaces.
@@ -101,6 +103,10 @@ class RequeueJob(Job):
     def _requeue(self, count_max: int) -> None:
         entries = self._channel.unacked.take_first(count_max)
         local = [entry for entry in entries if entry.file != ON_REMOTE_NODE]
+        if self._is_attempt and not self._had_consumers:
+            free = {each: None for each in local if take_free_return(self._channel.client, each)}
+            self._channel.requeue(list(free), False, False)
+            local = [each for each in local if each not in free]
         self._channel.requeue(local, self._is_attempt, self._is_attempt)
 
     def _source_queues(self) -> list[Queue]:

@@ -165,6 +165,12 @@ def test_late_settlements_of_a_channel_that_the_broker_closed_are_dropped(
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - expected 'channel.open'")
 
 
+def test_an_ack_that_follows_channel_close_is_ignored(ch: Channel) -> None:
+    ch.close()
+    ch.ack(1)
+    assert ch.peer.is_alive()
+
+
 def test_an_ack_on_an_unopened_channel_is_a_connection_error(ch: Channel) -> None:
     ch.peer.send(99, Basic.Ack(1))
     ch.peer.expect_connection_close(504, "CHANNEL_ERROR - expected 'channel.open'")

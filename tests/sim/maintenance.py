@@ -6,7 +6,7 @@ the queue. No attempt may be counted, and only jobs that were delivered may be m
 
 from functools import partial
 
-from pamqp.commands import Basic, Channel, Connection, Tx
+from pamqp.commands import Basic, Channel, Confirm, Connection, Tx
 
 from tests.sim.messages import SlowCluster
 from tests.sim.parts import log_in
@@ -67,6 +67,29 @@ class Worker:
             self.committing = job.body
 
 
+class Publisher:
+    """Publishes one task at a time, and like Celery repeats it if the connection closes first."""
+
+    def __init__(self, run):
+        self.run, self.peer, self.confirmed = run, None, 0
+
+    def step(self):
+        for number, item in [] if self.peer is None else self.peer.waiting():
+            self.peer._inbox[number].popleft()
+            self.confirmed += isinstance(item, Basic.Ack)
+            if self.peer.transport.closed:
+                continue
+            if isinstance(item, Connection.Close):
+                self.peer.transport.close()
+            elif isinstance(item, (Basic.Ack, Basic.Nack, Confirm.SelectOk)):
+                body = b"%d" % self.confirmed
+                self.peer.channel(1).publish(body, key="tasks", properties=PERSISTENT)
+        if (self.peer is None or self.peer.transport.closed) and self.run.open_nodes:
+            self.peer = log_in(self.run.cluster.random.choice(self.run.open_nodes))
+            self.peer.send(1, Channel.Open())
+            self.peer.send(1, Confirm.Select())
+
+
 class Run:
     def __init__(self, seed):
         self.cluster = cluster = SlowCluster(seed, "abc")
@@ -74,9 +97,9 @@ class Run:
         cluster.is_busy = False
         cluster.front.is_draining = cluster.front.node.broker.cluster.is_draining = False
         cluster.advance(0.5)
-        for name, arguments in (("results", QUORUM), ("dead", QUORUM), ("jobs", JOBS)):
+        for name in ("tasks", "results", "dead", "jobs"):
             ch = channel(cluster, cluster.random.choice("abc"))
-            ch.declare_queue(name, durable=True, arguments=arguments)
+            ch.declare_queue(name, durable=True, arguments=JOBS if name == "jobs" else QUORUM)
         with ch.peer.one_write():
             for number in range(JOB_COUNT):
                 ch.publish(b"%d" % number, key="jobs", properties=PERSISTENT)
@@ -86,6 +109,7 @@ class Run:
         self.committed, self.unmarked = set(), set()
         self.newest_delivered = 0
         self.workers = [Worker(self) for _ in range(WORKER_COUNT)]
+        self.publisher = Publisher(self)
 
     def delivered(self, job):
         self.check_mark(job)
@@ -107,6 +131,7 @@ class Run:
             self.cluster.step()
             for worker in self.workers:
                 worker.step()
+            self.publisher.step()
 
     def work(self, seconds):
         end = self.cluster.now + seconds
@@ -165,7 +190,7 @@ class Run:
     def is_whole(self):
         gateways = [node.node.broker.cluster for node in self.cluster.up()]
         leaders = [led for each in gateways for led in each.queue_leaders.queues.values()]
-        is_served = len(leaders) == 3 and all(led.is_fully_replicated() for led in leaders)
+        is_served = len(leaders) == 4 and all(led.is_fully_replicated() for led in leaders)
         return is_served and not any(each.is_cut_off() for each in gateways)
 
     def check(self):
@@ -183,6 +208,8 @@ class Run:
             list(iter(partial(ch.get, name, no_ack=True), None))
             for name in ("jobs", "results", "dead")
         )
+        confirmed = [b"%d" % number for number in range(self.publisher.confirmed)]
+        assert ch.get_bodies("tasks") == confirmed, "a task was lost, or stored without a confirm"
         for job in jobs:
             self.check_mark(job)
         outcomes = sorted(each.body for each in results + dead)

@@ -93,7 +93,7 @@ class ReleaseJob(Job):
 
 @final
 class CloseJob(Job):
-    """Closes connections with code 320. Commits may first finish for up to `commit_wait_s`."""
+    """Closes connections with code 320. Commits and confirms first get up to `commit_wait_s`."""
 
     def __init__(
         self, broker: Broker, connection_ids: list[int], explanation: str, commit_wait_s: float
@@ -115,7 +115,9 @@ class CloseJob(Job):
             client = broker.clients.get(self._connection_ids.pop())
             if client is None:
                 continue
-            if broker.now < self._commit_deadline and client.has_unfinished_commit():
+            if broker.now < self._commit_deadline and (
+                client.has_unfinished_commit() or client.awaits_confirms()
+            ):
                 self._committing_ids.append(client.id)
             else:
                 client.force_close(self._explanation)

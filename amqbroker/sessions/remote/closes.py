@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, final
 from mypy_extensions import i64
 from pamqp.base import Frame
 
+from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import MustWait, Signal
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S, Barrier
@@ -62,10 +63,20 @@ class EarlierCommands(Barrier):
         super().__init__(client.broker, 0)
         self.deadline = client.broker.now + BARRIER_TIMEOUT_S
         self.ended = Signal()
+        self._name = client.name
         for channel in client.channels.values():
             if channel.wait is not None and not channel.is_committing():
                 self.expect()
                 channel.defer(LastCommand(channel, self))
+
+    def on_timer(self, kind: int, now: float) -> None:
+        self._broker.log(
+            log.WARNING,
+            f"connection {self._name} is closing, and a command has had no answer for "
+            f"{BARRIER_TIMEOUT_S:.0f} s: its channel's later commands and publishes are discarded",
+            connection=self._name,
+        )
+        super().on_timer(kind, now)
 
     def on_end(self) -> None:
         self.ended.notify()
@@ -116,9 +127,6 @@ class Closes:
         channel.effects_position = 0
         channel.awaited_queues = None
         self._start(barrier)
-
-    def is_delayed(self, number: int) -> bool:
-        return number in self._barriers
 
     def on_channel_open(self, number: int) -> None:
         """Send a delayed close-ok now, because the client has reused the channel without it."""

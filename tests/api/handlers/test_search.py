@@ -292,11 +292,12 @@ def test_a_celery_countdown_is_explained(site):
     assert "cannot be ended" in refused["warning"]
 
 
-def test_newer_than_spares_the_messages_from_before_a_restart(tmp_path):
+def test_newer_than_spares_the_messages_of_unknown_age_after_a_crash(tmp_path):
     with broker(data_dir=tmp_path, management=MANAGEMENT) as running:
         site = Site(Api(running))
         with site.connection:
             site.fill("q", "old")
+        running.kill()
         running.restart()
         site.api = Api(running)
         message = {"routing_key": "q", "payload": "", "payload_encoding": "string"}
