@@ -152,7 +152,7 @@ class Broker:
 
         A crash also marks the messages redelivered, and makes waiting dead letters ready.
         """
-        waiting = self.letters if clean else []
+        waiting = [e for e in self.letters if clean and (e.target is None or e.target.durable)]
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():

@@ -203,9 +203,6 @@ def test_a_restart_keeps_a_message_and_marks_it_if_it_was_delivered(state, make_
         retries.make_all_due()
         node.advance(0.1)
     ch = node.channel()
-    if state == DEAD_LETTERING:
-        assert (states.count_in(node.queue("q"), state), ch.get("q")) == (1, None)
-        return
     if state == BLOCKED:
         ch.ack(ch.must_get("q").tag)
     message = ch.must_get("q")

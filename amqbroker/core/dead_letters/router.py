@@ -223,6 +223,7 @@ class DeadLettering(TimerTarget):
         self._barrier = DeadLetterBarrier(broker)
         # Dead letters whose target queue is full or unreachable, keyed by the target's id.
         self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
+        self._is_stopping = False
         self._timer_is_set = False
         self.unroutable = UnroutableLetters()
         # The queues whose checkpoints are out of date, by id. A timer is set while there are any.
@@ -351,6 +352,7 @@ class DeadLettering(TimerTarget):
         """Drain the dead letters of all queues, because the node is stopping. Return whether none
         is in flight.
         """
+        self._is_stopping = True
         is_drained = not self.has_work() and not self._unsynced_entries
         for queue in self._broker.all_queues():
             if queue.role != REMOTE_LEADER and queue.rules.dead_letter_exchange is not None:
@@ -538,15 +540,24 @@ class DeadLettering(TimerTarget):
                 store_record(queue, checkpoints[queue_id].encode())
 
     def save_waiting(self, queue: Queue) -> None:
-        """Save a queue's blocked dead letters, because this node is about to stop serving it."""
-        if queue.blocked_dead_letters() > 0:
-            blocked = [
-                each.pending for letters in self.blocked_letters.values() for each in letters
-            ]
-            stored = [
-                e for e in blocked if e.queue is queue and e.entry.state in (PENDING, WRITTEN)
-            ]
-            save_dead_letters(queue, {e.entry: e.reason for e in stored})
+        """Save a queue's blocked dead letters, because this node is about to stop serving it.
+
+        A stop may remove a transient exchange or target. Those letters would then be dropped as
+        unroutable, so they become ready again instead.
+        """
+        if queue.blocked_dead_letters() == 0 or queue.vhost is None:
+            return
+        exchanges = self._broker.vhosts[queue.vhost.name].exchanges
+        exchange = exchanges.get(queue.rules.dead_letter_exchange or "")
+        is_durable = exchange is None or exchange.durable
+        blocked = [
+            each.pending
+            for letters in self.blocked_letters.values()
+            for each in letters
+            if not self._is_stopping or (is_durable and each.target.durable)
+        ]
+        stored = [e for e in blocked if e.queue is queue and e.entry.state in (PENDING, WRITTEN)]
+        save_dead_letters(queue, {e.entry: e.reason for e in stored})
 
     def _new_checkpoint(self, queue: Queue) -> DeadLetterCheckpoint:
         """Return a checkpoint of a queue's restored and unroutable dead letters."""
