@@ -107,15 +107,15 @@ class SortedEntries:
         self.count -= 1
         return entry
 
-    def first_from(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Return the first entry at or after this line id and index. The list must be in delivery
-        order.
+    def first_from(self, line_id: i64, index: i64, key: i64 = 0) -> QueueEntry | None:
+        """Return the first entry at or after this line id and index. Unless the list is in delivery
+        order, `key` must give the expiry time or the tag.
         """
-        chunk_index = self._find_chunk(0, line_id, index)
+        chunk_index = self._find_chunk(key, line_id, index)
         if chunk_index == len(self._chunks):
             return None
         chunk = self._chunks[chunk_index]
-        return chunk[self._find_position(chunk, 0, line_id, index)]
+        return chunk[self._find_position(chunk, key, line_id, index)]
 
     def find(self, line_id: i64, index: i64) -> QueueEntry | None:
         """Return the entry with this line id and index. The list must be in delivery order."""

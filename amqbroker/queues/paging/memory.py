@@ -189,6 +189,8 @@ class Memory:
         self.lines_to_evict: dict[int, int] = {}
         # Likewise, the lines whose scheduled messages are paged out even without memory pressure.
         self.lines_with_schedules: dict[int, int] = {}
+        # The size of the caches of queues/waiting/preload.py (not included in `bytes`).
+        self.preloaded_bytes: i64 = 0
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
         self._retry_above_bytes: i64 = 0

@@ -37,6 +37,7 @@ from amqbroker.queues.stored_state import load_state, save_state
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import due_times_of
 from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, time_in
+from amqbroker.queues.waiting.preload import Preloader, page_in
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import Budget, Job, JobQueue
 from amqbroker.store.ranges import Ranges
@@ -86,6 +87,7 @@ class Schedule(WaitingMessages):
         "_by_due_time",
         "_due_since",
         "_job",
+        "_preloader",
         "_queue",
         "_released",
         "_unpaged_bytes",
@@ -107,6 +109,7 @@ class Schedule(WaitingMessages):
         self._due_since: dict[int, tuple[int, float]] = {}
         self._unpaged_bytes: i64 = 0
         self._job: ScheduleJob | None = None
+        self._preloader: Preloader | None = None
         self.unreadable_count: i64 = 0
 
     def count(self) -> i64:
@@ -155,6 +158,7 @@ class Schedule(WaitingMessages):
         if self._job is None:
             context.holders.add(self)
             self._job = ScheduleJob(context.scheduler.background, self)
+            self._preloader = Preloader(self._queue, self._by_due_time)
         if self._by_due_time.first() is entry:
             self.update_timer()
 
@@ -242,16 +246,19 @@ class Schedule(WaitingMessages):
     def update_timer(self) -> None:
         """Set the timer for the next due message."""
         context, first, job = self._queue.context, self._by_due_time.first(), self._job
-        if job is None:
+        if job is None or self._preloader is None:
             return
         if first is None:
             job.cancel()
+            self._preloader.close()
             self._job = None
+            self._preloader = None
             context.holders.remove(self)
         else:
             # The extra millisecond covers rounding errors between the two clocks.
             sleep_ms = min(max(first.delivery_tag + 1 - context.wall_ms(), 0), SLEEP_MS_MAX)
             job.schedule_at(context.now + float(sleep_ms) / 1000)
+            self._preloader.expect(sleep_ms)
 
     def end_due_waits(self, budget: Budget) -> bool:
         """Make due messages ready, and discard those that have expired. Return whether more are
@@ -270,10 +277,12 @@ class Schedule(WaitingMessages):
                 entry.delivery_tag = NEVER
                 self._by_due_time.add(entry)
                 continue
-            self._unlist(entry)
+            message = self._unlist(entry)
             if has_expired:
                 self._store(entry)
                 continue
+            if message is not None:
+                page_in(entry, message)
             self.note_due(entry.line, entry.index, queue.context.now)
             if queue.due_times is not None:
                 queue.due_times.elapsed(entry)
@@ -362,13 +371,15 @@ class Schedule(WaitingMessages):
         self._store(entry)
         self.update_timer()
 
-    def _unlist(self, entry: QueueEntry) -> None:
+    def _unlist(self, entry: QueueEntry) -> Message | None:
+        """Remove an entry or a mark, and return its message if that is preloaded."""
         self._by_due_time.remove(entry)
         if entry.outstanding:
             self.remove_entry(entry)
         else:
             self.marks.remove(entry)
             self.marked_bytes -= entry.message.body_bytes()
+        return None if self._preloader is None else self._preloader.take(entry)
 
     def _store(self, entry: QueueEntry) -> None:
         times = due_times_of(self._queue)

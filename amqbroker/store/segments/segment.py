@@ -361,6 +361,13 @@ class Segment:
             return self.offset
         return self._seek_offsets[position]
 
+    def offset_after(self, index: i64) -> i64:
+        """Return the offset of the first seek point after `index`, or else the read position."""
+        position = bisect_right(self._seek_indexes, index)
+        if position == len(self._seek_offsets):
+            return self.offset
+        return self._seek_offsets[position]
+
     def offset_of(self, index: i64) -> i64:
         """Return the offset of the last seek point at or before `index`."""
         return self._seek_offsets[bisect_right(self._seek_indexes, index) - 1]

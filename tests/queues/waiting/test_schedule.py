@@ -213,6 +213,24 @@ def test_distant_messages_leave_memory_and_are_read_back_singly(node):
     assert [int(body) for body in bodies(worker)] == sorted(delays)
 
 
+@pytest.mark.parametrize("size", [20_000, 300_000])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_paged_out_messages_are_read_before_they_are_due(node, size, restarts):
+    due_at = node.now + 60
+    schedule(node, declare(node), *[*[900] * (1_000_000 // size), 60] * 5, size=size)
+    press(node)
+    if restarts:
+        node.restart(clean=False)
+    memory = node.broker.memory
+    memory.bytes_max = 1 << 27
+    node.advance(due_at - 1.0 - node.now)
+    assert memory.preloaded_bytes > 5 * size
+    node.advance(1.1)
+    ready = node.queue("q").line.ready
+    assert (ready.count, ready.on_disk_count, memory.preloaded_bytes) == (5, 0, 0)
+    assert node.channel().get_bodies("q") == [b"60".ljust(size)] * 5
+
+
 def test_a_large_purge_drops_set_aside_and_marked_messages(node):
     ch = declare(node)
     schedule(node, ch, *[60] * 300, 0, *[60] * 300)
