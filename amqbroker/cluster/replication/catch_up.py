@@ -392,17 +392,17 @@ class CatchUp(Transfer):
         segment = self._segment
         if not self.mirror.is_following() or segment is None:
             return
-        if data is None:
-            # No other node has the unreadable messages, so the mirror skips them too.
-            context.damage.count_segment(segment)
-            self._send_from_journal(segment, segment.last + 1)
-            return
         log = self._replica.line.log
         if log is None:
             return
         log.apply_pending_settlements()
         if log.backlog.segment_of(segment.first) is not segment:
-            # The segment was dropped because all its messages were settled meanwhile.
+            # The segment has been dropped or compacted meanwhile.
+            return
+        if data is None:
+            # No other node has the unreadable messages, so the mirror skips them too.
+            context.damage.count_segment(segment)
+            self._send_from_journal(segment, segment.last + 1)
             return
         stops = has_other_source(request.line.queue)
         reader = segment.reader(data, request.offset, segment.readable_bytes, False, stops)

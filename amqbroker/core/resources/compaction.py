@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, final
 
+from amqbroker.core.resources.sparse_segments import SparseSegments
 from amqbroker.message import WRITTEN, Entry
 from amqbroker.queues.paging.memory import SEGMENT_MESSAGES_MIN, SPILL_WRITES_MAX
 from amqbroker.queues.replication.replica import Replica, sole_owner
@@ -41,12 +42,14 @@ class Compaction:
         # The oldest file at the last search of excess files, and how often it has been searched.
         self._oldest_file = 0
         self._search_count = 0
+        self._sparse_segments = SparseSegments(broker)
 
     def prepare_batch(self) -> None:
         """Start a search if a file needs compaction, and schedule the rewrites once it has ended.
 
         The journal must be idle.
         """
+        self._sparse_segments.prepare_batch()
         if self.search is None:
             self._start_search()
         search, journal = self.search, self._broker.journal

@@ -303,6 +303,28 @@ class Backlog:
         # Report no gaps for a segment without durable messages: settling them would delete it.
         return holes if segment.count > 0 else []
 
+    def write_copy(self, writer: SegmentWriter, entries: list[Entry]) -> Segment:
+        """Write durable entries to a segment that stays unused and unrecorded until `replace`."""
+        segment = self._new_segment(entries[0].index)
+        chunks = self._encode(writer, segment, entries, holes_between(entries))
+        segment.mark_new_as_read(writer)
+        self._outbox.write(segment, 0, chunks, -1)
+        self._outbox.writes[-1].sync = True
+        return segment
+
+    def replace(self, old: Segment, new: Segment) -> None:
+        """Replace a segment that has no unread messages with its synced copy. The caller must
+        record the copy's settled ranges in the same atomic batch.
+        """
+        outbox, position = self._outbox, bisect_segments(self.segments, old.first)
+        self.segments[position] = new
+        outbox.unlink(old)
+        outbox.records.append(new.to_record(new.first))
+        # On a full disk, neither record may be written without the rest.
+        outbox.replaced_segments[old.name] = outbox.replaced_segments[new.name] = True
+        if position == self._cursor_position:
+            self._restart_reading()
+
     def open_segment(self) -> Segment | None:
         """Return the segment that may be appended to, if there is one."""
         segment = self._open_segment
@@ -357,27 +379,37 @@ class Backlog:
     ) -> None:
         """Encode entries and schedule them to be appended to `segment` by the next batch."""
         offset = segment.size
-        writer.begin(segment.crc, segment.cipher())
         if self.redelivered.total > 0 and self.segments:
             self.redelivered.remove_through(self.segments[0].first - 1)
         for entry in entries:
-            writer.add(entry)
             if entry.redelivered and entry.state != VOLATILE:
                 # A handover needs the flag without reading the segment.
                 self.redelivered.add(entry.index, entry.index)
+        chunks = self._encode(writer, segment, entries, holes)
+        self.unread += len(entries)
+        self.unread_bytes += writer.body_bytes
+        added_from: i64 = entries[0].index if writer.durable_count > 0 else -1
+        self._outbox.write(segment, offset, chunks, added_from)
+
+    def _encode(
+        self,
+        writer: SegmentWriter,
+        segment: Segment,
+        entries: list[Entry],
+        holes: list[tuple[int, int]],
+    ) -> list[bytes]:
+        writer.begin(segment.crc, segment.cipher())
+        for entry in entries:
+            writer.add(entry)
         chunks = writer.take()
-        durable_count = writer.durable_count
-        if offset == 0:
+        if segment.size == 0:
             chunks.insert(0, segment_header(self.queue_id, segment.seed))
             segment.size += FILE_HEADER_BYTES
         segment.last = entries[-1].index
         segment.grow(writer, len(entries))
-        if durable_count > 0 and holes:
+        if writer.durable_count > 0 and holes:
             segment.add_holes(holes)
-        self.unread += len(entries)
-        self.unread_bytes += writer.body_bytes
-        added_from: i64 = entries[0].index if durable_count > 0 else -1
-        self._outbox.write(segment, offset, chunks, added_from)
+        return chunks
 
     def seal(self) -> None:
         """Close the open segment, so that the next message starts a new one."""
