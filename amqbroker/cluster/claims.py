@@ -29,7 +29,7 @@ from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.releases import RESERVATIONS_RELEASE
+from amqbroker.releases import RESERVATIONS_RELEASE, STORED_STATE_RELEASE
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
@@ -72,6 +72,8 @@ class Claims:
             self._drop_obsolete_settlements(claims)
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
         counts: dict[str, int] = {}
+        # The release of a peer is not settled during its handshake.
+        knows_etas = handshaking is None and not nodes.find_older_node(STORED_STATE_RELEASE)
         for claim in claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
@@ -85,7 +87,9 @@ class Claims:
             if count > 0 and count % nodes.pace.steps_per_turn == 0:
                 connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
-            nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
+            has_etas = knows_etas and queue.rules.counts_deliveries
+            packed = pack_claim(claim, term_of(queue), has_etas=has_etas)
+            nodes.send(queue.leader, protocol.CLAIM, packed)
 
     def _drop_obsolete_settlements(self, claims: list[Claim]) -> None:
         """Drop the settlements of messages that have been requeued and delivered again."""
@@ -179,6 +183,7 @@ class Claims:
         settlement.term = term_of(queue)
         settlement.deliveries = entry.counted_bytes
         settlement.group_key = entry.message.address
+        settlement.eta_ms = entry.expires_at
         if queue.id in self._ignored_settlements:
             self._ignored_settlements[queue.id][1].append(settlement)
         elif entry.deliveries == 0:

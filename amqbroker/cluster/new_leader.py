@@ -47,6 +47,7 @@ from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.groups import NO_KEY
+from amqbroker.queues.waiting.header_times import NO_TIME, restore_eta
 from amqbroker.queues.waiting.schedule import restore_schedule
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
@@ -64,6 +65,7 @@ NO_TERM: Final = 1 << 62
 HAS_CONSUMER: Final = 1
 HAS_GROUP_KEYS: Final = 2
 HAS_PROGRESS: Final = 4
+HAS_ETAS: Final = 8
 # The delivery count in a settlement from release 0.4, which does not send the group key either.
 UNKNOWN_COUNT: Final = -1
 
@@ -76,6 +78,7 @@ class Settlement:
         "channel_number",
         "client_id",
         "deliveries",
+        "eta_ms",
         "group_key",
         "index",
         "line_id",
@@ -109,6 +112,7 @@ class Settlement:
         # The delivery count with which the client received the message.
         self.deliveries: i64 = UNKNOWN_COUNT
         self.group_key = NO_KEY
+        self.eta_ms: i64 = NO_TIME
 
     def message_key(self) -> tuple[int, int]:
         """Return the (line id, index) pair that identifies the message."""
@@ -127,6 +131,7 @@ class Settlement:
         packer.number(term)
         packer.number(self.deliveries)
         packer.blob(self.group_key)
+        packer.number(self.eta_ms)
         return packer
 
 
@@ -161,7 +166,7 @@ def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
     )
 
 
-def pack_claim(claim: Claim, term: i64) -> Packer:
+def pack_claim(claim: Claim, term: i64, *, has_etas: bool) -> Packer:
     """Encode a local client's claim for the queue's leader."""
     packer = Packer()
     for number in (claim.queue.id, term, claim.channel.client.id, claim.channel.number):
@@ -172,6 +177,7 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
     packer.number(
         (0 if consumer is None else HAS_CONSUMER)
         + (HAS_GROUP_KEYS if has_keys else 0)
+        + (HAS_ETAS if has_etas else 0)
         + (0 if progress is None else HAS_PROGRESS)
     )
     if consumer is not None:
@@ -188,6 +194,8 @@ def pack_claim(claim: Claim, term: i64) -> Packer:
         packer.number(entry.index)
         if has_keys:
             packer.blob(entry.message.address)
+        if has_etas:
+            packer.number(entry.expires_at)
     return packer
 
 
@@ -213,6 +221,7 @@ class RemoteClaim:
         "client_id",
         "consumer_settings",
         "consumer_tag",
+        "etas_ms",
         "group_keys",
         "message_keys",
         "node",
@@ -239,11 +248,14 @@ class RemoteClaim:
         self.message_keys: list[tuple[int, int]] = []
         # The group keys of the claimed messages, if the queue has message groups.
         self.group_keys: dict[tuple[int, int], bytes] = {}
+        self.etas_ms: dict[tuple[int, int], int] = {}
         while unpacker.has_more():
             line_id = unpacker.number()
             self.message_keys.append((line_id, unpacker.number()))
             if parts & HAS_GROUP_KEYS:
                 self.group_keys[self.message_keys[-1]] = unpacker.blob()
+            if parts & HAS_ETAS:
+                self.etas_ms[self.message_keys[-1]] = unpacker.number()
 
 
 @final
@@ -401,6 +413,8 @@ class NewLeader:
         if unpacker.has_more():
             settlement.deliveries = unpacker.number()
             settlement.group_key = unpacker.blob()
+        if unpacker.has_more():
+            settlement.eta_ms = unpacker.number()
         self.settle(node, settlement, term)
 
     def settle(self, node: str, settlement: Settlement, term: i64 = NO_TERM) -> None:
@@ -664,6 +678,7 @@ class NewLeader:
             channel.claimed_tags[key] = int(tag)
             queue.add_unacked(entry)
             _assign_slot(queue, entry, claim.group_keys.get(key))
+            restore_eta(entry, claim.etas_ms.get(key, NO_TIME))
             if consumer is not None:
                 consumer.unacked += 1
         if consumer is not None and consumer.link_name:
@@ -780,6 +795,7 @@ def _apply_settlement(queue: Queue, entry: QueueEntry, settlement: Settlement) -
             # This attempt has been counted already.
             entry.deliveries -= 1
         _assign_slot(queue, entry, settlement.group_key if is_detailed else None)
+        restore_eta(entry, settlement.eta_ms)
         queue.requeue([entry], outcome == FAIL)
 
 

@@ -130,11 +130,11 @@ COMMIT_CHECKED: Final = 22
 # Client state reported to a queue's new leader (claims.py).
 
 # Reports a client's consumer and unsettled messages. Fields: queue id, term, client id, channel,
-# consumer, its progress in a stream, repeated (line id, index).
+# consumer, its progress in a stream, repeated (line id, index, optional group key and `eta`).
 CLAIM: Final = 36
 # Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
 # line id, index, failure flag, term. From release 0.5 on, the delivery count with which the message
-# was delivered and its group key follow.
+# was delivered and its group key follow, and from release 0.6 on its `eta`.
 SETTLE: Final = 37
 # Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
 # version.

@@ -8,7 +8,7 @@ from typing import Final
 from librt.strings import read_i64_be
 from mypy_extensions import i64
 
-from amqbroker.message import Message, evicted_message
+from amqbroker.message import Entry, Message, evicted_message
 from amqbroker.queues.deduplication.message_ids import find_value
 from amqbroker.wire.tables import (
     DATETIME_SECONDS_MAX,
@@ -62,6 +62,12 @@ def eta_of(message: Message) -> i64:
     if ETA_FIELD not in header or find_value(header, "task") < 0:
         return NO_TIME
     return max(time_in(header, "eta"), NO_TIME)
+
+
+def restore_eta(entry: Entry, eta_ms: i64) -> None:
+    """Give a paged-out task the `eta` that its client's node has reported to a new leader."""
+    if eta_ms > NO_TIME and entry.message.is_evicted():
+        entry.message = eta_placeholder(entry.message.body_bytes(), eta_ms)
 
 
 def eta_placeholder(body_bytes: i64, eta_ms: i64) -> Message:

@@ -16,6 +16,7 @@ from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.queues.waiting.groups import key_placeholder
+from amqbroker.queues.waiting.header_times import eta_of, restore_eta
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consume.consumer import ChannelConsumer
@@ -59,6 +60,7 @@ def create_placeholder(entry: QueueEntry) -> QueueEntry:
     message = RELEASED_MESSAGE if groups is None else key_placeholder(groups.key_at(entry.index))
     placeholder = QueueEntry(message, entry.line, entry.index)
     placeholder.file = ON_REMOTE_NODE
+    placeholder.expires_at = eta_of(entry.message)
     placeholder.delivery_tag = entry.delivery_tag
     placeholder.counted_bytes = entry.deliveries
     placeholder.consumer = entry.consumer
@@ -276,6 +278,7 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
             entry.counts_in_global_prefetch = placeholder.counts_in_global_prefetch
             entry.outstanding = placeholder.outstanding
             entry.consumer = consumer
+            restore_eta(entry, placeholder.expires_at)
             restored[int(placeholder.delivery_tag)] = entry
             if claim.queue.groups is not None:
                 claim.queue.groups.assign_slot(entry, placeholder.message.address)

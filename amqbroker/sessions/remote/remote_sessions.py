@@ -35,6 +35,7 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.groups import key_of, key_placeholder
+from amqbroker.queues.waiting.header_times import eta_of
 from amqbroker.releases import (
     COMMIT_CHECKS_RELEASE,
     LEFT_CONSUMERS_RELEASE,
@@ -535,7 +536,8 @@ def _track_delivery(
 ) -> None:
     """Add a placeholder for a remote delivery to the channel's unacknowledged entries.
 
-    The placeholder's `deliveries` field stores the delivery tag on the remote node.
+    The placeholder's `deliveries` field stores the delivery tag on the remote node, and its
+    `expires_at` the `eta` of a Celery task.
     """
     groups = queue.groups
     placeholder = (
@@ -546,6 +548,8 @@ def _track_delivery(
     entry = QueueEntry(placeholder, queue.line, content.index)
     entry.queue_id = content.line_id
     entry.deliveries = content.delivery_tag
+    if queue.rules.counts_deliveries:
+        entry.expires_at = eta_of(content.message)
     if content.redelivered and queue.rules.counts_deliveries:
         entry.counted_bytes = delivery_count_in(content.message.header)
     entry.delivery_tag = tag

@@ -16,7 +16,7 @@ from tests.queues.waiting.retries import RETRIES, consumer, policy
 from tests.support.admin.memory_command import Command
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.replicas import declared
+from tests.support.cluster.replicas import declared, kill_leader
 from tests.support.cluster.versions import run_version
 from tests.support.queues.paging import PagingNode, press
 from tests.support.transports import WALL_AT_ZERO
@@ -274,3 +274,17 @@ def test_a_celery_task_that_returns_before_its_eta_costs_no_attempt(node, ch, is
         worker.reject(worker.expect_delivery().tag)
         node.advance(seconds)
     assert states.held_count(node.queue("q")) == 0
+
+
+@pytest.mark.parametrize("worker_node", "ac")
+def test_a_new_leader_knows_the_eta_of_a_task_that_it_has_only_on_disk(worker_node):
+    cluster = MemoryCluster()
+    ch = declared(cluster, "b", **{"x-delivery-limit": 0})
+    for name in "ac":
+        broker(cluster, name).memory.replica_journal_bytes_max = 0
+    schedule(cluster, ch, 900)
+    worker = channel(cluster, worker_node)
+    worker.must_get("q")
+    kill_leader(cluster)
+    worker.close()
+    assert channel(cluster, "c").get_bodies("q") == [b"900"]
