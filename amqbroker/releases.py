@@ -57,6 +57,8 @@ PREFETCH_CREDIT_RELEASE: Final = 6
 LEFT_CONSUMERS_RELEASE: Final = 6
 # Stores and replicates the state of queues (queues/stored_state.py).
 STORED_STATE_RELEASE: Final = 6
+# The claim of a named stream consumer lists its unsettled offsets.
+HELD_OFFSETS_RELEASE: Final = 6
 
 # The releases that each append their own JSON object to a forwarded command.
 ARGUMENT_RELEASES: Final = (3, 4, 5, 6)

@@ -29,7 +29,8 @@ from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.releases import RESERVATIONS_RELEASE, STORED_STATE_RELEASE
+from amqbroker.queues.streams.subscription import name_of
+from amqbroker.releases import HELD_OFFSETS_RELEASE, RESERVATIONS_RELEASE, STORED_STATE_RELEASE
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
@@ -87,8 +88,9 @@ class Claims:
             if count > 0 and count % nodes.pace.steps_per_turn == 0:
                 connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
+            with_offsets = nodes.release_of(queue.leader) >= HELD_OFFSETS_RELEASE
             has_etas = knows_etas and queue.rules.counts_deliveries
-            packed = pack_claim(claim, term_of(queue), has_etas=has_etas)
+            packed = pack_claim(claim, term_of(queue), has_etas=has_etas, with_offsets=with_offsets)
             nodes.send(queue.leader, protocol.CLAIM, packed)
 
     def _drop_obsolete_settlements(self, claims: list[Claim]) -> None:
@@ -184,6 +186,8 @@ class Claims:
         settlement.deliveries = entry.counted_bytes
         settlement.group_key = entry.message.address
         settlement.eta_ms = entry.expires_at
+        if queue.stream is not None and entry.consumer is not None:
+            settlement.consumer_name = name_of(entry.consumer.arguments)
         if queue.id in self._ignored_settlements:
             self._ignored_settlements[queue.id][1].append(settlement)
         elif entry.deliveries == 0:
@@ -269,6 +273,8 @@ class Claims:
             return
         settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:
+            if settlement.consumer_name and self._nodes.release_of(leader) < HELD_OFFSETS_RELEASE:
+                return
             settlement.term = term_of(queue)
             self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))
         self._unacked_settlements.setdefault(leader, deque()).append(settlement)

@@ -44,6 +44,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.statistics.stored import restore_statistics
 from amqbroker.queues.streams.progress import Progress
+from amqbroker.queues.streams.stream import Stream
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.groups import NO_KEY
@@ -66,6 +67,7 @@ HAS_CONSUMER: Final = 1
 HAS_GROUP_KEYS: Final = 2
 HAS_PROGRESS: Final = 4
 HAS_ETAS: Final = 8
+HAS_OFFSETS: Final = 16
 # The delivery count in a settlement from release 0.4, which does not send the group key either.
 UNKNOWN_COUNT: Final = -1
 
@@ -77,6 +79,7 @@ class Settlement:
     __slots__ = (
         "channel_number",
         "client_id",
+        "consumer_name",
         "deliveries",
         "eta_ms",
         "group_key",
@@ -113,6 +116,8 @@ class Settlement:
         self.deliveries: i64 = UNKNOWN_COUNT
         self.group_key = NO_KEY
         self.eta_ms: i64 = NO_TIME
+        # The name of a stream's consumer, if an earlier leader made the delivery.
+        self.consumer_name = ""
 
     def message_key(self) -> tuple[int, int]:
         """Return the (line id, index) pair that identifies the message."""
@@ -132,6 +137,8 @@ class Settlement:
         packer.number(self.deliveries)
         packer.blob(self.group_key)
         packer.number(self.eta_ms)
+        if self.consumer_name:
+            packer.text(self.consumer_name)
         return packer
 
 
@@ -166,7 +173,7 @@ def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
     )
 
 
-def pack_claim(claim: Claim, term: i64, *, has_etas: bool) -> Packer:
+def pack_claim(claim: Claim, term: i64, *, has_etas: bool, with_offsets: bool) -> Packer:
     """Encode a local client's claim for the queue's leader."""
     packer = Packer()
     for number in (claim.queue.id, term, claim.channel.client.id, claim.channel.number):
@@ -174,11 +181,13 @@ def pack_claim(claim: Claim, term: i64, *, has_etas: bool) -> Packer:
     consumer = claim.consumer
     has_keys = claim.queue.groups is not None
     progress = None if consumer is None else consumer.progress
+    has_offsets = with_offsets and progress is not None and progress.is_named
     packer.number(
         (0 if consumer is None else HAS_CONSUMER)
         + (HAS_GROUP_KEYS if has_keys else 0)
         + (HAS_ETAS if has_etas else 0)
         + (0 if progress is None else HAS_PROGRESS)
+        + (HAS_OFFSETS if has_offsets else 0)
     )
     if consumer is not None:
         packer.text(consumer.tag)
@@ -189,6 +198,11 @@ def pack_claim(claim: Claim, term: i64, *, has_etas: bool) -> Packer:
         for number in (progress.resume_offset(), progress.next_offset, progress.since_ms):
             packer.number(number)
         packer.number(int(progress.is_active))
+        if has_offsets:
+            for offsets in (progress.unsettled(), claim.held_offsets):
+                packer.number(len(offsets))
+                for offset in offsets:
+                    packer.number(offset)
     for entry in claim.deliveries:
         packer.number(entry.queue_id)
         packer.number(entry.index)
@@ -223,6 +237,7 @@ class RemoteClaim:
         "consumer_tag",
         "etas_ms",
         "group_keys",
+        "held_offsets",
         "message_keys",
         "node",
         "progress",
@@ -245,6 +260,11 @@ class RemoteClaim:
             self.consumer_settings = [unpacker.number() for _ in range(4)]
             self.arguments = dict(decode_table(unpacker.blob(), 0))
         self.progress = _read_progress(unpacker, self.arguments) if parts & HAS_PROGRESS else None
+        self.held_offsets: list[int] | None = None
+        if self.progress is not None and parts & HAS_OFFSETS:
+            for _ in range(unpacker.number()):
+                self.progress.delivered(unpacker.number())
+            self.held_offsets = [unpacker.number() for _ in range(unpacker.number())]
         self.message_keys: list[tuple[int, int]] = []
         # The group keys of the claimed messages, if the queue has message groups.
         self.group_keys: dict[tuple[int, int], bytes] = {}
@@ -415,6 +435,8 @@ class NewLeader:
             settlement.group_key = unpacker.blob()
         if unpacker.has_more():
             settlement.eta_ms = unpacker.number()
+        if unpacker.has_more():
+            settlement.consumer_name = unpacker.text()
         self.settle(node, settlement, term)
 
     def settle(self, node: str, settlement: Settlement, term: i64 = NO_TERM) -> None:
@@ -434,6 +456,9 @@ class NewLeader:
             return
         if settlement.index == CONSUMER_LEFT:
             self._delete_if_unused(queue)
+            return
+        if queue.stream is not None:
+            _settle_offset(queue.stream, settlement)
             return
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
@@ -611,6 +636,8 @@ class NewLeader:
         done = [entries.pop(each.message_key(), None) for each in settlements]
         if inheritance is not None:
             inheritance.restore_queue(entries)
+            if queue.stream is not None:
+                _resume_named_consumers(queue.stream, own, claims, settlements)
         _restore_active_consumer(queue)
         for entry in entries.values():
             entry.line.put_back([entry])
@@ -709,6 +736,27 @@ def _promote(
     if queue.deduplication is not None:
         queue.deduplication.find_messages()
     return entries
+
+
+def _resume_named_consumers(
+    stream: Stream, own: list[Claim], claims: list[RemoteClaim], settlements: list[Settlement]
+) -> None:
+    """Let named consumers keep their deliveries, because the leader has changed as planned."""
+    held: dict[Progress, list[int]] = {}
+    for claim in own:
+        if claim.consumer is not None and claim.consumer.progress is not None:
+            held[claim.consumer.progress] = claim.held_offsets
+    for remote in claims:
+        if remote.progress is not None and remote.held_offsets is not None:
+            held[remote.progress] = remote.held_offsets
+    stream.cursors.resume(held)
+    for settlement in settlements:
+        _settle_offset(stream, settlement)
+
+
+def _settle_offset(stream: Stream, settlement: Settlement) -> None:
+    name = settlement.consumer_name
+    stream.settle_inherited(name, settlement.index, is_requeue=is_requeue(settlement))
 
 
 def _revoke_ungranted(claim: Claim) -> None:

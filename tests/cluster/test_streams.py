@@ -154,6 +154,34 @@ def test_consumers_continue_through_handovers(cluster, node):
     assert reader.offsets() == reader.numbers() == named.numbers() == [0, 1, 2]
 
 
+@pytest.mark.parametrize("node", "abc")
+def test_a_named_consumer_keeps_its_deliveries_through_handovers(cluster, node):
+    publish(channel(cluster, "b"), range(8))
+    named = Reader(channel(cluster, node), arguments=BILLING, prefetch=3)
+    named.ch.ack(2)
+    for leader in "aba":
+        hand_over(cluster, leader)
+    assert named.numbers() == [0, 1, 2, 3]
+    named.ch.ack(1)
+    assert named.numbers() == [0, 1, 2, 3, 4]
+    assert not any(each.redelivered for each in named.messages)
+    named.ch.call(Basic.Recover(requeue=True), Basic.RecoverOk)
+    assert sorted(named.numbers()[5:]) == [2, 3, 4]
+    named.ch.close()
+    assert Reader(channel(cluster, "c"), arguments=BILLING).numbers() == [2, 3, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_deliveries_from_before_a_handover_time_out(cluster, node):
+    publish(channel(cluster, "b"), [0])
+    Reader(channel(cluster, node), arguments=BILLING | {"x-consumer-timeout": 3000})
+    standby = Reader(channel(cluster, node), arguments=BILLING)
+    hand_over(cluster, "a")
+    assert standby.numbers() == []
+    cluster.advance(3.0)
+    assert standby.numbers() == [0]
+
+
 def test_a_handover_keeps_the_latest_offset_of_a_closed_named_consumer(cluster):
     publish(channel(cluster, "b"), range(3))
     reader = Reader(channel(cluster, "b"), arguments=BILLING)

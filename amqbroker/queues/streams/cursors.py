@@ -76,6 +76,24 @@ class Cursor:
         bookmark.progress = progress
         self.reader.seek(progress.next_offset)
 
+    def resume(self, bookmark: Bookmark, held: list[int]) -> None:
+        """Stay the active consumer after a handover. The client has the deliveries in `held`, so
+        the other unsettled ones were requeued.
+        """
+        progress = self.progress
+        unsettled, next_offset = progress.unsettled(), progress.next_offset
+        self.activate(bookmark)
+        start, kept = progress.next_offset, set(held)
+        for offset in unsettled:
+            if offset >= start:
+                progress.delivered(offset)
+                if offset in kept:
+                    progress.inherited.add(offset)
+                else:
+                    self.requeue(offset)
+        progress.next_offset = max(start, next_offset)
+        self.reader.seek(progress.next_offset)
+
     def deliver(self, end: i64, count_max: i64) -> i64:
         """Deliver messages with offsets below `end`. Return the number of messages examined."""
         consumer, reader = self.consumer, self.reader
@@ -84,6 +102,8 @@ class Cursor:
         while count < count_max and self.is_active and self.has_messages(end):
             if not consumer.can_take():
                 consumer.queue.consumers.block(consumer)
+                break
+            if self.progress.inherited and 0 < consumer.prefetch <= _held_count(consumer):
                 break
             if self._requeued:
                 if not self._redeliver():
@@ -195,19 +215,19 @@ class CancelledConsumer:
 
     def __init__(self, consumer: Consumer) -> None:
         self._consumer = consumer
-        self._unacked: i64 = consumer.unacked
+        self._unacked: i64 = _held_count(consumer)
         self._deadline = consumer.queue.context.now + FINISH_TIMEOUT_S
 
     def keeps(self, bookmark: Bookmark | None) -> bool:
         """Return whether the consumer still keeps its name. Each settlement extends its time."""
         consumer = self._consumer
         now = consumer.queue.context.now
-        if consumer.unacked < self._unacked:
-            self._unacked = consumer.unacked
+        if _held_count(consumer) < self._unacked:
+            self._unacked = _held_count(consumer)
             self._deadline = now + FINISH_TIMEOUT_S
         # An operator may have deleted the name or set its offset.
         is_owner = bookmark is not None and bookmark.progress is consumer.progress
-        return is_owner and consumer.unacked > 0 and now < self._deadline
+        return is_owner and self._unacked > 0 and now < self._deadline
 
 
 @final
@@ -232,6 +252,21 @@ class Cursors:
         """Add a consumer. A named one becomes active in the next delivery pass at the earliest."""
         self._by_consumer[consumer] = Cursor(self._storage, consumer, progress)
         self._must_activate = self._must_activate or progress.is_named
+
+    def resume(self, held: dict[Progress, list[int]]) -> None:
+        """Let the active named consumers keep the offsets that they held during a handover."""
+        names = {each.subscription.name for each in self._by_consumer.values() if each.is_active}
+        for cursor in self._by_consumer.values():
+            progress, name = cursor.progress, cursor.subscription.name
+            if progress in held and progress.is_named and progress.is_active and name not in names:
+                names.add(name)
+                cursor.resume(self._checkpoint.bookmarks[name], held[progress])
+
+    def requeue_offset(self, progress: Progress, offset: i64) -> None:
+        """Deliver a message again to the consumer with this progress, unless it has left."""
+        for cursor in self._by_consumer.values():
+            if cursor.progress is progress:
+                cursor.requeue(offset)
 
     def let_finish(self, consumer: Consumer) -> None:
         """Let a consumer that is about to be removed keep its name until it has settled its
@@ -337,6 +372,11 @@ class Cursors:
                 self._must_activate = True
             else:
                 cursor.activate(bookmarks[name])
+
+
+def _held_count(consumer: Consumer) -> i64:
+    progress = consumer.progress
+    return consumer.unacked + (0 if progress is None else len(progress.inherited))
 
 
 def _precedence(cursor: Cursor) -> int:

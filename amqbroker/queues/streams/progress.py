@@ -20,7 +20,7 @@ class Progress:
     because the offset that corresponds to a time is only known once a segment has been read.
     """
 
-    __slots__ = ("_unsettled", "is_active", "is_named", "next_offset", "since_ms")
+    __slots__ = ("_unsettled", "inherited", "is_active", "is_named", "next_offset", "since_ms")
 
     def __init__(self, offset: i64, since_ms: i64, is_named: bool) -> None:
         self.next_offset: i64 = offset
@@ -30,6 +30,8 @@ class Progress:
         self.is_active = False
         # The delivered offsets that are neither acknowledged nor rejected, for a named consumer.
         self._unsettled: dict[int, None] = {}
+        # After a handover, the unsettled offsets that the client has from earlier leaders.
+        self.inherited: set[int] = set()
 
     def delivered(self, offset: i64) -> None:
         """Record a delivery, which may be a redelivery."""
@@ -41,6 +43,10 @@ class Progress:
     def settled(self, offset: i64) -> None:
         """Record that a named consumer has acknowledged or rejected a message."""
         self._unsettled.pop(offset, None)
+
+    def unsettled(self) -> list[int]:
+        """Return the delivered offsets that are neither acknowledged nor rejected."""
+        return list(self._unsettled)
 
     def resume_offset(self) -> i64:
         """Return the offset at which to continue after an interruption.
@@ -58,6 +64,7 @@ class Progress:
         """Discard the recorded deliveries, and continue at `offset`."""
         self.next_offset = offset
         self._unsettled = {}
+        self.inherited = set()
 
     def snapshot(self) -> Progress:
         """Return a new position at the offset where this one would resume."""

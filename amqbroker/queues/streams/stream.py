@@ -384,8 +384,21 @@ class Stream(Job):
         if progress is not None and progress.is_named and not self._queue.deleted:
             self.checkpoint.settle(progress, entry.index)
             self._schedule_upkeep()
-            if self.cursors.finishing:
+            if self.cursors.finishing or progress.inherited:
                 self._queue.wake()
+
+    def settle_inherited(self, name: str, offset: i64, *, is_requeue: bool) -> None:
+        """Settle or requeue a delivery that a named consumer has kept through a handover."""
+        bookmark = self.checkpoint.bookmarks.get(name)
+        if bookmark is None or offset not in bookmark.progress.inherited:
+            return
+        bookmark.progress.inherited.remove(offset)
+        if is_requeue:
+            self.cursors.requeue_offset(bookmark.progress, offset)
+        else:
+            self.checkpoint.settle(bookmark.progress, offset)
+            self._schedule_upkeep()
+        self._queue.wake()
 
     def requeue(self, entries: list[QueueEntry]) -> None:
         """Handle requeued deliveries."""

@@ -201,14 +201,18 @@ class AckWatch(TimerTarget):
         self._timer = None
         limit_ms = timeout_ms(self.channel, self.queue, self.consumer)
         if limit_ms != NO_LIMIT:
-            overdue = self._take_overdue(
-                (self.channel.client.pending_commands.next_command_arrived_at or now)
-                - limit_ms / 1000
-                + TOLERANCE_S
-            )
-            if overdue and not self._handle_timeout(overdue, limit_ms):
+            measured_at = self.channel.client.pending_commands.next_command_arrived_at or now
+            until = measured_at - limit_ms / 1000 + TOLERANCE_S
+            has_old_offsets = self._has_inherited_offsets() and self._checkpoint_times[0] <= until
+            overdue = self._take_overdue(until)
+            if (overdue or has_old_offsets) and not self._handle_timeout(overdue, limit_ms):
                 return
         self.checkpoint()
+
+    def _has_inherited_offsets(self) -> bool:
+        """Return whether a stream's consumer holds deliveries from before all checkpoints."""
+        progress = None if self.consumer is None else self.consumer.progress
+        return progress is not None and len(progress.inherited) > 0 and self._is_subscribed()
 
     def is_idle(self) -> bool:
         """Return whether no unacknowledged deliveries remain to be tracked."""
@@ -328,7 +332,7 @@ class AckWatch(TimerTarget):
             return False
         channel.mark_revoked(overdue)
         cluster = client.broker.cluster
-        if cluster is not None and client.proxy_for:
+        if cluster is not None and client.proxy_for and overdue:
             cluster.revoke(client.proxy_for, client.id, int(channel.number), overdue)
         if consumer is not None and cancelled:
             del channel.consumers[consumer.tag]

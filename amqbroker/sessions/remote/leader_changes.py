@@ -45,6 +45,8 @@ class Claim:
         self.queue = queue
         self.consumer = consumer
         self.deliveries: list[QueueEntry] = []
+        # A stream's consumer has these in place of `deliveries`.
+        self.held_offsets: list[int] = []
         self._had_consumer = consumer is not None
 
     def has_left(self) -> bool:
@@ -241,11 +243,12 @@ def _collect_channel_claims(
         # Clear the delivery tag assigned by the old leader, which placeholders keep in
         # `deliveries`.
         entry.deliveries = 0
-        if queue.type.has_independent_consumers:
-            # The claim of a stream's consumer carries its progress instead of its deliveries.
-            continue
         tag = "" if entry.consumer is None else entry.consumer.tag
         claim = claims.get((int(queue.id), tag))
+        if queue.type.has_independent_consumers:
+            if claim is not None and claim.consumer is entry.consumer:
+                claim.held_offsets.append(entry.index)
+            continue
         if claim is None:
             claim = claims.setdefault((int(queue.id), ""), Claim(channel, queue, None))
         claim.deliveries.append(entry)

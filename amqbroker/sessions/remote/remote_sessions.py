@@ -819,7 +819,9 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
             progress.settled(entry.index)
         if queue.rules.holds_ids_until_finished or _is_checked_commit(channel, queue):
             await_leader(channel, queue)
-        if supports_claims(queue) and channel.client.broker.cluster is not None:
+        # A stream's next claim covers the deliveries that still have their leader's tag.
+        is_inherited = progress is not None and progress.is_named and entry.deliveries == 0
+        if (supports_claims(queue) or is_inherited) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome
             )
