@@ -435,6 +435,8 @@ class Node:
             self._wake_waiters()
         elif broker.context.pending_watermarks.count > 0:
             broker.context.pending_watermarks.poll()
+        if broker.context.horizons.awaited:
+            broker.context.horizons.poll()
         self._update_cut_off()
         if broker.alarms.needs_notification:
             self._alarm_notifier.alarms_changed()

@@ -83,7 +83,10 @@ class Departure:
 
     def may_have_nacked_messages(self) -> bool:
         """Return whether peers may have nacked unmarked messages of the unreplicated queues."""
-        return self._forwarding.has_been_ready or not self._has_answered_last_run
+        if self._forwarding.has_been_ready:
+            return True
+        # The recovery from a crash has already marked them (clients/answered_publishes.py).
+        return self._broker.journal.state.was_stopped_cleanly and not self._has_answered_last_run
 
     def on_stopping(self, node: str, unpacker: Unpacker) -> None:
         self._peer_stages[node] = int(unpacker.number())

@@ -25,6 +25,7 @@ from amqbroker.cluster.early_claims import EarlyClaims
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NO_TERM, NewLeader
 from amqbroker.cluster.pace import CLAIM_SEARCHES_PER_STEP
+from amqbroker.cluster.replication.horizon_reports import report_horizons
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.mirror import MirroredQueues
 from amqbroker.cluster.replication.repair import Repairs
@@ -189,6 +190,7 @@ class Failover:
             early.resume_clients()
 
     def _send_claims(self, queues: dict[int, Queue], *, is_failover: bool) -> None:
+        report_horizons(self._nodes, queues)
         clients = self._broker.clients.values()
         claims = leader_changes.collect_claims(clients, queues, is_failover=is_failover)
         searches = sum(1 + len(client.channels) for client in clients)
@@ -226,7 +228,6 @@ class Failover:
         if queue.placement is None:
             return
         queue.role = REMOTE_LEADER
-        forget_horizons(queue)
         self._convert_to_mirror(queue)
         self._new_leader.handover_states.queue_recovered(queue, queue.placement)
         self._repairs.queue_recovered(queue)

@@ -8,6 +8,7 @@ from typing import final
 from mypy_extensions import i64
 
 from amqbroker.cluster.claims import Claims
+from amqbroker.cluster.clients.answered_publishes import AnsweredPublishes
 from amqbroker.cluster.clients.capacity_checks import CapacityChecks
 from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.definition_waits import confirmable_up_to
@@ -22,6 +23,7 @@ from amqbroker.cluster.handover import Handovers
 from amqbroker.cluster.membership.slow_disks import SlowDisks
 from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
+from amqbroker.cluster.replication.horizon_reports import on_horizon_report, report_revoked_seal
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.lost_writes import LostWrites
@@ -45,6 +47,7 @@ from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.store.journal.state_records import WHOLE_NODE
 from amqbroker.store.recovery.replay import Recovered
 
 
@@ -117,6 +120,7 @@ class ClusterGateway(ClusterApi):
             broker, nodes, self.queue_leaders, self.placements, self.leader_counts, self.failover
         )
         self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)
+        self._answered_publishes = AnsweredPublishes(broker, nodes)
         self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
         self._replaced_node_reports = ReplacedNodeReports(broker, nodes, self.placements)
         # Whether an administrator is draining this node. A draining node should lead no queues.
@@ -191,7 +195,7 @@ class ClusterGateway(ClusterApi):
             protocol.RESERVE_OFFSETS: self.placements.on_reserve_offsets,
             protocol.STORAGE_ACK_REQUEST: self.mirrored_queues.on_storage_ack_request,
             protocol.CHECKPOINT: self.mirrored_queues.on_checkpoint,
-            protocol.QUEUE_STATE: self.mirrored_queues.on_queue_state,
+            protocol.QUEUE_STATE: self._on_queue_state,
             protocol.FOLLOW: self.mirrored_queues.on_follow,
             protocol.MIRROR_RANGES: self.queue_leaders.on_mirror_ranges,
             protocol.NOT_FOLLOWING: self.queue_leaders.on_not_following,
@@ -205,6 +209,13 @@ class ClusterGateway(ClusterApi):
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
         }
+
+    def _on_queue_state(self, node: str, unpacker: Unpacker) -> None:
+        queue_id = unpacker.number()
+        if queue_id == WHOLE_NODE:
+            on_horizon_report(self._broker, self.nodes, node, unpacker)
+        else:
+            self.mirrored_queues.on_queue_state(node, queue_id, unpacker)
 
     # Cluster state.
 
@@ -535,6 +546,10 @@ class ClusterGateway(ClusterApi):
             self.uncommitted_changes.abandon(position, position, LEADER_CHANGED)
         self.deletions.tick()
         self.lost_writes.tick()
+        if self._broker.journal.state.is_seal_revoked:
+            report_revoked_seal(self.nodes)
+        elif not self.is_cut_off():
+            self._answered_publishes.tick()
         self.sessions.reservations.tick(now)
         self.failover.tick()
         if self.new_leader.takeovers:
@@ -554,6 +569,8 @@ class ClusterGateway(ClusterApi):
 
     def end_turn(self) -> None:
         """Queue this turn's output for all peers."""
+        if not (self.forwarding.has_been_ready or self.is_cut_off()):
+            self.forwarding.has_been_ready = True
         self.commit_checks.end_turn()
         self.sessions.end_turn()
         self.queue_leaders.end_turn()

@@ -20,6 +20,7 @@ from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.queues.holders import Holders
 from amqbroker.queues.paging.damage import DiskDamage
 from amqbroker.queues.paging.memory import Memory
+from amqbroker.queues.replication.horizon import Horizons
 from amqbroker.queues.replication.watermark import PendingWatermarks
 from amqbroker.queues.statistics.ledger import NodeLedger
 from amqbroker.queues.statistics.totals import Census
@@ -84,6 +85,7 @@ class QueueContext:
         self.disposal = Disposal(self.scheduler.background)
         self.state_writers = StateWriters(self.scheduler.background)
         self.changed_due_times: list[DueTimes] = []
+        self.horizons = Horizons()
         self.forwarder: Forwarder | None = None
         # Has the reference cycles of a deleted queue broken (core/topology/cleanup.py).
         self.free_queue = free_queue if free_queue is not None else _leave_to_collector

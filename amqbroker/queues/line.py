@@ -97,6 +97,7 @@ class Line:
         "picked",
         "queue",
         "ready",
+        "recovered_until",
         "requeue_counts",
         "spill_target_bytes",
         "stores_transient",
@@ -139,6 +140,8 @@ class Line:
         # Below this index, a redelivered message may be a duplicate or may have been dead-lettered
         # before, so its dead letter is marked too.
         self.doubtful_until: i64 = 0
+        # The messages below this index are from before the start, if the queue is unreplicated.
+        self.recovered_until: i64 = 0
         self.horizon: Horizon | None = None
         # The high watermark: messages from this index on are not delivered yet
         # (queues/replication/watermark.py).

@@ -36,6 +36,7 @@ from amqbroker.queues.limits.pruner import DROPS_PER_TURN, Pruner
 from amqbroker.queues.limits.stored_tokens import QUEUE_RATE
 from amqbroker.queues.limits.ttl import drop_expired, is_head_live, trust_earlier_ttls
 from amqbroker.queues.line import Line
+from amqbroker.queues.replication.horizon import update_horizon
 from amqbroker.queues.replication.placement import SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replicator import Replicator
 from amqbroker.queues.replication.watermark import Watermark, update_watermark
@@ -364,6 +365,7 @@ class Queue:
             priorities.open_line_log(new_line, journal)
         if self.replicator is not None:
             self.replicator.line_created(new_line)
+        update_horizon(new_line)
         lines.insert(position, new_line)
         self.context.census.line_added(self)
         return new_line
@@ -452,7 +454,11 @@ class Queue:
             and self.watermark is None
         ):
             consumer = self.consumers.next_consumer()
-            if consumer is not None and not consumer.must_defer_delivery(publisher):
+            if (
+                consumer is not None
+                and not consumer.must_defer_delivery(publisher)
+                and (line.horizon is None or line.horizon.admits(line.next_index))
+            ):
                 self.consumers.rotate()
                 self.context.delivery_sequence += 1
                 self.last_served_sequence = self.context.delivery_sequence
@@ -667,7 +673,7 @@ class Queue:
                 ) and ready.count > OUTPACED_BACKLOG_MIN:
                     self.context.outpaced_at = self.context.now
                 break
-            if line.horizon is not None and not line.is_head_within_horizon():
+            if line.horizon is not None and not line.horizon.admits(ready.head().index):
                 may_deliver = True
                 break
             if pruner is not None and not self.start_delivery(ready.head(), will_wait=True):
@@ -708,10 +714,12 @@ class Queue:
         line = self.line if self.priority_lines is None else self.first_line()
         if line.ready.is_paged:
             line.read_ahead(pruner is not None and pruner.needs_head_read, drops > 0)
-        if line.horizon is not None:
-            for each in self.lines():
+        if self.priority_lines is not None:
+            for each in self.priority_lines:
                 if each.horizon is not None:
                     each.horizon.review()
+        elif line.horizon is not None:
+            line.horizon.review()
         self.context.budget.charge(1 + sent + drops)
         self.is_delivering = False
         if pruner is not None and pruner.is_overdue:

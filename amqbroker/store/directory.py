@@ -49,6 +49,7 @@ from amqbroker.store.format.records import (
     journal_number,
 )
 from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
+from amqbroker.store.horizon_seal import SEAL_NAME, HorizonSeal
 from amqbroker.store.journal.appender import JournalAppender
 from amqbroker.store.journal.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery.replay import Problem, Recovered, Recovery, refuse_damage
@@ -128,6 +129,7 @@ class JournalFiles:
         # Whether the file `needs-repair` exists (see store/recovery/salvage.py).
         self._needs_repair = needs_repair
         self.segment_group_size = SEGMENT_GROUP_SIZE
+        self.seal: HorizonSeal | None = None
 
     def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
@@ -151,10 +153,12 @@ class JournalFiles:
             raise DiskError(self._failure)
         try:
             self._write_with_reserve(batch)
-        except DiskFullError:
-            raise
         except DiskError as error:
-            self._fail(error)
+            if not isinstance(error, DiskFullError):
+                self._fail(error)
+            if self.seal is not None:
+                self.seal.revoke()
+                batch.leaves_seal = not self.seal.is_revoked
             raise
         self._undo_log.clear()
         if batch.sync:
@@ -180,6 +184,8 @@ class JournalFiles:
     def close(self) -> None:
         """Update the mark file (`journal.last`) and close all open files."""
         self.mark()
+        if self.seal is not None:
+            self.seal.close()
         if self._mark_file is not None:
             with suppress(DiskError):
                 self._mark_file.close()
@@ -500,6 +506,7 @@ def open_directory(
     file_bytes_max: int = JOURNAL_FILE_BYTES,
     keyring: Keyring | None = None,
     is_cluster_node: bool = False,
+    seal_copy: tuple[Disk, str] | None = None,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
@@ -507,13 +514,33 @@ def open_directory(
 
     If the disk is full, delete the reserve and retry. If there is still no space, the first batch
     that fits creates the new journal file.
+
+    A single broker has horizons only with a place for a `seal_copy` (see store/horizon_seal.py).
     """
+    seal = HorizonSeal(disk, seal_copy)
+    has_seal = SEAL_NAME in disk.list_names()
+    is_sealed = has_seal and seal.is_intact()
+    may_seal = is_cluster_node or seal_copy is not None
     try:
-        return _open_directory(disk, seed, file_bytes_max, keyring, is_cluster_node, False)
+        recovered, journal, files = _open_directory(
+            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, False
+        )
     except DiskFullError:
+        may_seal = False
         if RESERVE_NAME in disk.list_names():
             disk.delete(RESERVE_NAME)
-        return _open_directory(disk, seed, file_bytes_max, keyring, is_cluster_node, True)
+        recovered, journal, files = _open_directory(
+            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, True
+        )
+    if may_seal:
+        seal.renew(files.first_file_number)
+    elif has_seal:
+        seal.revoke()
+    else:
+        seal.is_revoked = True
+    files.seal = seal
+    journal.state.is_seal_revoked = seal.is_revoked
+    return recovered, journal, files
 
 
 def _open_directory(
@@ -522,6 +549,7 @@ def _open_directory(
     file_bytes_max: int,
     keyring: Keyring | None,
     is_cluster_node: bool,
+    is_sealed: bool,
     is_full: bool,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     names = disk.list_names()
@@ -533,6 +561,7 @@ def _open_directory(
     snapshots = SnapshotCopies(disk)
     recovered = _recover(disk, snapshots, keyring, is_cluster_node)
     refuse_damage(recovered, keyring, is_cluster_node)
+    recovered.is_sealed = is_sealed
     is_damaged = bool(recovered.problems)
     needs_repair = is_cluster_node and recovered.has_journal_damage()
     number = max([recovered.marked_number, *existing]) + 1

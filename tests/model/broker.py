@@ -27,7 +27,15 @@ from functools import partial
 
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
-from tests.model.queue import DEAD_LETTERING, DELAYED, MAYBE, SCHEDULED, WAITING, Queue
+from tests.model.queue import (
+    DEAD_LETTERING,
+    DELAYED,
+    MAYBE,
+    SCHEDULED,
+    UNACKNOWLEDGED,
+    WAITING,
+    Queue,
+)
 from tests.model.rules import DEAD_QUEUES, TICK_MS, UNLIMITED, Rules, definition_for
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
@@ -147,10 +155,11 @@ class Broker:
             queue.apply_rules()
             self.delete(queue)
 
-    def restart(self, view, *, clean):
+    def restart(self, view, *, clean, marks_max=None):
         """Model a restart: only durable queues and messages survive.
 
-        A crash also marks the messages redelivered, and makes waiting dead letters ready.
+        A crash also makes waiting dead letters ready. It marks the delivered messages, and at most
+        `marks_max[name]` waiting ones.
         """
         waiting = [e for e in self.letters if clean and (e.target is None or e.target.durable)]
         self.channels, self.letters = [], []
@@ -163,6 +172,8 @@ class Broker:
             self.doubtful_ids += queue.cleared_ids
             queue.messages = [each for each in queue.messages if self._survives(queue, each, view)]
             queue.hold_ids()
+            if not clean:
+                self._mark_after_crash(queue, view, marks_max.get(queue.name, UNLIMITED))
             for message in queue.messages:
                 if message.content.persistent is not True:
                     is_open = self.pages and queue.stores_transient()
@@ -174,7 +185,7 @@ class Broker:
                     self.doubtful_ids += message.held_ids
                 message.durable = True
                 message.was_witnessed |= message.state == DEAD_LETTERING
-                message.redelivered |= not clean or message.state == DEAD_LETTERING
+                message.redelivered |= clean and message.state == DEAD_LETTERING
                 message.offered = True
                 is_delayed = message.state == DELAYED and message.due_at > self.now
                 if not is_delayed and message.state != SCHEDULED:
@@ -186,6 +197,22 @@ class Broker:
                 letter.message.state = DEAD_LETTERING
                 source.die(letter.message, letter.content.death[1])
         self.forget_returns(view)
+
+    @staticmethod
+    def _mark_after_crash(queue, view, marks_max):
+        for message in queue.messages:
+            found = [
+                view.find(queue, state, message)
+                for name, state in view.messages
+                if name == queue.name
+            ]
+            shown = next(filter(None, found), None)
+            if message.state == UNACKNOWLEDGED or shown is None:
+                message.redelivered = True
+            elif shown.redelivered and not message.redelivered:
+                message.redelivered = True
+                marks_max -= message.state == WAITING
+        assert marks_max >= 0, f"{queue.name} has marks beyond its window"
 
     def _survives(self, queue, message, view):
         if message.durable != MAYBE:

@@ -4,6 +4,7 @@ from dataclasses import replace
 from functools import partial
 
 from amqbroker.management.errors import ManagementError
+from amqbroker.queues.replication.horizon import WINDOW_DIVISOR
 from tests.model import rules
 from tests.model.node import Node
 from tests.model.queue import DELAYED, DISMISSED, SCHEDULED, UNACKNOWLEDGED, WAITING
@@ -57,11 +58,30 @@ def restart(run):
     _tick(run)
     while run.node.node.broker.journal.pending_ranges or (not clean and _has_unsaved_tokens(run)):
         _tick(run)
+    marks_max = {} if clean else _set_smallest_horizons(run)
     run.tell("the node stops" if clean else "the node crashes")
     run.node.restart(clean=clean)
     run.watch()
     run.model.now += 1000
-    run.follow(lambda view: run.model.restart(view, clean=clean))
+    run.follow(lambda view: run.model.restart(view, clean=clean, marks_max=marks_max))
+
+
+def _set_smallest_horizons(run):
+    """Make short queues count as backlogs. Return how many waiting messages a crash may mark in
+    each queue that delivers in order.
+    """
+    broker = run.node.node.broker
+    size, broker.budget.size = broker.budget.size, WINDOW_DIVISOR
+    marks_max = {}
+    for queue in broker.all_queues():
+        horizons = [line.horizon for line in queue.lines() if line.horizon is not None]
+        for horizon in horizons:
+            horizon.review()
+        if queue.groups is None:
+            marks_max[queue.name] = sum(horizon._growth + 1 for horizon in horizons)
+    broker.budget.size = size
+    run.node.memory_node.run()
+    return marks_max
 
 
 def _has_unsaved_tokens(run):

@@ -7,6 +7,7 @@ The main kinds of run:
     handovers     like messages, with leader changes but no failures
     discard-handovers
                   like handovers, with a steady flow of dead letters (discard_handovers.py)
+    backlogs      one node or all crash while a consumer works through a backlog (backlogs.py)
     attempts      a worker retries jobs while leaders crash and connections break (jobs.py)
     broken-links  like messages, but only peer connections fail (broken_links.py)
     local-clients like messages, with classic queues and clients on the leader (local_clients.py)
@@ -46,6 +47,7 @@ from functools import partial
 from itertools import count
 
 from tests.sim import (
+    backlogs,
     breaks,
     broken_links,
     discard_handovers,
@@ -73,6 +75,7 @@ RUNS = {
     "handovers": messages.hand_over,
     "discard-handovers": discard_handovers.play,
     "maintenance": maintenance.play,
+    "backlogs": backlogs.play,
     "attempts": jobs.fail_over,
     "broken-links": broken_links.play,
     "local-clients": local_clients.play,

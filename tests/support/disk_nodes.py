@@ -21,6 +21,9 @@ class FolderDisk:
     def __init__(self, journal_bytes: int, is_encrypted: bool = False) -> None:
         self.disk = FakeDisk(is_encrypted=is_encrypted)
         self.holding = PinnedDisk(self.disk)
+        # The memory file system. It survives a power cut here, so that horizons meet torn writes.
+        self.memory = FakeDisk()
+        self.may_be_damaged = False
         self._journal_bytes = journal_bytes
         self._files: JournalFiles | None = None
 
@@ -28,9 +31,13 @@ class FolderDisk:
         """Recover from the disk's contents."""
         self.holding = PinnedDisk(self.disk)
         recovered, journal, self._files = open_directory(
-            self.holding, SEED, self._journal_bytes, self.disk.keys.keyring()
+            self.holding,
+            SEED,
+            self._journal_bytes,
+            self.disk.keys.keyring(),
+            seal_copy=(self.memory, "seal"),
         )
-        assert recovered.problems == []
+        assert self.may_be_damaged or recovered.problems == []
         return journal, recovered
 
     def write(self, batch: Batch) -> None:

@@ -139,6 +139,7 @@ class MemoryDisk:
         self.segments: dict[str, bytearray] = {}
         self.snapshot: bytes | None = None
         self.may_be_damaged = False
+        self._last_state = None
 
     def open(self) -> tuple[Journal, Recovered]:
         """Recover the stored state, and return it with a journal that appends to a new file."""
@@ -152,7 +153,9 @@ class MemoryDisk:
         named = {segment.name for found in recovered.segments.values() for segment in found}
         self.segments = {name: data for name, data in self.segments.items() if name in named}
         number = max(self.files, default=0) + 1
+        recovered.is_sealed = self._last_state is not None and not self._last_state.is_seal_revoked
         journal = Journal(recovered, number, keyring=keyring)
+        self._last_state = journal.state
         self.files[number] = bytearray(journal.format.header(JOURNAL_MAGIC, number))
         if recovered.key_ids:
             journal.rotate_key()

@@ -51,11 +51,11 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.horizon import Horizon, update_horizon
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.replication.replicator import Replicator
 from amqbroker.queues.replication.watermark import is_async, update_watermark
+from amqbroker.releases import STORED_STATE_RELEASE
 from amqbroker.store.ranges import difference
 
 # The retry interval for unanswered requests.
@@ -232,7 +232,6 @@ class QueueLeader(Replicator):
         this priority from an earlier leader.
         """
         attach(line, self).begin_term(self.placement.term)
-        update_horizon(line)
 
     def appended(self, line: Line, entry: QueueEntry) -> None:
         """Queue a new message for all mirrors."""
@@ -529,20 +528,29 @@ class QueueLeader(Replicator):
         """Return whether all in-sync replicas have stored all messages up to `position`."""
         return self.stored_up_to(position) == position
 
-    def has_seen(self, position: i64) -> bool:
-        for mirror in self.mirrors.values():
-            connection = mirror.connection
-            if connection in self._in_sync_connections and (
-                connection.peer_seen_position < max(position, mirror.catch_up_end_position)
-            ):
-                return False
-        return not self.has_lagging_replica
+    def waits_for_mirrors(self) -> bool:
+        return not self.is_async
 
-    def await_horizon(self, horizon: Horizon) -> i64:
-        for connection in self._in_sync_connections:
+    def has_horizon(self, position: i64) -> bool:
+        nodes = self._led_queues.nodes
+        for node in self.in_sync.all_nodes():
+            if node == nodes.own_id:
+                continue
+            mirror = self.mirrors.get(node)
+            if mirror is None or not mirror.is_complete:
+                return False
+            link = mirror.connection
+            reached = (
+                link.peer_seen_position if link.is_peer_seal_revoked else link.peer_stored_position
+            )
+            is_behind = reached < max(position, mirror.catch_up_end_position)
+            if is_behind and nodes.release_of(node) >= STORED_STATE_RELEASE:
+                return False
+        return True
+
+    def request_horizon_acks(self) -> None:
+        for connection in self._connections:
             connection.send(protocol.STORAGE_ACK_REQUEST, b"")
-        self._led_queues.awaited_horizons.append(horizon)
-        return self._led_queues.position()
 
     def stored_up_to(self, limit: i64) -> i64:
         """Return the position, at most `limit`, up to which all in-sync mirrors have stored all
@@ -799,8 +807,6 @@ class QueueLeaders:
         self.under_replicated_queues: dict[int, QueueLeader] = {}
         # The queues with an in-sync replica that is missing messages.
         self.lagging_queues: dict[int, QueueLeader] = {}
-        # The horizons that the mirrors have yet to see.
-        self.awaited_horizons: list[Horizon] = []
         # The queues with settlements to send at the end of the turn.
         self.queues_with_settlements: dict[int, QueueLeader] = {}
         # Whether the set of nodes that must store a message before its confirm may have changed.
@@ -846,11 +852,9 @@ class QueueLeaders:
         self._broker.journal.await_turn()
 
     def check_stored(self) -> None:
-        """Check whether lagging replicas have caught up, and mirrors have seen new horizons."""
+        """Check whether lagging replicas have now stored their missing messages."""
         for queue in list(self.lagging_queues.values()):
             queue.check_stored()
-        if self.awaited_horizons:
-            self.awaited_horizons = [each for each in self.awaited_horizons if not each.poll()]
 
     def has_too_few_replicas(self, queue: Queue) -> bool:
         """Return whether a queue has too few in-sync replicas to confirm its accepted publishes."""

@@ -76,6 +76,10 @@ class LostWrites:
         if block <= self._recovered_block or self._is_reported:
             return
         self._is_reported = True
+        for line in self._broker.all_lines():
+            if line.queue.placement is None:
+                # The recovered horizon may be out of date.
+                line.mark_all_redelivered()
         self._broker.context.damage.found_count += 1
         self._broker.log(
             log.ERROR,

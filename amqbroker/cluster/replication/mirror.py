@@ -32,6 +32,7 @@ from amqbroker.queues.replication.replica import NO_INDEX, Replica, attach
 from amqbroker.queues.replication.segment_gaps import HoleReader
 from amqbroker.queues.stored_state import SYNC_REQUEST, save_state, state_names, sync_state
 from amqbroker.store.journal.local_records import sync_settlements
+from amqbroker.store.journal.state_records import HORIZON_PREFIX
 
 # How long to keep a FOLLOW request that cannot be answered yet. Leaders retry sooner than this.
 DEFERRED_FOLLOW_TIMEOUT_S: Final = 10.0
@@ -346,17 +347,29 @@ class MirroredQueues:
         else:
             store_record(queue, unpacker.blob())
 
-    def on_queue_state(self, node: str, unpacker: Unpacker) -> None:
+    def on_queue_state(self, node: str, queue_id: i64, unpacker: Unpacker) -> None:
         """Store a state record, or sync those that are stored."""
-        replica = self._followed_replica(node, unpacker.number(), 0)
+        replica = self._followed_replica(node, queue_id, 0)
         if replica is None:
             return
         queue, name = replica.line.queue, unpacker.text()
         if name == SYNC_REQUEST:
             sync_state(queue)
         else:
-            save_state(queue, name, unpacker.blob())
+            self._store_state(queue, name, unpacker.blob())
             self._unconfirmed_state.get(queue.id, {}).pop(name, None)
+            if self._broker.journal.is_disk_full():
+                # The leader may wait for this node to see a horizon.
+                self._nodes.connections[node].ack_due = True
+
+    def _store_state(self, queue: Queue, name: str, data: bytes) -> None:
+        save_state(queue, name, data)
+        if name.startswith(HORIZON_PREFIX):
+            journal = self._broker.journal
+            journal.state.recovered_horizons.pop((queue.id, name), None)
+            # The record may mark a message of the same batch.
+            journal.make_atomic()
+            sync_state(queue)
 
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""
@@ -396,7 +409,7 @@ class MirroredQueues:
 
     def _finish_catch_up(self, queue: Queue) -> None:
         for name in self._unconfirmed_state.pop(queue.id, {}):
-            save_state(queue, name, b"")
+            self._store_state(queue, name, b"")
         if queue.deduplication is not None:
             queue.deduplication.finish_sync()
         for line in queue.lines():

@@ -88,6 +88,9 @@ class PeerLink:
         self._early_bytes: i64 = 0
         # The position of the last packet that had messages.
         self._sent_position: i64 = 0
+        # What the peer has reported, and has been told (replication/horizon_reports.py).
+        self.is_peer_seal_revoked = False
+        self.knows_seal_is_revoked = False
 
     def send(self, kind: int, body: bytes) -> None:
         """Queue a message to be sent at the end of this turn."""

@@ -130,11 +130,13 @@ COMMIT_CHECKED: Final = 22
 # Client state reported to a queue's new leader (claims.py).
 
 # Reports a client's consumer and unsettled messages. Fields: queue id, term, client id, channel,
-# consumer, its progress in a stream, repeated (line id, index, optional group key and `eta`).
+# consumer, its progress in a stream, two counted lists of its unsettled and its held offsets (for a
+# named consumer, since 0.6), repeated (line id, index, optional group key and `eta`).
 CLAIM: Final = 36
 # Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
 # line id, index, failure flag, term. From release 0.5 on, the delivery count with which the message
-# was delivered and its group key follow, and from release 0.6 on its `eta`.
+# was delivered and its group key follow. From 0.6 on, so do its `eta` and, for a stream, the
+# name of its consumer.
 SETTLE: Final = 37
 # Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
 # version.
@@ -193,6 +195,8 @@ CATCH_UP_LIMIT: Final = 48
 CHECKPOINT: Final = 60
 # Sends a mirror a state record (queues/stored_state.py). Fields: queue id, name, value. An empty
 # value deletes the record, and an empty name asks for a sync. Releases before 0.6 ignore it.
+# Queue id 0 introduces a report (replication/horizon_reports.py): either the same three fields for
+# a new leader, or nothing if the sender's seal is revoked.
 QUEUE_STATE: Final = 59
 
 # Leadership handover, between the controller and a leader (handover.py).

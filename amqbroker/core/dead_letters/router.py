@@ -814,9 +814,11 @@ class DeadLettering(TimerTarget):
         inherits_flag = pending.queue.is_delay_queue or (
             self._broker.cluster is not None and entry.deliveries == 0
         )
+        # A horizon clears the flag of a message that may have been dead-lettered before a crash.
+        is_flagged = entry.redelivered or entry.index < entry.line.recovered_until
         may_be_duplicate = letter.may_be_duplicate or (
             entry.index < entry.line.doubtful_until
-            and (entry.is_from_earlier_term() or (entry.redelivered and inherits_flag))
+            and (entry.is_from_earlier_term() or (is_flagged and inherits_flag))
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
         position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)

@@ -11,6 +11,7 @@ from amqbroker.queues.limits.ttl import trust_stored_deadline
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.horizon import restore_horizon
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
@@ -40,6 +41,7 @@ def restore_messages(
         if line.log is not None:
             line.next_index = line.offered_index = line.doubtful_until = line.log.next_index
         if queue.stream is None:
+            restore_horizon(line, entries, has_crashed=not (was_clean or may_have_lost_messages))
             trust_stored_deadline(queue, _latest_deadline(line, entries), is_from_peer=False)
             held = [each.key[1] for each in carry_over.delays if each.key[0] == line.id]
             for index, entry in restore_entries(line, entries, held).items():

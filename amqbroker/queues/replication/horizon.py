@@ -1,16 +1,17 @@
-"""Bounds the messages that a failover must mark as redelivered.
+"""Bounds the messages that a crash or a failover must mark as redelivered.
 
-Deliveries are not replicated. Instead, the leader of a backlog tells its mirrors a *horizon*: an
-index from which it has delivered nothing. It moves the horizon ahead of its deliveries, and passes
-the old one only when all in-sync mirrors have seen the new one. No disk write is awaited.
+Deliveries are neither stored nor replicated. Instead, a backlog has a *horizon*: an index from
+which nothing was delivered. The queue moves the horizon ahead of its deliveries, and passes the old
+one only when all in-sync replicas have synced the new one.
 
     index     0 ... 99 | 100 ... 355 | 356 ...
-              delivered  the window    ^ horizon: a new leader leaves these unmarked
+              delivered  the window    ^ horizon: these stay unmarked
 
-The window doubles whenever it holds deliveries up. A queue without a backlog has no horizon. Only
-queues with a watermark have one at all, because their deliveries already depend on the mirrors.
+The window doubles whenever it holds deliveries up. A queue without a backlog has no horizon.
 
-The horizon is a state record, which only a mirror that has stayed in sync and running may trust.
+The horizon is a state record. A replica may trust it only if it has stayed in sync, and after a
+restart only if its data directory is undamaged and sealed (store/horizon_seal.py). A node whose
+seal is revoked therefore need not sync its horizons.
 """
 
 from __future__ import annotations
@@ -22,14 +23,15 @@ from mypy_extensions import i64
 
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.replication.marks import Marks
-from amqbroker.queues.replication.placement import LEADER
-from amqbroker.queues.stored_state import delete_state, load_state, save_state
-from amqbroker.store.ranges import Ranges, difference
+from amqbroker.queues.stored_state import delete_state, load_state, owns_state, save_state
+from amqbroker.store.journal.local_records import sync_settlements
+from amqbroker.store.journal.state_records import HORIZON_PREFIX
+from amqbroker.store.ranges import Ranges, difference, merged, ranges_of
 
 if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
-    from amqbroker.queues.replication.replicator import Replicator
 
 NO_HORIZON: Final = 1 << 62
 # The smallest window is this fraction of a turn's budget, which is 256 messages.
@@ -39,32 +41,52 @@ WINDOW_GROWTH_MAX: Final = 64
 SLOW_WINDOW_S: Final = 1.0
 # The number of marked ranges beyond the horizon that are kept apart.
 MARKED_RANGES_MAX: Final = 64
-RECORD_PREFIX: Final = "horizon."
+# In place of a term, for an unreplicated queue.
+UNREPLICATED: Final = -1
 # The record has the term and the horizon, and then the marked ranges.
 PAIR: Final = Struct(">qq")
 
 
 @final
-class Horizon:
-    """The horizon of a line that this node leads."""
+class Horizons:
+    """A node's work on the horizons of its queues."""
 
-    def __init__(self, line: Line, replicator: Replicator, marked: list[tuple[int, int]]) -> None:
+    def __init__(self) -> None:
+        # The horizons that some replica has yet to store.
+        self.awaited: list[Horizon] = []
+        # The new ends of unreplicated lines (cluster/clients/answered_publishes.py).
+        self.grown: dict[Horizon, int] = {}
+        # Another replica's versions of the recovered records, by queue id and name.
+        self.second_opinions: dict[tuple[int, str], bytes] = {}
+
+    def poll(self) -> None:
+        self.awaited = [each for each in self.awaited if not each.poll()]
+
+
+@final
+class Horizon:
+    """The horizon of a durable line that this node serves."""
+
+    def __init__(self, line: Line, marked: list[tuple[int, int]]) -> None:
         """`marked` has the indexes that may have been delivered so far."""
+        assert line.log is not None, line.id
         self._line = line
-        self._replicator = replicator
+        self._log = line.log
+        # Peers may nack the messages from this index on, if the queue is unreplicated.
+        self._answered_until: i64 = 0
         self._marked = Ranges()
         for first, last in marked[-MARKED_RANGES_MAX:]:
             self._marked.add(first, last)
         if len(marked) > MARKED_RANGES_MAX:
             self._marked.add(0, marked[-MARKED_RANGES_MAX - 1][1])
         self._delivered_until: i64 = 0
-        # The latest horizon, and the lowest one that an in-sync mirror may still have.
+        # The latest horizon, and the lowest one that an in-sync replica may still have.
         self._announced: i64 = NO_HORIZON
         self._limit: i64 = NO_HORIZON
         self._announced_position: i64 = 0
         self._announced_at = 0.0
         self._growth: i64 = 1
-        # The index of the message that waits for the mirrors, or -1.
+        # The index of the message that waits for the replicas, or -1.
         self._awaited_index: i64 = -1
 
     def admits(self, index: i64) -> bool:
@@ -73,13 +95,34 @@ class Horizon:
             self._awaited_index = index
             self.review()
             return False
-        self._delivered_until = max(self._delivered_until, index + 1)
+        if index >= self._delivered_until:
+            self._delivered_until = index + 1
         return True
 
     def review(self) -> None:
         """Set, move or withdraw the horizon, as the backlog and the deliveries require."""
-        if self._limit != self._announced:
-            return
+        if self._limit == self._announced:
+            self._move()
+        line = self._line
+        is_set = self._announced != NO_HORIZON
+        if is_set and self._answered_until < line.next_index and self._may_be_nacked():
+            line.queue.context.horizons.grown[self] = line.next_index
+
+    def _may_be_nacked(self) -> bool:
+        queue = self._line.queue
+        return queue.placement is None and queue.context.forwarder is not None
+
+    def _is_useful(self) -> bool:
+        line, queue = self._line, self._line.queue
+        if queue.placement is None and self._log.journal.state.is_seal_revoked:
+            return False
+        replicator = queue.replicator
+        if queue.is_delay_queue or (replicator is not None and not replicator.waits_for_mirrors()):
+            return False
+        has_stored_backlog = self._log.next_index > line.first_index()
+        return has_stored_backlog and owns_state(queue)
+
+    def _move(self) -> None:
         line, context = self._line, self._line.queue.context
         smallest = max(context.budget.size // WINDOW_DIVISOR, 1)
         start = max(self._delivered_until, self._awaited_index)
@@ -93,7 +136,7 @@ class Horizon:
         elif self._awaited_index >= 0:
             self._growth = min(2 * self._growth, WINDOW_GROWTH_MAX)
         window = smallest * self._growth
-        if line.ready.count > window:
+        if line.ready.count > window and self._is_useful():
             self._announce(max(start, line.first_index()) + window)
         elif self._announced != NO_HORIZON:
             self._announce(NO_HORIZON)
@@ -102,74 +145,139 @@ class Horizon:
         self._announced = horizon
         self._announced_at = self._line.queue.context.now
         self._awaited_index = -1
-        self._save()
+        self.save()
+        queue = self._line.queue
+        if not self._log.journal.state.is_seal_revoked:
+            sync_settlements(self._log.journal)
         if horizon <= self._limit:
             self._limit = horizon
-        else:
-            self._announced_position = self._replicator.await_horizon(self)
-            # Without in-sync mirrors, no reply would start the turn that polls.
-            self._line.queue.wake()
+            return
+        self._announced_position = self._log.journal.position
+        if queue.replicator is not None:
+            queue.replicator.request_horizon_acks()
+        queue.context.horizons.awaited.append(self)
+        # There may be no write and no reply to start the turn that polls.
+        queue.wake()
 
     def poll(self) -> bool:
-        """Use the latest horizon if the mirrors have seen it. Return whether the wait is over."""
+        """Use the latest horizon if the replicas have it. Return whether the wait is over."""
         if self._line.horizon is not self:
             return True
-        if not self._replicator.has_seen(self._announced_position):
+        journal, replicator = self._log.journal, self._line.queue.replicator
+        if journal.synced_position < self._announced_position and not journal.state.is_seal_revoked:
             return False
+        if replicator is not None and not replicator.has_horizon(self._announced_position):
+            return False
+        self._announced_at = self._line.queue.context.now
         self._limit = self._announced
         self._line.queue.wake()
         return True
 
     def mark(self, first: i64, last: i64) -> None:
-        """Have a new leader mark these messages too, because they may be duplicates."""
+        """Have a recovery mark these messages too, because they may be duplicates."""
         marked = self._marked
         marked.remove_through(self._delivered_until - 1)
         marked.add(first, last)
         ranges = marked.items()
         if len(ranges) > MARKED_RANGES_MAX:
             marked.add(ranges[-2][0], ranges[-1][1])
-        self._save()
+        if self._announced != NO_HORIZON:
+            self.save()
+            # A torn write must not keep the message without its mark.
+            self._log.journal.make_atomic()
 
-    def _save(self) -> None:
+    def set_answered_until(self, index: i64) -> None:
+        """Record that no peer will nack the messages below `index`."""
+        self._answered_until = index
+        if self._line.horizon is self:
+            self.save()
+
+    def save(self) -> None:
+        """Bring the record up to date."""
         queue = self._line.queue
+        if not owns_state(queue):
+            return
         rows: list[tuple[int, int]] = []
-        if self._announced != NO_HORIZON and queue.placement is not None:
-            rows.append((int(queue.placement.term), int(self._announced)))
+        if self._announced != NO_HORIZON:
+            term = UNREPLICATED if queue.placement is None else int(queue.placement.term)
+            rows.append((term, int(self._announced)))
             rows.extend(self._marked.items_from(self._announced))
+            if self._may_be_nacked():
+                rows.append((int(self._answered_until), NO_HORIZON))
         data = b"".join([PAIR.pack(first, second) for first, second in rows])
         save_state(queue, _record_name(self._line), data)
 
 
 def update_horizon(line: Line) -> None:
-    """Give a line a horizon or take it away, as the queue's role and watermark require."""
+    """Give a line a horizon if it needs one, or adapt the record to the queue's first placement."""
     queue = line.queue
-    if queue.role != LEADER:
+    if line.horizon is not None:
+        line.horizon.save()
+    elif owns_state(queue) and queue.stream is None:
+        is_served = queue.placement is None or queue.replicator is not None
+        if is_served and line.log is not None:
+            earlier = [(0, int(line.next_index) - 1)] if line.next_index > 0 else []
+            line.horizon = Horizon(line, earlier)
+
+
+def restore_horizon(line: Line, entries: list[QueueEntry], *, has_crashed: bool) -> None:
+    """Clear the marks beyond a line's recovered horizon, or keep that horizon for the next leader.
+
+    `entries` has the recovered messages that are not in segments.
+    """
+    queue, log, name = line.queue, line.log, _record_name(line)
+    if log is None:
         return
-    if queue.watermark is None or queue.replicator is None or queue.stream is not None:
-        if line.horizon is not None:
-            line.horizon = None
-            save_state(queue, _record_name(line), b"")
-    elif line.horizon is None:
-        earlier = [(0, int(line.next_index) - 1)] if line.next_index > 0 else []
-        line.horizon = Horizon(line, queue.replicator, earlier)
+    record = log.journal.state.recovered_horizons.get((queue.id, name), b"")
+    if queue.placement is not None:
+        line.horizon = None
+        save_state(queue, name, record)
+        return
+    if not queue.is_delay_queue:
+        line.recovered_until = line.next_index
+    backlog = log.backlog
+    unmarked = unmarked_ranges(record, UNREPLICATED) if has_crashed else []
+    if unmarked:
+        backlog.redelivered = ranges_of(difference(backlog.redelivered.items(), unmarked))
+        exempt = ranges_of(unmarked)
+        for entry in entries:
+            entry.redelivered = not exempt.contains(entry.index)
+    marked = ranges_of(backlog.redelivered.items())
+    for entry in entries:
+        if entry.redelivered:
+            marked.add(entry.index, entry.index)
+    line.horizon = Horizon(line, marked.items())
+    if entries or backlog.segments:
+        queue.wake()
+
+
+def unmarked_ranges(record: bytes, term: i64) -> list[tuple[int, int]]:
+    """Return the indexes that need no mark, if the record is from `term`."""
+    rows: list[tuple[int, int]] = [(first, second) for first, second in PAIR.iter_unpack(record)]
+    if not rows or rows[0][0] != term:
+        return []
+    end = NO_HORIZON if term == UNREPLICATED else int(term + 1) << TERM_BITS
+    return difference([(rows[0][1], end - 1)], merged(rows[1:]) if rows[1:] else [])
 
 
 def marks_from_horizon(line: Line, term: i64) -> Marks | None:
     """Return the marks that follow from the horizon of the leader of `term`, if it had one."""
-    rows: list[tuple[int, int]] = [
-        (first, second)
-        for first, second in PAIR.iter_unpack(load_state(line.queue, _record_name(line)))
-    ]
-    if not rows or rows[0][0] != term:
+    queue, log, name = line.queue, line.log, _record_name(line)
+    if log is None or queue.placement is None or term == UNREPLICATED:
         return None
-    end = int(term + 1) << TERM_BITS
-    return Marks([], difference([(rows[0][1], end - 1)], rows[1:]), end)
+    key = (int(queue.id), name)
+    unmarked = unmarked_ranges(load_state(queue, name), term)
+    is_recovered = log.journal.state.recovered_horizons.pop(key, b"") != b""
+    if is_recovered and len(queue.placement.replicas) > 1:
+        second = unmarked_ranges(queue.context.horizons.second_opinions.pop(key, b""), term)
+        unmarked = difference(unmarked, difference(unmarked, second))
+    return Marks([], unmarked, int(term + 1) << TERM_BITS) if unmarked else None
 
 
 def forget_horizons(queue: Queue) -> None:
     """Delete the records of a queue, because they are used up or may be out of date."""
-    delete_state(queue, RECORD_PREFIX)
+    delete_state(queue, HORIZON_PREFIX)
 
 
 def _record_name(line: Line) -> str:
-    return f"{RECORD_PREFIX}{line.id - line.queue.id}"
+    return f"{HORIZON_PREFIX}{line.id - line.queue.id}"

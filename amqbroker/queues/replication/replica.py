@@ -349,8 +349,7 @@ class Replica(LogObserver):
         assert log is not None, line.id
         log.apply_pending_settlements()
         marked = self._adopt(marks)
-        if line.queue.watermark is not None and self.replicator is not None:
-            line.horizon = Horizon(line, self.replicator, marked.items())
+        line.horizon = Horizon(line, marked.items())
         log.backlog.reset_to_unread(marked)
         entries = list(self.entries.values())
         entries.sort(key=index_of)

@@ -9,7 +9,6 @@ from mypy_extensions import i64
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.line import Line
-    from amqbroker.queues.replication.horizon import Horizon
 
 
 class Replicator:
@@ -33,14 +32,16 @@ class Replicator:
         """
         raise NotImplementedError
 
-    def has_seen(self, position: i64) -> bool:
-        """Return whether all in-sync mirrors have processed the changes up to this position."""
+    def waits_for_mirrors(self) -> bool:
+        """Return False if replication is asynchronous."""
         raise NotImplementedError
 
-    def await_horizon(self, horizon: Horizon) -> i64:
-        """Have a horizon polled until its wait is over. Return the position that mirrors must
-        see.
-        """
+    def has_horizon(self, position: i64) -> bool:
+        """Return whether no in-sync mirror could use a horizon from before this position."""
+        raise NotImplementedError
+
+    def request_horizon_acks(self) -> None:
+        """Ask the mirrors to acknowledge this turn's changes, without delaying any confirm."""
         raise NotImplementedError
 
     def await_mirrors(self) -> None:

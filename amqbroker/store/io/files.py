@@ -26,6 +26,7 @@ from anyio import to_thread
 from amqbroker.errors import DiskError
 from amqbroker.history.files import history_bytes_by_key
 from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
+from amqbroker.store.disk import Disk
 from amqbroker.store.encryption.in_place import settle
 from amqbroker.store.encryption.key_usage import bytes_by_key
 from amqbroker.store.encryption.keyring import Keyring
@@ -476,6 +477,19 @@ class DataDirectory:
             self._lock.release()
 
 
+def _place_for_seal_copy(path: Path) -> tuple[Disk, str] | None:
+    """Return a private directory in memory, and a file name that identifies the data directory."""
+    directory = Path(f"/dev/shm/amqbroker-{os.geteuid()}")
+    try:
+        directory.mkdir(mode=0o700, exist_ok=True)
+        found, data = directory.lstat(), path.stat()
+    except OSError:
+        return None
+    if found.st_uid != os.geteuid() or found.st_mode & 0o077:
+        return None
+    return RealDisk(directory), f"{data.st_dev}-{data.st_ino}"
+
+
 def open_data_directory(
     path: Path,
     file_bytes_max: int = JOURNAL_FILE_BYTES,
@@ -498,9 +512,10 @@ def open_data_directory(
         real_disk = RealDisk(path)
         settle(real_disk)
         disk = PinnedDisk(real_disk)
+        seal_copy = None if is_cluster_node else _place_for_seal_copy(path)
         seed = os.urandom(SEED_BYTES)
         recovered, journal, files = open_directory(
-            disk, seed, file_bytes_max, keyring, is_cluster_node
+            disk, seed, file_bytes_max, keyring, is_cluster_node, seal_copy
         )
         if 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[0] < GROUPING_FILE_LIMIT_MIN:
             files.segment_group_size = 1

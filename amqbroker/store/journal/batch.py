@@ -50,6 +50,8 @@ class Batch:
         self.snapshot = snapshot
         # Set by the I/O layer if the disk had no space for the second copy of `snapshot`.
         self.lacks_snapshot_copy = False
+        # Set by the I/O layer if the write failed, and so did revoking the horizons' seal.
+        self.leaves_seal = False
         # Whether the deletions must be durable, because a crash could bring a damaged file back.
         self.syncs_deletions = False
         self.deletable_files = deletable

@@ -162,7 +162,7 @@ class Journal:
         self._deferred_ranges: list[tuple[i64, list[tuple[int, int]]]] = []
         self._ranges_to_retry: list[tuple[i64, list[tuple[int, int]]]] = []
         self.definitions: dict[bytes, bytes] = dict(recovered.definitions)  # the durable ones
-        self.state = StateRecords(self.definitions, recovered.newest_written_file())
+        self.state = StateRecords(self.definitions, recovered)
         self.logs: dict[int, QueueLog] = {}
         self.queue_states: dict[int, QueueState] = {}
         self._writer = BlockWriter(recovered.sequence)
@@ -653,6 +653,7 @@ class Journal:
         in_flight = self._in_flight_batch
         assert in_flight is not None
         assert in_flight.batch is not None
+        self.state.is_seal_revoked = not in_flight.batch.leaves_seal
         if in_flight.is_last:
             self.failed(reason)
             return
@@ -692,8 +693,10 @@ class Journal:
         Segment data that was not written stays readable from memory.
         """
         in_flight = self._in_flight_batch
-        if in_flight is not None and in_flight.batch is not None:
-            self.segments.roll_back(in_flight.batch)
+        batch = None if in_flight is None else in_flight.batch
+        self.state.is_seal_revoked = batch is None or not batch.leaves_seal
+        if batch is not None:
+            self.segments.roll_back(batch)
         else:
             self.segments.serve_from_memory()
         self.broken = True

@@ -7,6 +7,9 @@ sync of their own. Only the last value before a batch is written, and none while
 An older release keeps the records without updating them. To detect that, each journal file is
 *stamped* with its own number. Every start begins a new file, so the records are out of date if the
 newest file has no stamp.
+
+Horizons (queues/replication/horizon.py) go out of date with every run, even one that writes
+nothing. A start therefore takes them out of the records, and deletes them with its first stamp.
 """
 
 from __future__ import annotations
@@ -17,11 +20,13 @@ from mypy_extensions import i64
 
 from amqbroker.store.format.records import BlockWriter
 from amqbroker.store.journal.local_records import LOCAL_KIND, local_key
+from amqbroker.store.recovery.replay import Recovered
 
 NAME_PREFIX: Final = b"state."
 # The kind and the length of the name precede the name in a key.
 NAME_OFFSET: Final = 2
 STAMP_NAME: Final = "state-file"
+HORIZON_PREFIX: Final = "horizon."
 # In place of a queue id, for the records that a clean stop leaves for the next start.
 WHOLE_NODE: Final = 0
 
@@ -30,7 +35,7 @@ WHOLE_NODE: Final = 0
 class StateRecords:
     """An index of the state records in `definitions`, and their unwritten changes."""
 
-    def __init__(self, definitions: dict[bytes, bytes], newest_file: int) -> None:
+    def __init__(self, definitions: dict[bytes, bytes], recovered: Recovered) -> None:
         self._definitions = definitions
         # The values by queue id and name. Neither a value nor an inner dictionary is empty.
         self.by_queue: dict[int, dict[str, bytes]] = {}
@@ -39,11 +44,23 @@ class StateRecords:
         self._stamped_file: i64 = 0
         # The keys of out-of-date records. No file is stamped until their deletion is written.
         self._outdated_keys: list[bytes] = []
-        is_current = int(definitions.get(local_key(STAMP_NAME), b"0")) >= newest_file
+        # The valid horizons of the previous run, by queue id and name.
+        self.recovered_horizons: dict[tuple[int, str], bytes] = {}
+        # Whether the next run will ignore this run's horizons (store/horizon_seal.py).
+        self.is_seal_revoked = False
+        self.was_stopped_cleanly = recovered.clean
+        stamp = int(definitions.get(local_key(STAMP_NAME), b"0"))
+        is_current = stamp >= recovered.newest_written_file()
+        has_run_since = any(file.number > stamp for file in recovered.files)
+        trusts_horizons = recovered.is_sealed and not (has_run_since or recovered.problems)
         for key, value in definitions.items():
             if key[:1] == LOCAL_KIND and key.startswith(NAME_PREFIX, NAME_OFFSET):
                 _, queue_id, name = key[NAME_OFFSET:].decode().split(".", 2)
-                if is_current:
+                if name.startswith(HORIZON_PREFIX):
+                    self._outdated_keys.append(key)
+                    if trusts_horizons:
+                        self.recovered_horizons[(int(queue_id), name)] = value
+                elif is_current:
                     self.by_queue.setdefault(int(queue_id), {})[name] = value
                 else:
                     self._outdated_keys.append(key)

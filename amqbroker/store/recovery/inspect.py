@@ -63,6 +63,7 @@ from amqbroker.store.format.segment_file import (
     SegmentReader,
     segment_header,
 )
+from amqbroker.store.horizon_seal import SEAL_NAME
 from amqbroker.store.recovery.replay import Problem, Recovered, Recovery, refuse_damage
 from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
 from amqbroker.store.reserve import RESERVE_NAMES
@@ -75,7 +76,7 @@ SECTOR_BYTES: Final = 512
 UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
 KNOWN_NAMES: Final = (
-    *(*SNAPSHOT_NAMES, MARK_NAME, SOCKET_NAME, *RESERVE_NAMES),
+    *(*SNAPSHOT_NAMES, MARK_NAME, SOCKET_NAME, SEAL_NAME, *RESERVE_NAMES),
     *(SEGMENTS_DIRECTORY, HISTORY_DIRECTORY),
 )
 

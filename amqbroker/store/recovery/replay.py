@@ -18,8 +18,8 @@ repair it. A missing key or a block that fails authentication is not damage, so 
 skipped because of it. In an encrypted directory, `refuse_damage` may also abort startup because of
 any `Problem`.
 
-After a crash, every recovered entry is flagged as redelivered. After a clean shutdown, where the
-last record is STOPPED, only entries that had actually been delivered are.
+After a crash, every recovered entry is flagged as redelivered, until its queue applies its horizon.
+After a clean shutdown, where the last record is STOPPED, only the delivered entries are.
 """
 
 from __future__ import annotations
@@ -163,6 +163,8 @@ class Recovered:
         self.marked_sequence = 0
         self.marked_oldest_file = 0
         self.clean = False
+        # Whether the previous run has left its seal intact (store/horizon_seal.py).
+        self.is_sealed = False
         self.problems: list[Problem] = []
         # The damaged files that were restored completely from a second copy.
         self.repaired: list[Problem] = []

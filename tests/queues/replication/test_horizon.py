@@ -1,5 +1,7 @@
 """A failover marks every repeat, but only a bounded part of an untouched backlog."""
 
+from copy import deepcopy
+
 import pytest
 from pamqp.commands import Basic
 
@@ -85,7 +87,50 @@ def test_a_possible_duplicate_keeps_its_mark_through_two_failovers(cluster):
     assert marked(cluster, COUNT + 1) == [*range(WINDOW), COUNT]
 
 
-def test_a_restarted_replica_does_not_trust_its_horizon(cluster):
+def test_the_horizon_survives_a_crash_of_all_nodes(cluster):
+    cluster.restart(clean=False)
+    cluster.advance(2.0)
+    assert marked(cluster) == list(range(WINDOW))
+
+
+@pytest.mark.parametrize("name", "abc")
+def test_one_disk_that_loses_writes_costs_no_mark(cluster, name):
+    disk = cluster.nodes[name]._disk
+    before = deepcopy(disk.files)
+    consume(cluster, 20)
+    disk.files = before
+    cluster.restart(clean=False)
+    cluster.advance(2.0)
+    assert marked(cluster)[:20] == list(range(20))
+
+
+@pytest.mark.parametrize("names", ["a", "b", "ac", "abc"])
+def test_consumers_drain_full_disks_and_every_repeat_is_marked(cluster, names):
+    for name in names:
+        cluster.nodes[name].disk_is_full = True
+    consume(cluster, COUNT)
+    cluster.advance(1.0)
+    assert queue(cluster, "b").unacked_count == COUNT
+    for name in names:
+        cluster.nodes[name].disk_is_full = False
     cluster.restart(clean=False)
     cluster.advance(2.0)
     assert marked(cluster) == list(range(COUNT))
+
+
+def test_an_unreplicated_queue_marks_a_publish_that_was_nacked(cluster):
+    channel(cluster, "b").delete_queue("q")
+    channel(cluster, "b").declare_queue("q", durable=True)
+    ch, persistent = channel(cluster, "c"), Basic.Properties(delivery_mode=2)
+    for _ in range(COUNT):
+        ch.publish(b"answered", key="q", properties=persistent)
+    cluster.advance(2.0)
+    cluster.late = {("b", "c")}
+    ch.publish(b"unanswered", key="q", properties=persistent)
+    cluster.advance(1.0)
+    cluster.nodes["b"].stop()
+    cluster.late = set()
+    cluster.advance(5.0)
+    cluster.nodes["b"].start()
+    cluster.advance(5.0)
+    assert marked(cluster, COUNT + 1) == [*range(WINDOW), COUNT]
