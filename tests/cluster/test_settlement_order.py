@@ -50,8 +50,8 @@ def test_a_close_does_not_undo_a_commit(cluster):
     worker.call(Tx.Select(), Tx.SelectOk)
     worker.nack(COUNT, multiple=True, requeue=False)
     cluster.late = {("c", "b")}
-    worker.call(Tx.Commit(), Tx.CommitOk)
-    worker.peer.close()
+    worker.send(Tx.Commit())
+    worker.peer.send_raw(CLOSE)
     cluster.late = set()
     assert ready_counts(cluster) == [0, COUNT]
 

@@ -4,6 +4,7 @@ continue.
 
 import pytest
 from pamqp import commands
+from pamqp.commands import Channel
 
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -59,8 +60,10 @@ def test_a_nack_for_a_closed_channel_does_not_reach_its_successor(cluster):
     ch = confirming(cluster)
     cluster.hung = {"b"}
     publish(ch, "out")
-    ch.close()
-    ch.open()
+    ch.send(Channel.Close(200, "", 0, 0))
+    ch.send(Channel.Open())
+    ch.expect(Channel.CloseOk)
+    ch.expect(Channel.OpenOk)
     ch.confirm()
     cluster.slow_disks = {"a"}
     publish(ch, "in")

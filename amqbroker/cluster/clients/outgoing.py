@@ -113,8 +113,12 @@ class PendingPublish:
         self.has_too_few_replicas = False
 
     def is_ordinary(self) -> bool:
-        """Return whether the publish was sent once, and is subject to the queue's limits."""
-        return self.flags == 0 and self.sent_position != UNSENT and not self.is_refused
+        """Return whether the publish was sent once, and is subject to the queue's limits.
+
+        A moved message can be refused for its id alone, which says nothing about the next.
+        """
+        is_plain = self.flags == 0 and self.message.bits & MOVED == 0
+        return is_plain and self.sent_position != UNSENT and not self.is_refused
 
     def detach(self) -> bool:
         """Switch to confirming this publish individually, and return whether the switch was made.
