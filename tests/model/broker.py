@@ -63,12 +63,10 @@ class Broker:
         self.settlements = []  # those of this step that have yet to reach their queues
         self.doubtful_ids = []  # ids that may or may not have survived a restart
 
-    # Queues.
+    # Choices that only a cluster has (cluster/differences.py).
 
-    def declare(self, queue):
-        """Add a queue."""
-        self.queues[queue.name] = queue
-        self.update_rules()
+    def uncommitted(self, queue):
+        return []
 
     def drops_late(self, queue):
         return False
@@ -78,6 +76,13 @@ class Broker:
 
     def is_replicated(self, queue):
         return False
+
+    # Queues.
+
+    def declare(self, queue):
+        """Add a queue."""
+        self.queues[queue.name] = queue
+        self.update_rules()
 
     def update_rules(self):
         """Recompute the rules of all queues after a change of arguments or policies."""

@@ -444,7 +444,7 @@ class Queue:
         for message in messages:
             message.state, message.has_slot = WAITING, False
         if not self.broker.drops_late(self):
-            self.drop_head(at_most=len(messages))
+            self.drop_head(at_most=len(messages), ignored=self.broker.uncommitted(self))
 
     def end_delays(self, until=UNLIMITED):
         """End the retry delays that are due by `until`, and return their number."""
@@ -543,10 +543,11 @@ class Queue:
             elif head not in live_heads:
                 self.die(message, "expired")
 
-    def drop_head(self, at_most=UNLIMITED):
+    def drop_head(self, at_most=UNLIMITED, ignored=()):
         """Drop messages from the head while a drop-head queue is over its limits. Return the
         count."""
         waiting, dropped = [] if self.rules.refuses else self.having(WAITING), 0
+        waiting = [each for each in waiting if each not in ignored]
         while dropped < at_most and self.exceeds_limits([each.content for each in waiting]):
             self.die(waiting.pop(0), "maxlen")
             dropped += 1

@@ -1,5 +1,7 @@
 """The model of a healthy cluster: one broker, apart from the differences listed here."""
 
+from itertools import takewhile
+
 from tests.model.broker import Broker
 from tests.model.orders import Order
 from tests.model.queue import WAITING
@@ -11,7 +13,7 @@ DIFFERENCES = (
     "Order across nodes",  # _next_deliveries, _pass_on
     "Credit in flight",  # hides_waiting, lacks_credit
     "Nacks in flight",  # publish
-    "Uncommitted messages",  # publish, Queue.awaits_commit
+    "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse
 )
@@ -81,6 +83,12 @@ class ClusterBroker(Broker):
         assert self.pages or not (needs_credit and queue.next()), f"{queue.name} skips a consumer"
         return False
 
+    def uncommitted(self, queue):
+        """Return the newest messages, if they do not count against a requeue yet."""
+        new = [each for each in queue.having(WAITING) if not each.offered and queue.awaits_commit()]
+        new.sort(key=lambda each: -each.place[-1])
+        return list(takewhile(lambda _: self.order.deviates(), new))
+
     def drops_late(self, queue):
         """Return whether the overflow of a requeue waits for a disk read, as it may on one node."""
         return self.pages and not queue.takers() and self.order.deviates()
@@ -108,8 +116,8 @@ class ClusterBroker(Broker):
         firsts = {}
         for shown in (shown for each, shown in view.deliveries if each is channel):
             consumer = channel.consumers.get(shown.consumer)
-            firsts.setdefault(consumer and consumer.queue, shown)
-        return self.order.arrange(firsts.values())
+            firsts.setdefault(consumer and (consumer.queue, consumer.no_ack), shown)
+        return firsts.values() if self.order.follows_hints else self.order.arrange(firsts.values())
 
     def _arrange_routes(self, letters, view):
         return self._arrange_arrivals(letters, view, lambda letter: letter.content.identity())
