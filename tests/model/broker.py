@@ -401,7 +401,7 @@ class Broker:
                 letter.refused_at = self.now
                 if self._must_refuse(letter, target):
                     continue
-            is_due = self.now > letter.refused_at + LETTER_LATE_MS
+            is_due = target.deleted or self.now > letter.refused_at + LETTER_LATE_MS
             if is_due or self._has_left(letter, target, view):
                 return self._arrive(letter, target)
         return False
