@@ -714,7 +714,7 @@ _TABLE: Final = [
         "schedule-header",
         "Schedule header",
         CONSUMERS,
-        AllowedValues(STRING, "the name of a header"),
+        AllowedValues(STRING, "the name of a header", pattern=".+"),
         "The header that holds a message's earliest delivery time, as ISO 8601 text with an offset "
         "or as an AMQP timestamp. Use `eta` for Celery. A message whose time is missing, past or "
         "unreadable is ready at once.",

@@ -47,7 +47,7 @@ from amqbroker.queues.statistics.ledger import Ledger
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.types import QueueType, type_of
 from amqbroker.queues.waiting.groups import groups_for
-from amqbroker.queues.waiting.retries import Retries, count_attempts, has_shorter_delay
+from amqbroker.queues.waiting.retries import Retries, count_attempts
 from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.store.journal.journal import Journal
@@ -245,15 +245,13 @@ class Queue:
         """Replace the queue's effective options. They apply to existing messages at the end of the
         turn.
 
-        Existing messages keep their expiry deadlines. A lower maximum backoff caps the current
-        retry delays, and a backoff that is shorter in any other way ends them.
+        Existing messages keep their expiry deadlines. A shorter backoff caps the current retry
+        delays, and removing the backoff ends them.
         """
-        if self.retries is not None and has_shorter_delay(rules.backoff, self.rules.backoff):
-            self.retries.make_all_due()
+        if self.retries is not None:
+            self.retries.backoff_changed(self.rules.backoff, rules.backoff)
         trust_earlier_ttls(self, rules)
         self.rules = rules
-        if self.retries is not None:
-            self.retries.apply_maximum()
         if rules.schedule_header:
             self.ensure_schedule()
         if rules.has_strict_priorities:

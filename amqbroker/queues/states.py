@@ -143,11 +143,10 @@ def oldest_arrival(queue: Queue, state: str) -> float:
 
 def _waiting_since(line: Line, index: i64, state: str) -> float:
     """Return when a message arrived, or when it became due if it then began to wait."""
-    time, schedule = line.arrivals.arrived_by(index), line.queue.schedule
+    schedule = line.queue.schedule
     if schedule is None or state not in (READY, BLOCKED):
-        return time
-    due_since = schedule.due_since(line, index)
-    return time if due_since is None else max(time, due_since)
+        return line.arrivals.arrived_by(index)
+    return schedule.waiting_since(line, index)
 
 
 def reported_state(queue: Queue, state: str) -> str:

@@ -326,7 +326,7 @@ class Broker:
             [
                 lambda: self._continue_settlements() or continue_step(),
                 *(partial(queue.end_schedules, view) for queue in queues),
-                *(queue.end_shortened_delays for queue in queues),
+                *(queue.end_delays_without_backoff for queue in queues),
                 *(partial(self._changes, name, self._expire, view) for name in self.queues),
                 *(partial(self._deliver, channel, view, served) for channel in self.channels),
                 *(partial(self._changes, name, _apply_rules_if_idle) for name in self.queues),

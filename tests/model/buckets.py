@@ -30,6 +30,7 @@ class Buckets:
     interval: float = 0
     burst: float = UNLIMITED
     used: dict = field(default_factory=dict)
+    lowered_by: int = 0  # raising the burst by this much adds no tokens
 
     def tokens(self, key, now):
         """Return how many messages with this key may be delivered."""
@@ -51,12 +52,14 @@ class Buckets:
         if not (interval and self.interval):
             return Buckets(interval, burst)
         scale = interval / self.interval
-        shrunk = max(self.burst - burst, 0) * self.interval
+        step = max(self.burst - burst, -self.lowered_by)
+        is_in_use = self.lowered_by or any(self.tokens(key, now) < self.burst for key in self.used)
+        shrunk = step * self.interval
         used = {
             key: (now + (full_at - shrunk - now) * scale, slack * scale)
             for key, (full_at, slack) in self.used.items()
         }
-        return Buckets(interval, burst, used)
+        return Buckets(interval, burst, used, self.lowered_by + step if is_in_use else 0)
 
     def check_decidable(self, now):
         """Raise UndecidableError if a token may arrive just before or just after `now`."""

@@ -288,7 +288,9 @@ def commit(run):
         channel.roll_back()
         return run.follow()
     full = [
-        (queue, contents) for queue, contents in arrivals if contents and queue.refuses(*contents)
+        (queue, contents)
+        for queue, contents in arrivals
+        if contents and queue.refuses_commit(contents)
     ]
     allowed = [Channel.Close] if full or channel.transaction.has_lost_input else [Tx.CommitOk]
     if full and not channel.transaction.has_lost_input and all(_may_fit(*each) for each in full):
@@ -322,8 +324,9 @@ def _may_race(queue, transaction):
 def _may_fit(queue, contents):
     """Return whether a commit's messages fit in the queue if its consumers take all they can."""
     room = min(sum(consumer.room() for consumer in queue.takers()), queue.tokens())
-    free = sum(queue.unblocked([*(each.content for each in queue.having(WAITING)), *contents]))
-    return not queue.refuses(*contents[min(room, free) :])
+    due = [each for each in contents if not queue.schedules(each)]
+    free = sum(queue.unblocked([*(each.content for each in queue.having(WAITING)), *due]))
+    return not queue.refuses_commit(contents, min(room, free))
 
 
 # Consuming.

@@ -256,7 +256,7 @@ def deliver_now(run):
         where, messages = _pick_results(run, queue, state)
         assert run.ctl("deliver_now", name=queue.name, where={"ref": where["ref"][0]})["messages"]
         if state == SCHEDULED:
-            messages[0].state = WAITING
+            queue.release(messages[0])
         else:
             queue.put_back(messages[:1])
         run.follow()

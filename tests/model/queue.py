@@ -146,7 +146,7 @@ class Queue:
     # For each group's first deliverable message: how often each other group was served instead.
     passed_over: dict = field(default_factory=dict)
     had_priorities: bool = False
-    has_shorter_delays: bool = False  # the rules changed in this step and shortened the delays
+    has_lost_backoff: bool = False  # the backoff was removed in this step
     arrivals: int = 0
     freed: list = field(default_factory=list)  # groups with a slot freed during this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
@@ -288,6 +288,23 @@ class Queue:
         waiting = [message.content for message in self.having(WAITING)]
         return self.rules.refuses and self.exceeds_limits([*waiting, *contents])
 
+    def schedules(self, content):
+        return self.rules.has_schedule and (content.not_before or 0) > self.broker.now
+
+    def refuses_commit(self, contents, taken=0):
+        """Return whether one of a commit's messages finds the queue full, if consumers take the
+        first `taken`. A scheduled message needs room, but uses none.
+        """
+        kept = []
+        for content in contents:
+            if taken and not self.schedules(content):
+                taken -= 1
+            elif self.refuses(*kept, content):
+                return True
+            elif not self.schedules(content):
+                kept.append(content)
+        return self.refuses(*kept)
+
     def must_refuse(self, content):
         """Return whether the queue must refuse the message in every order of events.
 
@@ -326,7 +343,7 @@ class Queue:
     def append(self, content):
         """Enqueue a message regardless of deduplication and limits."""
         message = self._insert(content)
-        if self.rules.has_schedule and (content.not_before or 0) > self.broker.now:
+        if self.schedules(content):
             message.state = SCHEDULED
             # The queue's TTL starts when the message is due, and its own when it arrives.
             own_deadline = self.broker.now + content.ttl
@@ -470,6 +487,12 @@ class Queue:
                 self.die(message, "expired")
         return scheduled != self.having(SCHEDULED)
 
+    def release(self, message):
+        """Make a scheduled message due now, which starts the queue's TTL."""
+        message.state, message.offered = WAITING, True
+        if message.expires_at < UNLIMITED:
+            message.expires_at = min(message.expires_at, self.broker.now + self.rules.ttl)
+
     def is_claimed(self):
         """Return whether consumers have room for all waiting messages, which then do not count."""
         room = min(sum(consumer.room() for consumer in self.takers()), self.tokens())
@@ -505,16 +528,18 @@ class Queue:
             message.has_slot &= rules.has_groups == before.has_groups
             message.saved_returns *= rules.counts_returns
             message.window_ids = message.window_ids if rules.deduplicates else {}
-        self.has_shorter_delays |= rules.shortens_delays_of(before)
-        for message in self.having(DELAYED):
-            if message.due_at > self.broker.now + rules.jitter_max:
-                self._delay(message, rules.retry_max)
+        self.has_lost_backoff |= before.retries and not rules.retries
+        if rules.retries and rules.backoff() != before.backoff():
+            for message in self.having(DELAYED):
+                delay = rules.delay(message.returns, rules.retry_type)
+                if message.due_at > self.broker.now + rules.delay_range(delay)[1]:
+                    self._delay(message, delay)
         if rules.has_groups and not before.has_groups:
             self.end_delays()
 
-    def end_shortened_delays(self):
-        """End all retry delays if the new rules shorten them. Return whether any ended."""
-        is_due, self.has_shorter_delays = self.has_shorter_delays, False
+    def end_delays_without_backoff(self):
+        """End all retry delays if the backoff was removed. Return whether any ended."""
+        is_due, self.has_lost_backoff = self.has_lost_backoff, False
         return is_due and self.end_delays() > 0
 
     def has_expired(self, message):

@@ -242,12 +242,6 @@ class Rules:
         shortest = max(delay - width, self.retry_min)
         return shortest, min(shortest + width, self.jitter_max)
 
-    def shortens_delays_of(self, before):
-        """Return whether any retry delay is shorter than under the rules `before`, other than
-        by a lower maximum."""
-        cases = [(returns, how) for returns in range(1, 30) for how in ("failed", "returned")]
-        return any(
-            self.delay(*case) < min(delay, self.jitter_max) or self.retry_min < before.retry_min
-            for case in cases
-            if (delay := before.delay(*case))
-        )
+    def backoff(self):
+        """Return the values that determine the length of a retry delay."""
+        return self.retry_min, self.jitter_max, self.retry_multiplier, self.jitter_percent

@@ -102,8 +102,8 @@ class Scene:
     def retry_now(self):
         return states.retry_now(self.queue)
 
-    def shorter_delay(self):
-        policy(self.node, delayed_retry_type="all", delayed_retry_min=1000)
+    def no_backoff(self):
+        policy(self.node, delayed_retry_type="disabled")
         self.node.advance(0.01)
 
     def expiry(self):
@@ -117,7 +117,7 @@ EFFECTS = {
     "move_others": (SAME, SAME, SAME, SAME, SAME, SAME),
     "get": (GONE, GONE, SAME, SAME, SAME, SAME),
     "retry_now": (SAME, SAME, READY, SAME, SAME, SAME),
-    "shorter_delay": (SAME, SAME, READY, SAME, SAME, SAME),
+    "no_backoff": (SAME, SAME, READY, SAME, SAME, SAME),
     "expiry": (GONE, GONE, GONE, SAME, SAME, SAME),
 }
 

@@ -4,7 +4,7 @@ The client side is in sessions/transactions/commit_checks.py.
 
 CHECK_COMMIT contains a request number, the client and its channel. Then, for each queue, it has the
 queue id and term, a delivery count and {tag, line, index}, and a message count and {body size,
-header}. The header is empty unless the queue reads deduplication ids or groups from it.
+header}. The header is empty unless the queue reads deduplication ids, groups or times from it.
 
 If a leader is unreachable or has been replaced, the commit is retried at the next tick.
 
@@ -244,7 +244,9 @@ def _pack_commit_part(packer: Packer, part: CommitPart) -> None:
     for entry in part.deliveries:
         for number in (entry.deliveries, entry.queue_id, entry.index):
             packer.number(number)
-    reads_headers = queue.deduplication is not None or queue.groups is not None
+    reads_headers = (
+        queue.deduplication is not None or queue.groups is not None or queue.schedule is not None
+    )
     packer.number(len(part.messages))
     for message in part.messages:
         packer.number(len(message.body))

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import heapq
 from collections import OrderedDict
+from math import inf
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -104,6 +105,9 @@ class RateLimit(Job):
         # The clock read `_clock_base` at the monotonic time `_clock_since`.
         self._clock_base = 0.0
         self._clock_since = queue.context.now
+        # How far the burst size was lowered while tokens were in use. Raising it by this much
+        # adds no tokens, so a bucket is kept until it would be full at that size.
+        self.lowered_by: i64 = 0
         # The least recently used bucket comes first.
         self._buckets: OrderedDict[bytes, Bucket] = OrderedDict()
         self._bytes: i64 = 0
@@ -129,20 +133,30 @@ class RateLimit(Job):
     def change(self, rate: Rate) -> None:
         """Refill the buckets at another rate from now on.
 
-        A smaller burst size takes away the tokens that exceed it. A larger one adds the difference.
-        After a change of the size, the caller must try all waiting messages again.
+        After a change of the burst size, the caller must try all waiting messages again.
         """
-        if self._buckets and (rate.burst, rate.text) != (self.rate.burst, self.rate.text):
+        has_state = len(self._buckets) > 0 or self.lowered_by > 0
+        if has_state and (rate.burst, rate.text) != (self.rate.burst, self.rate.text):
             self.stored().mark_changed()
         if rate.burst != self.rate.burst:
             self.stop_waiting()
-            # A smaller bucket with the same tokens is full that much earlier.
-            self._clock_base += float(max(self.rate.burst - rate.burst, 0))
+            self.resize(self.rate.burst, rate.burst)
         if rate.per_second != self.rate.per_second:
             self._clock_base, self._clock_since = self.clock(), self._queue.context.now
             self._holds_back_until = -1.0
         self.rate = rate
         self._set_timer()
+
+    def resize(self, old_burst: i64, new_burst: i64) -> None:
+        """Adapt the buckets to another burst size. A smaller size takes away the tokens that
+        exceed it. A larger one first undoes such reductions, and adds the rest of the difference.
+        """
+        clock = self.clock()
+        step = max(old_burst - new_burst, -self.lowered_by)
+        if self.lowered_by > 0 or any(each.full_at > clock for each in self._buckets.values()):
+            self.lowered_by += step
+        # A smaller bucket with the same tokens is full that much earlier.
+        self._clock_base += float(step)
 
     def advance_clock(self, seconds: float) -> None:
         """Add the tokens of this time, because the wall clock has jumped forward."""
@@ -202,7 +216,7 @@ class RateLimit(Job):
     def full_at(self, key: bytes) -> float:
         """Return the clock reading from which a key has all its tokens."""
         bucket = self._buckets.get(key)
-        return -1.0 if bucket is None else bucket.full_at
+        return -inf if bucket is None else bucket.full_at
 
     def replace_buckets(self, clock: float, buckets: list[tuple[float, bytes]]) -> None:
         """Set the clock and all buckets, each of which is given by its `full_at` and its key."""
@@ -286,6 +300,10 @@ class RateLimit(Job):
                 if bucket.is_awaited:
                     # Only the first entry can leave the heap. It is the closest to its next token.
                     key = self._wake_next(clock)
+            elif (
+                clock < bucket.full_at + float(self.lowered_by) and self._bytes < BUCKETS_BYTES_MAX
+            ):
+                return
             del self._buckets[key]
             self.stored().bucket_changed(key)
             self._bytes -= BUCKET_BYTES + len(key)

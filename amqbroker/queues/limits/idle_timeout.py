@@ -1,8 +1,8 @@
 """The idle timeout of a queue (`x-expires`, or the policy key `expires`).
 
-A queue is in use while it has consumers or waiting dead letters, or is paused. A declaration,
-passive or not, and a `basic.get` also count as use. Each use only records the time: the timer is
-not moved, but is set again if it fires too early.
+A queue is in use while it has consumers, scheduled messages or waiting dead letters, or is paused.
+A declaration, passive or not, and a `basic.get` also count as use. Each use only records the time:
+the timer is not moved, but is set again if it fires too early.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ class IdleTimeout(TimerTarget):
             # Only the leader sees every use of the queue.
             queue.idle_timeout = None
             return
-        if queue.consumers.all or queue.consumers.is_paused or has_waiting_dead_letters(queue):
+        holds_back = queue.scheduled_count() > 0 or has_waiting_dead_letters(queue)
+        if queue.consumers.all or queue.consumers.is_paused or holds_back:
             self.last_used_at = now
         deadline = self._deadline()
         if deadline <= now:

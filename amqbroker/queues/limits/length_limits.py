@@ -200,6 +200,8 @@ def has_capacity_for(queue: Queue, messages: list[Message], are_published: bool)
             return False
         if rules.max_length_bytes != NO_LIMIT and size + body_bytes > rules.max_length_bytes:
             return False
+        if queue.schedule is not None and queue.schedule.time_of(message) > queue.context.wall_ms():
+            continue
         if credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
             credit -= 1
         else:

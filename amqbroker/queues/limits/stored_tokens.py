@@ -31,8 +31,9 @@ if TYPE_CHECKING:
 QUEUE_RATE: Final = "rate"
 GROUP_RATE: Final = "group-rate"
 SHARD_COUNT: Final = 4096
-# Wall-clock time, clock reading, tokens per second and burst size. The group header follows.
-CLOCK: Final = Struct(">qddq")
+# Wall-clock time, clock reading, tokens per second, burst size and `lowered_by`. The group header
+# follows.
+CLOCK: Final = Struct(">qddqq")
 # The clock reading at which a bucket is full, and the size of the key that follows.
 BUCKET: Final = Struct(">dI")
 # Buckets that are full again within this time are not worth a sync.
@@ -67,7 +68,9 @@ class StoredTokens(StateWriter):
         if self._is_deleted:
             return False
         queue, rate, clock = self.queue, self._limit.rate, self._limit.clock()
-        fields = CLOCK.pack(queue.context.wall_ms(), clock, rate.per_second, rate.burst)
+        fields = CLOCK.pack(
+            queue.context.wall_ms(), clock, rate.per_second, rate.burst, self._limit.lowered_by
+        )
         save_state(queue, self._name, fields + self._scope())
         for _ in range(budget.take(len(self._changed_keys), 2 * RECORD_COST)):
             shard = next(iter(self._changed_keys))
@@ -85,7 +88,7 @@ class StoredTokens(StateWriter):
         rows: list[bytes] = []
         for key in keys:
             full_at = self._limit.full_at(key)
-            if full_at > clock:
+            if full_at + float(self._limit.lowered_by) > clock:
                 rows.append(BUCKET.pack(full_at, len(key)) + key)
                 self._unsynced_until = max(self._unsynced_until, full_at)
         save_state(self.queue, name, b"".join(rows))
@@ -97,19 +100,21 @@ class StoredTokens(StateWriter):
         if not record or record[CLOCK.size :] != self._scope():
             delete_state(queue, self._name)
             self._limit.replace_buckets(0.0, [])
+            self._limit.lowered_by = 0
             return
-        saved_at_ms, clock, per_second, burst = CLOCK.unpack_from(record)
+        saved_at_ms, clock, per_second, burst, lowered_by = CLOCK.unpack_from(record)
         elapsed_ms = int(queue.context.wall_clock.input_ms(queue.context.now)) - saved_at_ms
         clock += max(elapsed_ms, 0) / 1000 * per_second
         # The limit may have changed while no node served the queue.
         rate = self._limit.rate
-        clock += max(burst - int(rate.burst), 0)
         if elapsed_ms < 0 or per_second != rate.per_second or burst != int(rate.burst):
             self.mark_changed()
         buckets: list[tuple[float, bytes]] = []
         for name in state_names(queue, f"{self._name}."):
             buckets.extend(_decode(load_state(queue, name)))
         self._limit.replace_buckets(clock, sorted(buckets))
+        self._limit.lowered_by = lowered_by
+        self._limit.resize(burst, rate.burst)
 
     def _scope(self) -> bytes:
         """Return the name of the header from which the keys come."""

@@ -13,7 +13,7 @@ drop".
 
 A segment's earliest and latest deadlines are known without reading it (store/segments/backlog.py).
 It is not read for expiry until the earliest has passed. Once the latest has passed, it is dropped
-unread, unless the queue has a dead-letter exchange.
+unread, unless the queue has a dead-letter exchange, or a schedule, which can move deadlines.
 
 After the wall clock was set back, a message can be due before its stored deadline (`due_ms`).
 
@@ -130,17 +130,21 @@ def may_be_overdue(line: Line, index: i64, expires_from: i64) -> bool:
     if expires_from == 0 or index >= line.offered_index:
         return False
     wall_ms = queue.context.wall_ms()
+    released_ms: i64 = (
+        0 if queue.schedule is None else queue.schedule.released.deadline_of(line.id, index)
+    )
+    has_ended = 0 < released_ms <= wall_ms
     entry = line.ready.find(index)
     if entry is None and queue.skipped is not None:
         skipped = queue.skipped.entries.between(line.id, index, index + 1, 1)
         entry = skipped[0] if skipped else None
     if entry is not None:
-        return entry.expires_at != 0 and due_ms(queue, entry) <= wall_ms
+        return has_ended or 0 < due_ms(queue, entry) <= wall_ms
     segment = None if line.backlog is None else line.backlog.segment_of(index)
     if segment is None or segment.expires_from == 0:
         return False
     is_ready = not segment.was_read(index) or segment.evicted.contains(index)
-    return is_ready and max(expires_from, segment.expires_from) <= wall_ms
+    return is_ready and (has_ended or max(expires_from, segment.expires_from) <= wall_ms)
 
 
 def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
@@ -262,6 +266,7 @@ def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bo
         return False
     if (
         queue.rules.dead_letter_exchange is None
+        and queue.schedule is None
         and segment.expires_until != 0
         and segment.expires_until <= wall_ms
         and (include_new or segment.last < line.offered_index)

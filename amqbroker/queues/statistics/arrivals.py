@@ -52,16 +52,20 @@ class ArrivalTimes:
         `first_index` is the index of the oldest message, and `next_index` is the index that the
         next message will get.
         """
-        obsolete = bisect_right(self._indexes, int(first_index))
-        del self._indexes[:obsolete]
-        del self._times[:obsolete]
-        del self._starts[:obsolete]
-        self.recent_count = min(self.recent_count, self.count())
+        self.forget_before(first_index)
         if first_index >= next_index or not self._append(next_index, now, now):
             return False
         if self.recent_count >= MERGE_INTERVAL:
             self.merge(now)
         return True
+
+    def forget_before(self, first_index: i64) -> None:
+        """Drop the checkpoints that cover only messages below this index."""
+        obsolete = bisect_right(self._indexes, int(first_index))
+        del self._indexes[:obsolete]
+        del self._times[:obsolete]
+        del self._starts[:obsolete]
+        self.recent_count = min(self.recent_count, self.count())
 
     def _append(self, index: int, start: float, time: float) -> bool:
         if not self._indexes:

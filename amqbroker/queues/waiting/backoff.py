@@ -92,8 +92,20 @@ class Backoff:
 
     def longest_after_ms(self, requeues: i64) -> i64:
         """Return the longest delay of a message that has been requeued this often."""
-        count = max(requeues, 1)
-        return self.longest_ms(max(self.delay_ms(count, True), self.delay_ms(count, False)))
+        return self.longest_ms(self.delay_after_ms(requeues))
+
+    def delay_after_ms(self, requeues: i64) -> i64:
+        """Like `delay_ms`, for a kind of requeue to which the backoff applies."""
+        return self.delay_ms(max(requeues, 1), self.applies_to_failed)
+
+    def has_delays_of(self, other: Backoff) -> bool:
+        """Return whether two backoffs differ at most in the kinds of requeue that they delay."""
+        return (
+            self.min_ms == other.min_ms
+            and self.limit_ms == other.limit_ms
+            and self.multiplier == other.multiplier
+            and self.jitter_percent == other.jitter_percent
+        )
 
     def with_jitter(self, delay_ms: i64, line_id: i64, index: i64, requeues: i64) -> i64:
         """Vary a delay by an amount that depends only on the message and its number of requeues,

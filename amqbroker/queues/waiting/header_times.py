@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from librt.strings import read_i64_be
@@ -11,6 +11,7 @@ from mypy_extensions import i64
 from amqbroker.message import Entry, Message, evicted_message
 from amqbroker.queues.deduplication.message_ids import find_value
 from amqbroker.wire.tables import (
+    BINARY,
     DATETIME_SECONDS_MAX,
     EPOCH,
     LONG_STRING,
@@ -23,7 +24,7 @@ UNREADABLE: Final = -1
 MILLISECOND: Final = timedelta(milliseconds=1)
 # The type and the length precede the text of a string.
 STRING_OFFSET: Final = 5
-TEXT_BYTES_MAX: Final = 64
+TEXT_BYTES_MAX: Final = 128
 # The encoded name and type of an `eta` that is not null.
 ETA_FIELD: Final = b"\x03etaS"
 
@@ -32,7 +33,8 @@ def time_in(header: bytes, name: str) -> i64:
     """Return the time in a header in Unix milliseconds, rounded up.
 
     Return NO_TIME if the header is missing, null, empty or before 1970. Return UNREADABLE unless it
-    is an AMQP timestamp before the year 10000, or ISO 8601 text with an offset.
+    is an AMQP timestamp before the year 10000, or ISO 8601 text with an offset. The `eta` of a
+    Celery task needs no offset, because Celery's workers then assume UTC.
     """
     offset = find_value(header, name)
     if offset < 0:
@@ -41,17 +43,22 @@ def time_in(header: bytes, name: str) -> i64:
         seconds = read_i64_be(header, offset + 1)
         return seconds * 1000 if 0 <= seconds <= DATETIME_SECONDS_MAX else UNREADABLE
     start, end = offset + STRING_OFFSET, checked_value_end(header, offset)
-    if header[offset] != LONG_STRING or end - start > TEXT_BYTES_MAX:
+    if header[offset] not in (LONG_STRING, BINARY) or end - start > TEXT_BYTES_MAX:
         return UNREADABLE
-    return _parse(header[start:end])
+    return _parse(header[start:end], header, name)
 
 
-def _parse(text: bytes) -> int:
+def _parse(text: bytes, header: bytes, name: str) -> int:
     try:
-        time = datetime.fromisoformat(text.decode())
+        # The name of a time zone may follow the offset, in brackets.
+        time = datetime.fromisoformat(text.decode().partition("[")[0].upper())
     except ValueError:
         return UNREADABLE
-    return UNREADABLE if time.tzinfo is None else max(-((EPOCH - time) // MILLISECOND), NO_TIME)
+    if time.tzinfo is None:
+        if name != "eta" or find_value(header, "task") < 0:
+            return UNREADABLE
+        time = time.replace(tzinfo=UTC)
+    return max(-((EPOCH - time) // MILLISECOND), NO_TIME)
 
 
 def eta_of(message: Message) -> i64:

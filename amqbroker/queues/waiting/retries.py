@@ -42,9 +42,6 @@ RESOLUTION_S: Final = 0.001
 # The work of moving a delay to another time.
 CAP_COST: Final = 4
 MICROSECONDS_PER_SECOND: Final = 1_000_000
-# Two backoffs are compared by their delays at these requeue counts. An exponential backoff reaches
-# its maximum delay within 64 requeues, and a linear one within 2**40.
-COMPARED_REQUEUE_COUNTS: Final = (*range(1, 65), 1 << 40)
 
 
 def count_attempts(
@@ -127,6 +124,8 @@ def _apply_backoff(
         if (until_eta_ms := _until_eta_ms(queue, entry)) > 0:
             # The task must not be late, but a worker that keeps returning it must not spin either.
             delay_ms = min(delay_ms, until_eta_ms)
+        if entry.expires_at != 0 and queue.schedule is not None:
+            queue.schedule.requeued(entry)
         if entry.expires_at != 0:
             # An already expired message is delayed for 1 ms, and then discarded by the retry timer.
             delay_ms = min(delay_ms, max(entry.expires_at + 1 - queue.context.wall_ms(), 1))
@@ -138,23 +137,6 @@ def _apply_backoff(
             immediate.append(entry)
     retries.update_timer()
     return immediate
-
-
-def has_shorter_delay(new: Backoff | None, old: Backoff | None) -> bool:
-    """Return whether any message would have a shorter delay under the new backoff than under the
-    old. Neither jitter nor a lower maximum counts, because ending all delays makes the messages
-    return together.
-    """
-    if old is None or new is None:
-        return old is not None
-    if new.min_ms < old.min_ms:
-        return True
-    for requeues in COMPARED_REQUEUE_COUNTS:
-        for failed in (False, True):
-            delay_ms = old.delay_ms(requeues, failed)
-            if new.delay_ms(requeues, failed) < min(delay_ms, new.limit_ms):
-                return True
-    return False
 
 
 def delay_again(queue: Queue, entry: QueueEntry, due_at: float) -> None:
@@ -175,6 +157,7 @@ class Retries(WaitingMessages):
         "_hastened_at",
         "_job",
         "_queue",
+        "_uncapped",
         "is_full",
     )
 
@@ -190,6 +173,8 @@ class Retries(WaitingMessages):
         self._hastened = SortedEntries()
         self._hastened_at = 0.0
         self._job: RetryJob | None = None
+        # The position from which the delays have yet to be compared with a changed backoff.
+        self._uncapped: tuple[int, int] | None = None
         # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
         self._has_warned = False
@@ -280,29 +265,35 @@ class Retries(WaitingMessages):
         queue.make_ready(due)
         return has_more
 
-    def apply_maximum(self) -> None:
-        """Begin to shorten the delays that would outlast the queue's maximum backoff."""
-        if self._job is not None and self._last_beyond_maximum() is not None:
-            self._job.schedule()
-
-    def _last_beyond_maximum(self) -> QueueEntry | None:
-        last, backoff = self._by_due_time.last(), self._queue.rules.backoff
-        if last is None or backoff is None:
-            return None
-        latest = self._queue.context.now + float(backoff.limit_ms) / 1000 + RESOLUTION_S
-        return last if self.due_at(last) > latest else None
+    def backoff_changed(self, old: Backoff | None, new: Backoff | None) -> None:
+        """Begin to cap the delays at those of a new backoff, or end them if it was removed."""
+        first = self.entries.first()
+        if new is None:
+            if old is not None:
+                self.make_all_due()
+        elif first is not None and (old is None or not new.has_delays_of(old)):
+            self._uncapped = (int(first.queue_id), int(first.index))
+            if self._job is not None:
+                self._job.schedule()
 
     def _cap_delays(self, budget: Budget) -> bool:
-        """Replace each delay beyond the maximum with the maximum and its jitter. Return whether
-        more remain.
+        """Restart each delay that has more time left than the backoff can give its message. Return
+        whether more must be examined.
         """
-        backoff = self._queue.rules.backoff
-        while backoff is not None and (entry := self._last_beyond_maximum()) is not None:
+        backoff, now = self._queue.rules.backoff, self._queue.context.now
+        while backoff is not None and self._uncapped is not None:
+            entry = self.entries.first_from(self._uncapped[0], self._uncapped[1])
+            if entry is None:
+                break
             if not budget.take_one(CAP_COST):
                 return True
-            self._remove(entry)
-            ms = backoff.with_jitter(backoff.max_ms, entry.queue_id, entry.index, entry.deliveries)
-            self.add(entry, self._queue.context.now + float(ms) / 1000)
+            self._uncapped = (int(entry.queue_id), int(entry.index + 1))
+            ms = backoff.delay_after_ms(entry.deliveries)
+            if self.due_at(entry) > now + float(backoff.longest_ms(ms)) / 1000 + RESOLUTION_S:
+                self._remove(entry)
+                ms = backoff.with_jitter(ms, entry.queue_id, entry.index, entry.deliveries)
+                self.add(entry, now + float(ms) / 1000)
+        self._uncapped = None
         return False
 
     def _store(self, entry: QueueEntry) -> None:

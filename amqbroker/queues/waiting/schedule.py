@@ -17,12 +17,12 @@ head must call `clear_heads` first.
 The due times are stored (due_times.py), so that a restart or a failover reads no message. They are
 only an index: the header of each unmarked message is checked again at the head. That also covers
 the messages that were enqueued before the queue had the option. The exceptions, which an operator
-has *released*, have a state record of their own.
+has *released*, have a state record of their own (early_releases.py).
 """
 
 from __future__ import annotations
 
-from struct import Struct
+from math import inf
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -31,24 +31,23 @@ from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.dead_letters.discard import EXPIRED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.lookup import take_unread, unread_segment_of
+from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
-from amqbroker.queues.states import oldest_index
-from amqbroker.queues.stored_state import load_state, save_state
+from amqbroker.queues.statistics.arrivals import ArrivalTimes
+from amqbroker.queues.stored_state import save_state
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import due_times_of
-from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, time_in
+from amqbroker.queues.waiting.early_releases import NOT_RELEASED, RELEASED_RECORD, EarlyReleases
+from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, eta_of, time_in
 from amqbroker.queues.waiting.preload import Preloader, page_in
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import Budget, Job, JobQueue
-from amqbroker.store.ranges import Ranges
+from amqbroker.wire.properties import expiration_ms
 
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
 
-RELEASED_RECORD: Final = "released"
-# A line id, and the first and last index of a range.
-RELEASED_RANGE: Final = Struct(">qqq")
 NEVER: Final = 1 << 62
 SLEEP_MS_MAX: Final = 86_400_000
 # Messages are paged out, even without memory pressure, whenever this many bytes have been set aside
@@ -65,7 +64,7 @@ def restore_schedule(queue: Queue) -> None:
         save_state(queue, RELEASED_RECORD, b"")
         return
     schedule = queue.ensure_schedule()
-    schedule.load_released()
+    schedule.released.load(queue)
     if queue.placement is not None:
         # A new leader has stored the publishes of its term without examining them.
         for line in queue.lines():
@@ -89,10 +88,10 @@ class Schedule(WaitingMessages):
         "_job",
         "_preloader",
         "_queue",
-        "_released",
         "_unpaged_bytes",
         "marked_bytes",
         "marks",
+        "released",
         "unreadable_count",
     )
 
@@ -102,11 +101,10 @@ class Schedule(WaitingMessages):
         self.marks = SortedEntries()
         self.marked_bytes: i64 = 0
         self._by_due_time = SortedEntries(BY_TAG)
-        # The indexes of the released messages, by line id.
-        self._released: dict[int, Ranges] = {}
-        # By line id: the highest index that has become due, and the monotonic time since which the
-        # messages up to it have been waiting for a consumer.
-        self._due_since: dict[int, tuple[int, float]] = {}
+        self.released = EarlyReleases()
+        # By line id: when the waiting messages became due. One that overtakes an earlier one counts
+        # from the time of that one, which has waited longer.
+        self._due_since: dict[int, ArrivalTimes] = {}
         self._unpaged_bytes: i64 = 0
         self._job: ScheduleJob | None = None
         self._preloader: Preloader | None = None
@@ -132,7 +130,7 @@ class Schedule(WaitingMessages):
     def time_of(self, message: Message) -> i64:
         """Return the time in a message's header, NO_TIME or UNREADABLE."""
         name = self._queue.rules.schedule_header
-        return time_in(message.header, name) if name else NO_TIME
+        return time_in(message.header, name) if name and message.header else NO_TIME
 
     def mark(self, entry: QueueEntry, due_ms: i64) -> None:
         """Schedule a message that is in the ready list, or is about to return there."""
@@ -184,8 +182,9 @@ class Schedule(WaitingMessages):
         for line in self._queue.lines():
             while count < count_max and self.clear_head(line):
                 count += 1
-            if self._due_since and self.due_since(line, self._first_waiting(line)) is None:
-                self._due_since.pop(line.id, None)
+            times = self._due_since.get(line.id)
+            if times is not None:
+                times.forget_before(self._first_waiting(line))
         return count
 
     def clear_head(self, line: Line) -> bool:
@@ -205,6 +204,7 @@ class Schedule(WaitingMessages):
         if mark is not None:
             entry = line.ready.take() if is_loaded else _take_marked_from_disk(mark)
             if entry is not None:
+                entry.expires_at = mark.expires_at
                 self._unlist(mark)
                 self._set_aside(entry, mark.delivery_tag)
             else:
@@ -224,10 +224,41 @@ class Schedule(WaitingMessages):
 
     def _unmarked_time(self, entry: QueueEntry) -> i64:
         due_ms = self.time_of(entry.message)
-        if due_ms <= NO_TIME or due_ms <= self._queue.context.wall_ms():
+        if due_ms <= NO_TIME:
             return NO_TIME
-        released = self._released.get(entry.queue_id)
-        return NO_TIME if released is not None and released.contains(entry.index) else due_ms
+        self._correct_deadline(entry, due_ms, expiration_ms(entry.message.header))
+        if due_ms <= self._queue.context.wall_ms():
+            return NO_TIME
+        is_released = self.released.deadline_of(entry.queue_id, entry.index) != NOT_RELEASED
+        return NO_TIME if is_released else due_ms
+
+    def requeued(self, entry: QueueEntry) -> None:
+        """Correct the deadline of a returned message, which could end during its retry delay."""
+        message = entry.message
+        if not message.is_evicted():
+            self._correct_deadline(entry, self.time_of(message), expiration_ms(message.header))
+        elif self._queue.rules.schedule_header == "eta":
+            # Its own TTL applies again when it is paged in.
+            self._correct_deadline(entry, eta_of(message), -1)
+
+    def _correct_deadline(self, entry: QueueEntry, due_ms: i64, own_ttl_ms: i64) -> None:
+        """Start the queue's TTL when an unmarked message is due, if it is older than the option or
+        was released. Paging and restarts bring back the stored deadline, so this is repeated.
+        """
+        deadline_ms, ttl_ms = entry.expires_at, self._queue.rules.message_ttl_ms
+        if deadline_ms == 0:
+            return
+        released_ms: i64 = self.released.deadline_of(entry.queue_id, entry.index)
+        is_too_early = deadline_ms < due_ms
+        if released_ms > 0:
+            is_replaced = is_too_early and own_ttl_ms < 0
+            entry.expires_at = released_ms if is_replaced else min(deadline_ms, released_ms)
+        elif is_too_early and own_ttl_ms < 0:
+            entry.expires_at = 0 if ttl_ms == NO_LIMIT else due_ms + ttl_ms
+        elif is_too_early and released_ms == NOT_RELEASED and ttl_ms != NO_LIMIT:
+            own_deadline_ms = deadline_ms - ttl_ms + own_ttl_ms
+            if own_deadline_ms > due_ms:
+                entry.expires_at = min(own_deadline_ms, due_ms + ttl_ms)
 
     def _set_aside(self, entry: QueueEntry, due_ms: i64) -> None:
         queue, line = self._queue, entry.line
@@ -287,6 +318,8 @@ class Schedule(WaitingMessages):
             if queue.due_times is not None:
                 queue.due_times.elapsed(entry)
         self.update_timer()
+        if queue.idle_timeout is not None:
+            queue.idle_timeout.last_used_at = queue.context.now
         if expired:
             queue.discard(expired, EXPIRED)
         # Like new messages, these are offered to consumers before a length limit applies.
@@ -300,21 +333,27 @@ class Schedule(WaitingMessages):
 
     def note_due(self, line: Line, index: i64, time: float) -> None:
         """Note that a message has waited for a consumer only since this monotonic time."""
+        times = self._due_since.get(line.id)
+        if times is None:
+            times = self._due_since[line.id] = ArrivalTimes()
         first = self._first_waiting(line)
-        known = self._due_since.get(line.id)
-        if known is not None:
-            self._due_since[line.id] = (max(known[0], int(index)), min(known[1], time))
-        elif first < line.next_index and first != index:
-            self._due_since[line.id] = (int(index), min(line.arrivals.arrived_by(first), time))
-        else:
-            self._due_since[line.id] = (int(index), time)
+        if first < line.next_index and first != index and times.arrived_by(first) == inf:
+            times.record(min(self.waiting_since(line, first), time), 0, first + 1)
+        times.record(time, 0, index + 1)
 
-    def due_since(self, line: Line, index: i64) -> float | None:
-        """Return a time before which a ready or blocked message cannot have been deliverable, or
-        None if its arrival is that time.
+    def waiting_since(self, line: Line, index: i64) -> float:
+        """Return the monotonic time since which the ready or blocked messages from this index on
+        have waited for a consumer.
         """
-        known = self._due_since.get(line.id)
-        return None if known is None or index > known[0] else known[1]
+        context, times = self._queue.context, self._due_since.get(line.id)
+        since = inf if times is None else times.arrived_by(index)
+        entry = line.ready.find(index)
+        if entry is not None and self._queue.rules.schedule_header:
+            waited_ms = context.wall_ms() - self.time_of(entry.message)
+            if waited_ms >= 0:
+                since = min(since, context.now - float(waited_ms) / 1000)
+        arrival = line.arrivals.arrived_by(index)
+        return arrival if since == inf else max(arrival, since)
 
     def _first_waiting(self, line: Line) -> i64:
         groups = self._queue.groups
@@ -331,7 +370,10 @@ class Schedule(WaitingMessages):
         queue, is_set_aside = self._queue, entry.outstanding
         self.remove(entry)
         self.note_due(line, index, queue.context.now)
-        self._released.setdefault(line.id, Ranges()).add(index, index)
+        ttl_ms = queue.rules.message_ttl_ms
+        self.released.add(
+            line.id, index, 0 if ttl_ms == NO_LIMIT else queue.context.wall_ms() + ttl_ms
+        )
         if is_set_aside:
             queue.put_back([entry])
         queue.wake()
@@ -339,29 +381,7 @@ class Schedule(WaitingMessages):
 
     def save_released(self) -> None:
         """Store the indexes of the released messages that may still be in the queue."""
-        for line in self._queue.lines():
-            if line.id in self._released:
-                self._released[line.id].remove_through(oldest_index(line) - 1)
-        self._write_released()
-
-    def _write_released(self) -> None:
-        rows: list[bytes] = []
-        for line in self._queue.lines():
-            indexes = self._released.get(line.id)
-            if indexes is not None:
-                # A restart can make the index of a transient message available again.
-                indexes.remove_after(line.next_index - 1)
-                for first, last in indexes.items():
-                    rows.append(RELEASED_RANGE.pack(line.id, first, last))
-        save_state(self._queue, RELEASED_RECORD, b"".join(rows))
-
-    def load_released(self) -> None:
-        self._released = {}
-        line_ids = [int(line.id) for line in self._queue.lines()]
-        for row in RELEASED_RANGE.iter_unpack(load_state(self._queue, RELEASED_RECORD)):
-            if row[0] in line_ids:
-                self._released.setdefault(row[0], Ranges()).add(row[1], row[2])
-        self._write_released()
+        self.released.save(self._queue)
 
     # Removal.
 
@@ -414,7 +434,6 @@ def _take_marked_from_disk(mark: QueueEntry) -> QueueEntry | None:
         return None
     entry = take_unread(mark.line, mark.index, mark.message.body_bytes())
     if entry is not None:
-        entry.expires_at = mark.expires_at
         entry.deliveries = mark.deliveries
         entry.redelivered = entry.redelivered or mark.redelivered
     return entry

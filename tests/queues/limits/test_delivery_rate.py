@@ -419,3 +419,17 @@ def test_a_filtered_move_ends_while_a_consumer_waits_for_a_token(
     assert (ready(ch), taken(worker)) == (99, [])
     node.advance(3601.0)
     assert list(bodies(worker)) == [b"a1"]
+
+
+@pytest.mark.parametrize("used", [3, 5])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_reverting_a_smaller_burst_refunds_no_tokens(node, ch, used, restarts):
+    limited(ch, "5/d", 5)
+    publish(ch, *[b"m"] * 10)
+    for _ in range(used):
+        ch.must_get("q")
+    policy(node, {"delivery-rate": "5/d", "delivery-burst": 1})
+    if restarts:
+        node.restart(clean=True)
+    policy(node, {"delivery-rate": "5/d", "delivery-burst": 5})
+    assert len(node.channel().get_bodies("q")) == 5 - used

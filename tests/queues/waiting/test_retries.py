@@ -158,18 +158,18 @@ def test_delayed_messages_are_evicted_and_redelivered_in_order():
 
 
 @pytest.mark.parametrize(
-    ("change", "ends"),
+    ("change", "left_s"),
     [
-        ({"delayed_retry_min": 2000}, True),
-        ({"delayed_retry_max": 50_000}, False),
-        ({"delayed_retry_multiplier": 2}, True),
-        ({"delayed_retry_type": "failed"}, True),
-        ({"delayed_retry_min": 6000, "delayed_retry_max": 70_000}, False),
+        ({"delayed_retry_min": 2000}, 2),
+        ({"delayed_retry_min": 4900}, 4),
+        ({"delayed_retry_min": 1000, "delayed_retry_max": 1000}, 1),
+        ({"delayed_retry_max": 50_000}, 4),
+        ({"delayed_retry_multiplier": 2}, 4),
+        ({"delayed_retry_type": "failed"}, 4),
+        ({"delayed_retry_min": 6000, "delayed_retry_max": 70_000}, 4),
     ],
 )
-def test_a_shorter_backoff_ends_the_current_delays_unless_only_its_maximum_is_lower(
-    node, ch, change, ends
-):
+def test_a_changed_backoff_caps_the_current_delays(node, ch, change, left_s):
     settings = {
         "delayed_retry_type": "all",
         "delayed_retry_min": 5000,
@@ -177,10 +177,14 @@ def test_a_shorter_backoff_ends_the_current_delays_unless_only_its_maximum_is_lo
         "delayed_retry_multiplier": 3,
     }
     policy(node, **settings)
-    fail(node, ch, 1, {})
+    fail(node, ch, 20, {})
+    node.broker.budget.size = 64
+    node.advance(1.0)
     policy(node, **settings | change)
-    node.advance(0.1)
-    assert node.queue("q").ready_count() == ends
+    node.advance(left_s - 0.1)
+    assert node.queue("q").ready_count() == 0
+    node.advance(0.2)
+    assert node.queue("q").ready_count() == 20
 
 
 def test_a_forward_clock_jump_shortens_retry_delays_by_the_same_amount(node, ch):

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Tx
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
@@ -56,6 +56,10 @@ def counts(of):
     [
         lambda time: time,
         datetime.isoformat,
+        lambda time: time.replace(tzinfo=None).isoformat(),
+        lambda time: time.strftime("%Y-%m-%dt%H:%M:%Sz"),
+        lambda time: time.isoformat() + "[Europe/London]",
+        lambda time: bytearray(time.isoformat().encode()),
         lambda time: time.strftime("%Y%m%dT%H%M%SZ"),
         lambda time: time.astimezone(timezone(timedelta(hours=-5.5))).isoformat(),
     ],
@@ -76,7 +80,7 @@ def test_a_missing_past_or_unreadable_time_means_now(node):
     readable = [None, "", "0001-01-01T00:00:00+23:00", after(node, -1)]
     unreadable = ["soon", "2999-01-01T00:00:00", "2999-13-01T00:00Z", "é" * 99, 1 << 40, [1], True]
     for eta in readable + unreadable:
-        send(ch, b"", eta)
+        send(ch, b"", eta, {"task": None})
     ch.publish(b"", key="q")
     assert counts(node.queue("q")) == (12, 0)
     assert node.queue("q").schedule.unreadable_count == len(unreadable)
@@ -147,6 +151,61 @@ def test_the_queue_ttl_starts_when_due_and_an_expiration_on_arrival(node):
         assert counts(node.queue("q")) == expected
 
 
+@pytest.mark.parametrize("is_paged", [False, True])
+@pytest.mark.parametrize("backoff", [{}, RETRIES])
+def test_adding_the_option_moves_the_queue_ttl_of_held_tasks(node, is_paged, backoff):
+    node = PagingNode() if is_paged else node
+    ch = node.channel()
+    ch.declare_queue("q", durable=True, arguments={"x-message-ttl": 5000} | backoff)
+    for expiration in (None, "200000", "80000"):
+        schedule(node, ch, 100, expiration=expiration)
+    worker = consumer(node)
+    assert bodies(worker)
+    node.advance(10.0)
+    policy(node, schedule_header="eta")
+    worker.nack(0, multiple=True)
+    node.advance(75.0)
+    assert counts(node.queue("q")) == (0, 2)
+    node.restart(clean=True)
+    for seconds, expected in ((15.0, (2, 0)), (4.0, (0, 0))):
+        node.advance(seconds)
+        assert counts(node.queue("q")) == expected
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_an_early_release_starts_the_queue_ttl(node, is_paged):
+    node = PagingNode() if is_paged else node
+    schedule(node, declare(node, {"x-message-ttl": 50_000}), 900, 901, 902, 0)
+    held = node.queue("q")
+    for indexes in ([0, 1], [2]):
+        assert all(held.schedule.release(held.line, index) for index in indexes)
+        held.schedule.save_released()
+        node.advance(20.0)
+    node.restart(clean=True)
+    for expected in (4, 2, 0):
+        assert counts(node.queue("q")) == (expected, 0)
+        node.advance(20.0)
+
+
+def test_a_queue_expires_only_after_its_messages_are_due(node):
+    schedule(node, declare(node, {"x-expires": 10_000}), 59)
+    node.advance(68.0)
+    assert counts(node.queue("q")) == (1, 0)
+    node.advance(2.0)
+    assert "q" not in node.vhost().queues
+
+
+@pytest.mark.parametrize("via", ["b", "c"])
+def test_the_scheduled_messages_of_a_commit_use_no_room(via):
+    cluster = MemoryCluster()
+    declared(cluster, "b", **SCHEDULE, **{"x-max-length": 1, "x-overflow": "reject-publish"})
+    ch = channel(cluster, via)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    schedule(cluster, ch, 60, 60, 60, 0)
+    ch.call(Tx.Commit(), Tx.CommitOk)
+    assert counts(queue(cluster, "b")) == (1, 3)
+
+
 def test_a_message_that_expires_before_its_time_displaces_no_other(node):
     ch = declare(node, {"x-max-length": 1})
     schedule(node, ch, 0)
@@ -201,6 +260,21 @@ def test_the_age_of_a_backlog_excludes_the_scheduled_wait(node):
     assert states.oldest_ready_s(node.queue("q")) == pytest.approx(7.0, abs=0.1)
 
 
+@pytest.mark.parametrize(("others", "age_s"), [([], 2.5), ([0], 22.5)])
+def test_the_age_of_a_moving_backlog_is_its_longest_wait(node, others, age_s):
+    ch = declare(node)
+    schedule(node, ch, *range(1, 30), *others)
+    sampling = SamplingPass(node.broker)
+    while sampling.step():
+        pass
+    node.advance(3.5)
+    for _ in range(19):
+        ch.ack(ch.must_get("q").tag)
+        node.advance(1.0)
+    node.run()
+    assert states.oldest_ready_s(node.queue("q")) == pytest.approx(age_s, abs=0.1)
+
+
 def test_distant_messages_leave_memory_and_are_read_back_singly(node):
     ch = declare(node)
     delays = [100 + number * 77 % 600 for number in range(600)]
@@ -253,6 +327,11 @@ def test_a_failover_keeps_the_schedule_and_an_early_release():
     assert channel(cluster, "c").get_bodies("q") == [b"0", b"9000"]
     cluster.advance(51.0)
     assert channel(cluster, "c").get_bodies("q") == [b"60"]
+
+
+def test_the_name_of_the_header_cannot_be_empty(node):
+    with pytest.raises(ManagementError, match=r"schedule-header|header name"):
+        set_policy(node.broker, "/", "p", "q", {"schedule-header": ""})
 
 
 def test_the_option_needs_all_nodes_to_know_it():
