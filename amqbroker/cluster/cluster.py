@@ -524,7 +524,8 @@ class Cluster:
             return ""
         return (
             f"node '{name}' runs version {version}, which does not support all settings of "
-            f"{unsupported}: install the same version as on the other nodes"
+            f"{unsupported}: install the same version as on the other nodes, or remove those "
+            "settings before a rollback"
         )
 
     def _refuse(self, connection: PeerLink, reason: str) -> None:

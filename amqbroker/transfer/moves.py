@@ -349,13 +349,11 @@ class Move(ExternalHolder):
             warnings.append(UNDATED)
         if self._held_jobs:
             warnings.append(
-                f"{len(self._held_jobs)} messages were not moved, because their target has a "
-                "unique job with the same id: move them again when it has finished, or delete them"
+                f"{_not_moved(len(self._held_jobs), 'message')}, because the target has a unique "
+                "job with the same id: repeat the move when that has finished, or delete the copies"
             )
         if self.scan.unreadable_count > 0:
-            warnings.append(
-                f"{self.scan.unreadable_count} messages are unreadable and were not moved"
-            )
+            warnings.append(_not_moved(self.scan.unreadable_count, "unreadable message"))
         waiting = self._broker.dead_letters.unroutable.count_of(self.queue)
         if self.action == PUBLISH and (waiting > 0 or self.queue.blocked_dead_letters() > 0):
             warnings.append(
@@ -551,3 +549,7 @@ class Move(ExternalHolder):
             self.next_term = int(queue.placement.term) + 1
         self.lost_leadership = True
         return entries
+
+
+def _not_moved(count: int, noun: str) -> str:
+    return f"1 {noun} was not moved" if count == 1 else f"{count} {noun}s were not moved"

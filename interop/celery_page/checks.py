@@ -127,9 +127,9 @@ class Checks:
         self._project.expect_calls("lost.", "fatal", "fatal")
 
     def countdown(self) -> None:
-        self._expect_count("celery", "unacknowledged", 0)
+        self._expect_count("celery", "scheduled", 0)
         self._tasks.add.apply_async([1, 1], countdown=3600)
-        self._expect_count("celery", "unacknowledged", 1)
+        self._expect_count("celery", "scheduled", 1)
 
     def scheduled(self) -> None:
         self._tasks.probe.apply_async(["due.never"], queue="reminders", countdown=86_400)

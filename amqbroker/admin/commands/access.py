@@ -25,7 +25,13 @@ from amqbroker.management import feature_flags, parameters, policies
 from amqbroker.management.access import users, vhosts
 from amqbroker.management.access.access_listing import ACCESS_LISTINGS, PERMISSION_COLUMNS, Item
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
-from amqbroker.management.findings.ignored_policies import describe_losses, why_ignored
+from amqbroker.management.findings.ignored_policies import (
+    DISPLACED_ADVICE,
+    IGNORED_ADVICE,
+    describe_losses,
+    why_displacing,
+    why_ignored,
+)
 from amqbroker.server.auth.checks import authenticate
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import paced
@@ -239,17 +245,21 @@ class AccessCommands:
         return await self._note_losses(vhost, name, is_operator=True)
 
     async def _note_losses(self, vhost_name: str, name: str, *, is_operator: bool) -> Result:
-        """Return a note about the queues that ignore a policy because of an unsupported key."""
+        """Return a note about the queues that ignore a policy, or lose another one to it."""
         vhost = self._runner.node.broker.vhosts.get(vhost_name)
         if vhost is None:
             return {}
         known = vhost.operator_policies if is_operator else vhost.policies
         policy = known.by_name.get(name)
-        names: dict[str, list[str]] = {}
-        async for queue in paced(list(vhost.queues.values())):
-            if policy is not None and (reason := why_ignored(known, policy, queue)):
-                names.setdefault(reason, []).append(queue.name)
-        return {"note": describe_losses(names)} if names else {}
+        notes = []
+        for why, advice in ((why_ignored, IGNORED_ADVICE), (why_displacing, DISPLACED_ADVICE)):
+            names: dict[str, list[str]] = {}
+            async for queue in paced(list(vhost.queues.values())):
+                if policy is not None and (reason := why(known, policy, queue)):
+                    names.setdefault(reason, []).append(queue.name)
+            if names:
+                notes.append(describe_losses(names, advice))
+        return {"note": ". ".join(notes)} if notes else {}
 
 
 def _rows_from_items(columns: tuple[str, ...], found: list[Item]) -> Rows:

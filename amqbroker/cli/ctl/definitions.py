@@ -119,7 +119,7 @@ def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
     from amqbroker.management.definitions.rollback import Rollback
 
     rollback = Rollback(document, version)
-    lines = [f"omitted {text}" for text in rollback.omissions]
+    lines = [f"omitted {text}" for text in rollback.omissions] + rollback.schedule_warnings()
     lines += [
         f"user '{user['name']}' needs a new password, because RabbitMQ cannot read its hash"
         for user in document["users"]

@@ -27,7 +27,7 @@ DEATH_SUMMARY_PREFIXES: Final = ("x-first-death-", "x-last-death-")
 Fields = Iterator[tuple[str, object]]
 
 
-def print_messages(columns: list[str], rows: list[Row]) -> None:
+def print_messages(columns: list[str], rows: list[Row], if_empty: str = "no messages") -> None:
     """Print messages as blocks, or as rows if a machine-readable format was selected."""
     if not wants_table():
         print_rows(columns, rows)
@@ -39,7 +39,7 @@ def print_messages(columns: list[str], rows: list[Row]) -> None:
     if blocks:
         click.echo("\n\n".join(blocks))
     else:
-        click.echo("no messages", err=True)
+        click.echo(if_empty, err=True)
 
 
 def format_message(number: int, message: dict[str, Any]) -> str:

@@ -234,7 +234,8 @@ def peek(
     print_messages(
         *request_rows(
             "peek", vhost=vhost, name=name, count=count, body_bytes_max=body_limit(), **filters
-        )
+        ),
+        if_empty="no messages" if filters else "no messages are ready; --state shows the others",
     )
 
 

@@ -177,7 +177,7 @@ class Rollback:
     def import_definitions(self, definitions: Item, *, dry_run: bool) -> list[str]:
         adapted = self._adapt(definitions)
         document = adapted.document
-        warnings = [f"omitted {text}" for text in adapted.omissions]
+        warnings = [f"omitted {text}" for text in adapted.omissions] + adapted.schedule_warnings()
         warnings += [
             f"check that RabbitMQ has the plugin {name}" for name in adapted.required_plugins()
         ]

@@ -70,6 +70,15 @@ class Rollback:
         """Return the plugins that RabbitMQ needs in order to import the document."""
         return sorted({_PLUGINS[name] for name in self._features() if name in _PLUGINS})
 
+    def schedule_warnings(self) -> list[str]:
+        """Return a warning for each queue whose messages RabbitMQ would deliver early."""
+        return [
+            f"RabbitMQ ignores x-schedule-header of {_describe('queue', queue)}, and delivers its "
+            "scheduled messages at once"
+            for queue in self.document["queues"]
+            if "x-schedule-header" in queue["arguments"]
+        ]
+
     def _features(self) -> Iterator[str]:
         yield from (exchange["type"] for exchange in self.document["exchanges"])
         yield from (parameter["component"] for parameter in self.document["parameters"])

@@ -60,4 +60,7 @@ def test_bodies_are_escaped_and_truncated(running: Broker, channel) -> None:
 
 def test_peeking_an_empty_queue_prints_no_messages_on_stderr(running: Broker, channel) -> None:
     result = invoke(running, "peek", "q")
-    assert (result.stdout, result.stderr) == ("", "no messages\n")
+    assert (result.stdout, result.stderr) == (
+        "",
+        "no messages are ready; --state shows the others\n",
+    )

@@ -74,3 +74,9 @@ def test_required_plugins_are_named():
         "rabbitmq_consistent_hash_exchange",
         "rabbitmq_federation",
     ]
+
+
+def test_a_queue_with_a_schedule_header_is_named():
+    queues = [{"type": "classic", "arguments": each} for each in ({}, {"x-schedule-header": "eta"})]
+    [warning] = Rollback(export(queues=queues), (4, 2)).schedule_warnings()
+    assert "ignores x-schedule-header of queue 'n'" in warning

@@ -68,4 +68,8 @@ def test_the_command_names_the_queues(tmp_path):
         policy = {"vhost": "/", "name": "p", "pattern": ""}
         assert ask(process, "set_policy", **policy, definition=DEAD)["result"] == {}
         note = ask(process, "set_policy", **policy, definition=MIXED)["result"]["note"]
+        other = policy | {"name": "a", "pattern": "^q"}
+        lossy = ask(process, "set_policy", **other, definition={"strict-priorities": True})
+        assert ask(process, "set_policy", **other, definition=MIXED)["result"] == {}
+    assert "policy 'p', so queues lose dead-letter-exchange: 'quorum'" in lossy["result"]["note"]
     assert note.startswith(f"{REASON}: 'classic'. ")

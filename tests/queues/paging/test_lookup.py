@@ -113,7 +113,7 @@ def test_a_match_that_was_damaged_after_the_search_is_reported_and_left():
     damage(node, len(node._disk.segments[segment_of(node, 2)]) - 1, 2)
     finish(node, move)
     assert (move.moved_count, node.queue("q").ready_count()) == (0, 9)
-    assert move.warning() == "1 messages are unreadable and were not moved"
+    assert move.warning() == "1 unreadable message was not moved"
 
 
 class RandomMoves:

@@ -148,7 +148,8 @@ async function streamMessages(stream, resource, query) {
 
 export async function messagesTab(queue, resource, query) {
   if (isStream(queue)) return streamMessages(queue, resource, query);
-  const state = STATES.find(({ id }) => id === query.get("state")) ?? STATES[0];
+  const initial = !countIn(queue, "ready") && countIn(queue, "scheduled") ? "scheduled" : "ready";
+  const state = STATES.find(({ id }) => id === (query.get("state") ?? initial)) ?? STATES[0];
   const total = countIn(queue, state.id);
   const links = STATES.map(({ id, label }) => ({
     id,

@@ -15,7 +15,7 @@ import { queueBindings } from "./bindings.js";
 import { consumersTab } from "./consumers.js";
 import { queueEvents, queueFilter } from "./events.js";
 import { ledgerCard } from "./ledger.js";
-import { inFlightCount, inFlightWarning, purgeableCount, stateStats } from "./message-states.js";
+import { countIn, inFlightCount, inFlightWarning, purgeableCount, stateStats } from "./message-states.js";
 import { moveButton, movesCard } from "./moves.js";
 import { publishButton } from "./publish.js";
 import { featureBadges, queueStatus } from "./queue-badges.js";
@@ -143,10 +143,11 @@ function pauseButton({ state }, resource) {
 const contents = (data) => (data.state === "down" ? "all messages" : plural(purgeableCount(data), "message"));
 
 function confirmPurge(data, resource) {
-  const delayed = data.messages_delayed ? ` (${number(data.messages_delayed)} delayed)` : "";
+  const held = ["delayed", "scheduled"].filter((id) => countIn(data, id)).map((id) => `${number(countIn(data, id))} ${id}`);
+  const detail = held.length > 0 ? ` (${held.join(", ")})` : "";
   confirmAction({
     title: "Purge queue",
-    text: `Purge ${contents(data)}${delayed} from the queue "${data.name}"? This cannot be undone.`,
+    text: `Purge ${contents(data)}${detail} from the queue "${data.name}"? This cannot be undone.`,
     label: "Purge",
     async submit() {
       const { messages } = await request("DELETE", `${resource}/contents?report=true`);
