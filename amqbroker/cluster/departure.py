@@ -6,7 +6,8 @@
     FLUSHED    its peers have that state, and the acknowledgements of their publishes
 
 A node announces each stage, and continues once the other stopping nodes have reached it too. When a
-whole cluster stops, no node therefore leaves while another still needs it.
+whole cluster stops, no node therefore leaves while another still needs it. A quiet node
+gets no new term, because a term that nobody serves would break the chain of inherited states.
 """
 
 from __future__ import annotations
@@ -90,9 +91,11 @@ class Departure:
 
     def on_stopping(self, node: str, unpacker: Unpacker) -> None:
         self._peer_stages[node] = int(unpacker.number())
+        self._update_stopping()
 
     def connection_established(self, node: str) -> None:
         self._peer_stages.pop(node, None)
+        self._update_stopping()
         self._request_position = 0
 
     def connection_lost(self, node: str) -> None:
@@ -112,6 +115,9 @@ class Departure:
         """
         if self._stage == CLOSING and self._flush() and not self._claims.has_unacked_settlements():
             self._enter(QUIET)
+        if self._stage == FLUSHED and self._handovers.has_active_leader():
+            # An earlier decision of the controller has arrived.
+            self._enter(QUIET)
         if self._stage == QUIET and self._have_peers_caught_up():
             self._forwarding.is_stopping = True
             if self._handovers.resign_all() and self._flush():
@@ -127,9 +133,17 @@ class Departure:
 
     def _enter(self, stage: int) -> None:
         self._stage = stage
+        self._update_stopping()
         self._flush_position = self._request_position = 0
         for connection in self._nodes.connections.values():
             connection.send(protocol.STOPPING, pack_integers(stage))
+
+    def _update_stopping(self) -> None:
+        """List the nodes that get no new term. While one is CLOSING, its work may need a leader."""
+        stages = self._peer_stages | {self._nodes.own_id: self._stage}
+        is_busy = any(each == CLOSING and self._nodes.is_up(node) for node, each in stages.items())
+        first = FLUSHED if is_busy else QUIET
+        self._nodes.stopping = {node for node, each in stages.items() if each >= first}
 
     def _have_peers_caught_up(self) -> bool:
         stages = self._peer_stages

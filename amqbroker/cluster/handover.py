@@ -264,6 +264,7 @@ class Handovers:
             return None
         incarnation_of = self._nodes.incarnation_of
         eligible = self._placements.succession.trusted(queue, placement)
+        eligible = [each for each in eligible if each not in self._nodes.stopping]
         if node != placement.leader or not eligible:
             return None
         handover = self._handovers.pop(queue_id, None)
@@ -347,6 +348,13 @@ class Handovers:
                 self._failover.stop_serving(led.queue)
                 led.flush_for_handover()
         return not any(led.is_awaiting_claims for led in leaders)
+
+    def has_active_leader(self) -> bool:
+        """Return whether this node serves a replicated queue, or is taking one over."""
+        return any(
+            led.queue.role != REMOTE_LEADER or led.is_awaiting_claims
+            for led in self._queue_leaders.queues.values()
+        )
 
     def _receivers_of(self, queue: Queue) -> list[PeerLink]:
         """Return the connections to the nodes that have consumers of a queue, or may publish a

@@ -120,8 +120,6 @@ class Broker:
         self.channels_to_confirm: list[Channel] = []
         # Notified when `must_defer_publishers` no longer holds.
         self.backpressure_ended = Signal()
-        # By line id and index: how often stopped workers have returned a task.
-        self.free_returns: dict[tuple[int, int], int] = {}
         # Closed channels that still hold unacknowledged deliveries.
         self.closing_channels: dict[int, Channel] = {}
         # Channels that cannot send a reply until the journal is durable.

@@ -212,6 +212,12 @@ class WallClock:
         source = self.source
         return i64(((now if source is None else source()) + self.offset) * 1000)
 
+    def from_system_ms(self, time_ms: i64) -> i64:
+        """Convert a time that a client has named. The cluster's time suits intervals, but keeps the
+        error of the clock from which it began.
+        """
+        return time_ms + i64(self.offset * 1000)
+
     def input_ms(self, now: float) -> i64:
         """Return the time at `now`, which is earlier than `read_ms` after lengthy work."""
         return min(self.read_ms(now), i64((now + self._source_lead + self.offset) * 1000) + 1)

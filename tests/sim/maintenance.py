@@ -162,8 +162,14 @@ class Run:
         self.hand_over(node)
         self.restart([node])
 
-    def restart_all(self, _node):
+    def restart_all(self, node):
+        """Stop all nodes. The first may have begun to hand its queues over."""
         self.open_nodes = []
+        if self.cluster.random.random() < 0.5:
+            node.node.broker.cluster.is_draining = True
+            self.work(0.2)
+            self.cluster.administered.cluster.handovers.rebalance(only_draining=True)
+            self.work(self.cluster.random.uniform(0.0, 0.3))
         self.restart(self.cluster.up())
 
     def restart(self, nodes):

@@ -26,6 +26,8 @@ class Nodes:
         self.followed_controller = ""
         self.epoch = 0
         self.is_controller = False
+        # The nodes, including this one, that are about to finish a clean stop (departure.py).
+        self.stopping: set[str] = set()
         # Whether this node has applied all committed definitions and can serve clients.
         self.is_ready = False
 

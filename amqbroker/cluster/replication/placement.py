@@ -533,7 +533,10 @@ class Placements:
         if successors is None:
             # A damaged leader serves what it can read until another source returns.
             return placement if self._has_leader(placement, members) else None
-        leader = self.next_leader(successors.nodes, placement.leader, loads)
+        running = [node for node in successors.nodes if node not in self._nodes.stopping]
+        if not running:
+            return None
+        leader = self.next_leader(running, placement.leader, loads)
         incarnation = self._nodes.incarnation_of(leader)
         if successors.is_forced:
             ends = self.succession.confirmed_ends(queue, leader)

@@ -188,6 +188,8 @@ class Cleanup:
         self.progressed = Signal()
         self.dropped: dict[DroppedMessages, None] = {}
         self.close_job_count = 0
+        # By line id and index: how often stopped workers have returned a task.
+        self.free_returns: dict[tuple[int, int], int] = {}
         # The deletions whose replies are outstanding, by the channel's `id()`.
         self.requested_deletions: dict[int, DestinationDeletion] = {}
         # The jobs that are deleting a queue or an exchange, by its `id()`.

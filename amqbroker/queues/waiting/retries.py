@@ -72,7 +72,11 @@ def count_attempts(
 
 def _until_eta_ms(queue: Queue, entry: QueueEntry) -> i64:
     eta_ms = eta_of(entry.message)
-    return 0 if eta_ms == NO_TIME else eta_ms - queue.context.wall_ms()
+    return (
+        0
+        if eta_ms == NO_TIME
+        else queue.context.wall_clock.from_system_ms(eta_ms) - queue.context.wall_ms()
+    )
 
 
 def record_requeues(queue: Queue, entries: list[QueueEntry], failed: bool) -> list[QueueEntry]:

@@ -130,7 +130,8 @@ class Schedule(WaitingMessages):
     def time_of(self, message: Message) -> i64:
         """Return the time in a message's header, NO_TIME or UNREADABLE."""
         name = self._queue.rules.schedule_header
-        return time_in(message.header, name) if name and message.header else NO_TIME
+        time_ms = time_in(message.header, name) if name and message.header else NO_TIME
+        return self._queue.context.wall_clock.from_system_ms(time_ms) if time_ms > 0 else time_ms
 
     def mark(self, entry: QueueEntry, due_ms: i64) -> None:
         """Schedule a message that is in the ready list, or is about to return there."""

@@ -25,7 +25,7 @@ def take_free_return(client: Client, entry: QueueEntry) -> bool:
     """Return whether a delivery of a channel that has closed without consumers costs no attempt."""
     if not entry.line.queue.rules.counts_deliveries or not _is_task(client, entry):
         return False
-    counts, key = client.broker.free_returns, (int(entry.queue_id), int(entry.index))
+    counts, key = client.broker.cleanup.free_returns, (int(entry.queue_id), int(entry.index))
     count = counts[key] = counts.pop(key, 0) + 1
     if len(counts) > TASKS_MAX:
         del counts[next(iter(counts))]

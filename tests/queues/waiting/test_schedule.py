@@ -217,6 +217,19 @@ def test_a_message_that_expires_before_its_time_displaces_no_other(node):
     assert counts(node.queue("q")) == (0, 0)
 
 
+@pytest.mark.parametrize("error_s", [-600.0, 600.0])
+def test_an_error_in_the_shared_clock_does_not_shift_a_time(node, error_s):
+    ch = declare(node)
+    clock = node.broker.context.wall_clock
+    eta = datetime.fromtimestamp(clock.read_ms(node.now) / 1000 + 60, UTC).isoformat()
+    clock.offset += error_s
+    send(ch, b"m", eta)
+    node.advance(59.0)
+    assert ch.get("q") is None
+    node.advance(2.0)
+    assert ch.get_bodies("q") == [b"m"]
+
+
 def test_a_length_limit_applies_only_when_a_message_is_due(node):
     ch = declare(node, {"x-max-length": 1})
     schedule(node, ch, 0, 10, 11, 0, 60, 0)
