@@ -358,6 +358,8 @@ class Line:
         self.doubt(last)
         if self.horizon is not None and first <= last:
             self.horizon.mark(first, last)
+        if self.queue.schedule is not None and first <= last:
+            self.queue.schedule.mark_redelivered(self, first, last)
 
     def is_head_within_horizon(self) -> bool:
         """Return whether the first ready message, which must be loaded, may be delivered now."""

@@ -34,7 +34,7 @@ class Worker(Caller):
 
     def hear(self, item):
         if isinstance(item, Message):
-            self.part.delivered(item.body)
+            self.part.delivered(item.body, item.redelivered)
             self.taken.append(item)
         elif isinstance(item, Basic.Cancel):
             self.close()
@@ -52,7 +52,7 @@ class Schedules(Part):
 
     def __init__(self, run):
         super().__init__(run)
-        self.due_at, self.arrived = {}, set()
+        self.due_at, self.arrived, self.unmarked = {}, set(), set()
 
     def declare(self, channel):
         arguments = ARGUMENTS | self.random.choice(COMPANIONS)
@@ -71,7 +71,10 @@ class Schedules(Part):
         properties = Basic.Properties(delivery_mode=2, headers=headers, priority=priority)
         channel.publish(body, key=WORK, properties=properties)
 
-    def delivered(self, body):
+    def delivered(self, body, is_marked=True):
+        assert is_marked or body not in self.unmarked, f"{body} is repeated without a mark"
+        if not is_marked:
+            self.unmarked.add(body)
         early_s = self.due_at[body] - self.cluster.now
         assert early_s <= TOLERANCE_S, f"{body} has arrived {early_s:.3f} s early"
         self.arrived.add(body)

@@ -12,7 +12,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.horizon import unmarked_ranges
+from amqbroker.queues.replication.horizon import is_from_term
 from amqbroker.queues.stored_state import load_state, state_names
 from amqbroker.store.journal.state_records import HORIZON_PREFIX, WHOLE_NODE
 
@@ -31,7 +31,7 @@ def report_horizons(nodes: Nodes, queues: dict[int, Queue]) -> None:
         for name in state_names(queue, HORIZON_PREFIX):
             record, placement = load_state(queue, name), queue.placement
             connection = nodes.connection_to(queue.leader)
-            if connection and placement and unmarked_ranges(record, placement.term - 1):
+            if connection and placement and is_from_term(record, placement.term - 1):
                 packer = Packer()
                 packer.number(WHOLE_NODE)
                 packer.number(queue.id)

@@ -9,6 +9,10 @@ one only when all in-sync replicas have synced the new one.
 
 The window doubles whenever it holds deliveries up. A queue without a backlog has no horizon.
 
+Scheduled messages leave in the order of their times, so they have a *due horizon*: a time from
+which none was delivered. It exempts those whose stored due times (queues/waiting/due_times.py) are
+not flagged as redelivered. It only moves forward, whatever the clock does.
+
 The horizon is a state record. A replica may trust it only if it has stayed in sync, and after a
 restart only if its data directory is undamaged and sealed (store/horizon_seal.py). A node whose
 seal is revoked therefore need not sync its horizons.
@@ -43,7 +47,10 @@ SLOW_WINDOW_S: Final = 1.0
 MARKED_RANGES_MAX: Final = 64
 # In place of a term, for an unreplicated queue.
 UNREPLICATED: Final = -1
-# The record has the term and the horizon, and then the marked ranges.
+# The due horizon is kept between one and two such steps ahead of the clock.
+DUE_STEP_MS: Final = 1000
+# The record has the term and the horizon, the due horizon and the index below which it applies, and
+# then the marked ranges.
 PAIR: Final = Struct(">qq")
 
 
@@ -88,6 +95,14 @@ class Horizon:
         self._growth: i64 = 1
         # The index of the message that waits for the replicas, or -1.
         self._awaited_index: i64 = -1
+        # Like `_announced` and `_limit`, for the due horizon. It is 0 until there is one.
+        self._due_announced: i64 = 0
+        self._due_limit: i64 = NO_HORIZON
+        self._latest_due_ms: i64 = 0
+        # Whether the next review must announce that messages were released before their time.
+        self._has_releases = False
+        # The due horizon of the previous run or leader, and the index below which it applies.
+        self.inherited_due: tuple[int, int] = (NO_HORIZON, 0)
 
     def admits(self, index: i64) -> bool:
         """Return whether a message may be delivered now. If not, its queue is woken when it may."""
@@ -101,26 +116,81 @@ class Horizon:
 
     def review(self) -> None:
         """Set, move or withdraw the horizon, as the backlog and the deliveries require."""
+        if self._has_releases:
+            self._has_releases = False
+            # The change shows which of two replicas has the later record.
+            self._announce_due(min(self._due_announced + 1, NO_HORIZON))
+            self._await_replicas()
         if self._limit == self._announced:
             self._move()
         line = self._line
-        is_set = self._announced != NO_HORIZON
+        if line.queue.schedule is not None and self._due_announced == 0:
+            self._set_due_horizon()
+        is_set = self._is_set()
         if is_set and self._answered_until < line.next_index and self._may_be_nacked():
             line.queue.context.horizons.grown[self] = line.next_index
+
+    def _is_set(self) -> bool:
+        return self._announced != NO_HORIZON or 0 < self._due_announced < NO_HORIZON
+
+    def _set_due_horizon(self) -> None:
+        queue = self._line.queue
+        times = queue.due_times
+        if times is not None and times.loader is None and self._is_usable():
+            self._due_limit = max(queue.context.wall_ms(), self._latest_due_ms) + 2 * DUE_STEP_MS
+            self._announce_due(self._due_limit)
+
+    def expect_due(self, due_ms: i64) -> None:
+        """Move the due horizon beyond this time."""
+        if 0 < self._due_announced <= due_ms:
+            start = max(due_ms, self._line.queue.context.wall_ms())
+            self._announce_due(start + DUE_STEP_MS if self._is_usable() else NO_HORIZON)
+            self._await_replicas()
+
+    def became_due(self, due_ms: i64) -> None:
+        """Hold all deliveries until the replicas know that this time has come."""
+        self._latest_due_ms = max(self._latest_due_ms, due_ms)
+        if due_ms >= self._due_limit:
+            self.expect_due(due_ms)
+            self._limit = 0
+
+    def released(self) -> None:
+        """Hold all deliveries until the replicas know that messages are no longer scheduled."""
+        if self._due_limit != NO_HORIZON:
+            self._has_releases = True
+            self._limit = 0
+
+    def withdraw_due_horizon(self) -> None:
+        """Exempt no scheduled message any more, because their stored flags are out of date."""
+        self.inherited_due = (NO_HORIZON, 0)
+        self._announce_due(NO_HORIZON)
+        self._await_replicas()
+
+    def _announce_due(self, due_ms: i64) -> None:
+        journal, times = self._log.journal, self._line.queue.due_times
+        if times is not None:
+            times.write_urgent()
+        self._due_announced = due_ms
+        self.save()
+        if not journal.state.is_seal_revoked:
+            journal.make_atomic()
+            sync_settlements(journal)
 
     def _may_be_nacked(self) -> bool:
         queue = self._line.queue
         return queue.placement is None and queue.context.forwarder is not None
 
     def _is_useful(self) -> bool:
-        line, queue = self._line, self._line.queue
+        return self._log.next_index > self._line.first_index() and self._is_usable()
+
+    def _is_usable(self) -> bool:
+        queue = self._line.queue
         if queue.placement is None and self._log.journal.state.is_seal_revoked:
             return False
         replicator = queue.replicator
         if queue.is_delay_queue or (replicator is not None and not replicator.waits_for_mirrors()):
             return False
-        has_stored_backlog = self._log.next_index > line.first_index()
-        return has_stored_backlog and owns_state(queue)
+        return owns_state(queue)
 
     def _move(self) -> None:
         line, context = self._line, self._line.queue.context
@@ -146,12 +216,15 @@ class Horizon:
         self._announced_at = self._line.queue.context.now
         self._awaited_index = -1
         self.save()
-        queue = self._line.queue
         if not self._log.journal.state.is_seal_revoked:
             sync_settlements(self._log.journal)
         if horizon <= self._limit:
             self._limit = horizon
-            return
+        else:
+            self._await_replicas()
+
+    def _await_replicas(self) -> None:
+        queue = self._line.queue
         self._announced_position = self._log.journal.position
         if queue.replicator is not None:
             queue.replicator.request_horizon_acks()
@@ -161,15 +234,18 @@ class Horizon:
 
     def poll(self) -> bool:
         """Use the latest horizon if the replicas have it. Return whether the wait is over."""
-        if self._line.horizon is not self:
+        if self._line.horizon is not self or self._has_releases:
             return True
         journal, replicator = self._log.journal, self._line.queue.replicator
         if journal.synced_position < self._announced_position and not journal.state.is_seal_revoked:
             return False
         if replicator is not None and not replicator.has_horizon(self._announced_position):
             return False
-        self._announced_at = self._line.queue.context.now
+        if self._limit != self._announced:
+            self._announced_at = self._line.queue.context.now
         self._limit = self._announced
+        if self._due_announced != 0:
+            self._due_limit = self._due_announced
         self._line.queue.wake()
         return True
 
@@ -198,9 +274,11 @@ class Horizon:
         if not owns_state(queue):
             return
         rows: list[tuple[int, int]] = []
-        if self._announced != NO_HORIZON:
+        if self._is_set():
             term = UNREPLICATED if queue.placement is None else int(queue.placement.term)
             rows.append((term, int(self._announced)))
+            answered_until = int(self._answered_until) if self._may_be_nacked() else NO_HORIZON
+            rows.append((int(self._due_announced) or NO_HORIZON, answered_until))
             rows.extend(self._marked.items_from(self._announced))
             if self._may_be_nacked():
                 rows.append((int(self._answered_until), NO_HORIZON))
@@ -247,17 +325,30 @@ def restore_horizon(line: Line, entries: list[QueueEntry], *, has_crashed: bool)
         if entry.redelivered:
             marked.add(entry.index, entry.index)
     line.horizon = Horizon(line, marked.items())
+    if has_crashed:
+        line.horizon.inherited_due = _due_horizon(record, UNREPLICATED)
     if entries or backlog.segments:
         queue.wake()
+
+
+def is_from_term(record: bytes, term: i64) -> bool:
+    return len(record) >= 2 * PAIR.size and int(PAIR.unpack_from(record)[0]) == term
+
+
+def _due_horizon(record: bytes, term: i64) -> tuple[int, int]:
+    if not is_from_term(record, term):
+        return NO_HORIZON, 0
+    due_ms, end = PAIR.unpack_from(record, PAIR.size)
+    return due_ms, end
 
 
 def unmarked_ranges(record: bytes, term: i64) -> list[tuple[int, int]]:
     """Return the indexes that need no mark, if the record is from `term`."""
     rows: list[tuple[int, int]] = [(first, second) for first, second in PAIR.iter_unpack(record)]
-    if not rows or rows[0][0] != term:
+    if not is_from_term(record, term) or rows[0][1] == NO_HORIZON:
         return []
     end = NO_HORIZON if term == UNREPLICATED else int(term + 1) << TERM_BITS
-    return difference([(rows[0][1], end - 1)], merged(rows[1:]) if rows[1:] else [])
+    return difference([(rows[0][1], end - 1)], merged(rows[2:]) if rows[2:] else [])
 
 
 def marks_from_horizon(line: Line, term: i64) -> Marks | None:
@@ -267,11 +358,19 @@ def marks_from_horizon(line: Line, term: i64) -> Marks | None:
         return None
     key = (int(queue.id), name)
     unmarked = unmarked_ranges(load_state(queue, name), term)
+    due = _due_horizon(load_state(queue, name), term)
     is_recovered = log.journal.state.recovered_horizons.pop(key, b"") != b""
     if is_recovered and len(queue.placement.replicas) > 1:
-        second = unmarked_ranges(queue.context.horizons.second_opinions.pop(key, b""), term)
+        opinion = queue.context.horizons.second_opinions.pop(key, b"")
+        if _due_horizon(opinion, term)[0] > due[0]:
+            due = (NO_HORIZON, 0)
+        second = unmarked_ranges(opinion, term)
         unmarked = difference(unmarked, difference(unmarked, second))
-    return Marks([], unmarked, int(term + 1) << TERM_BITS) if unmarked else None
+    if not unmarked and due[0] == NO_HORIZON:
+        return None
+    marks = Marks([], unmarked, int(term + 1) << TERM_BITS)
+    marks.due_horizon = due
+    return marks
 
 
 def forget_horizons(queue: Queue) -> None:

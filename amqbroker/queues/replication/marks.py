@@ -30,6 +30,8 @@ class Marks:
         self.held = held
         self.unmarked = unmarked
         self.doubtful_until: i64 = doubtful_until
+        # After a failover, the value for `Horizon.inherited_due`.
+        self.due_horizon: tuple[int, int] | None = None
 
     def add_arrivals(self, first: int, last: int, duplicates: list[int]) -> None:
         """Add the messages that the successor has accepted so far. `duplicates` has the indexes of

@@ -350,6 +350,8 @@ class Replica(LogObserver):
         log.apply_pending_settlements()
         marked = self._adopt(marks)
         line.horizon = Horizon(line, marked.items())
+        if marks is not None and marks.due_horizon is not None:
+            line.horizon.inherited_due = marks.due_horizon
         log.backlog.reset_to_unread(marked)
         entries = list(self.entries.values())
         entries.sort(key=index_of)

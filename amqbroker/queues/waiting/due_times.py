@@ -48,6 +48,7 @@ HAS_DEADLINE: Final = 1
 HAS_COUNT: Final = 2
 HAS_GROUP_KEY: Final = 4
 IS_SCHEDULED: Final = 8
+IS_UNDELIVERED: Final = 16
 # Shorter delays are not worth a sync, because a machine takes longer to restart.
 SYNCED_DELAY_MS_MIN: Final = 1000
 UNLIMITED_WORK: Final = 1 << 60
@@ -68,6 +69,7 @@ class Row:
         "group_key",
         "index",
         "is_scheduled",
+        "is_undelivered",
         "size",
     )
 
@@ -75,6 +77,7 @@ class Row:
         flags: i64 = data[offset + 1]
         self.index: i64 = first_index + i64(data[offset])
         self.is_scheduled = flags & IS_SCHEDULED != 0
+        self.is_undelivered = flags & IS_UNDELIVERED != 0
         self.due_ms: i64 = read_i64_be(data, offset + 2)
         self.size: i64 = i64(read_i32_be(data, offset + 10))
         self.expires_at: i64 = 0
@@ -231,7 +234,8 @@ class DueTimes(StateWriter):
                     self._needs_sync = self._needs_sync or remaining_ms > SYNCED_DELAY_MS_MIN
         for entry in self._scheduled_in(page):
             if entry.state != VOLATILE:
-                _write_row(out, entry, entry.delivery_tag, b"", IS_SCHEDULED)
+                flags = IS_SCHEDULED | (0 if entry.redelivered else IS_UNDELIVERED)
+                _write_row(out, entry, entry.delivery_tag, b"", flags)
         save_state(queue, _name_of(page), out.getvalue() if len(out) > PAGE_HEADER_BYTES else b"")
 
 
@@ -317,12 +321,13 @@ class PageLoader(Job):
 
 
 def _restore_scheduled(line: Line, row: Row, wall_ms: i64) -> bool:
-    """Schedule a row's message, if it is ready and not due. Return whether it was."""
+    """Schedule a row's message, if it is ready and not due. Return whether the row still holds."""
     queue, loaded = line.queue, line.ready.find(row.index)
     segment = unread_segment_of(line, row.index)
     if loaded is None and (segment is None or segment.settled.contains(row.index)):
         return False
     schedule = queue.ensure_schedule()
+    is_redelivered = _restore_flag(line, row, loaded)
     if row.due_ms <= wall_ms and row.due_ms != row.expires_at:
         schedule.note_due(line, row.index, queue.context.now - float(wall_ms - row.due_ms) / 1000)
         return False
@@ -331,8 +336,22 @@ def _restore_scheduled(line: Line, row: Row, wall_ms: i64) -> bool:
     entry.state = WRITTEN
     entry.expires_at = row.expires_at
     entry.deliveries = row.deliveries
+    entry.redelivered = is_redelivered or not row.is_undelivered
     schedule.add(entry, row.due_ms, is_mark=taken is None)
-    return True
+    return entry.redelivered != row.is_undelivered
+
+
+def _restore_flag(line: Line, row: Row, loaded: QueueEntry | None) -> bool:
+    """Clear `redelivered` on a message beyond the inherited due horizon. Return the flag."""
+    if line.log is None or line.horizon is None:
+        return True
+    marked = line.log.backlog.redelivered
+    due_ms, end = line.horizon.inherited_due
+    if row.is_undelivered and row.due_ms >= due_ms and row.index < end:
+        marked.remove(row.index)
+        if loaded is not None:
+            loaded.redelivered = False
+    return marked.contains(row.index) if loaded is None else loaded.redelivered
 
 
 def _take(line: Line, row: Row) -> QueueEntry | None:

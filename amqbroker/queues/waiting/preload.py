@@ -17,6 +17,7 @@ from amqbroker.message import VOLATILE, Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.memory import READ_BYTES, ReadHandler, ReadRequest
+from amqbroker.queues.replication.horizon import DUE_STEP_MS
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.runtime.scheduler import Budget, Job
 from amqbroker.store.format.segment_file import FLAG_REDELIVERED
@@ -39,7 +40,7 @@ VISIT_COST: Final = 4
 
 @final
 class Preloader(Job):
-    """Walks through one schedule, LEAD_MS ahead of the clock."""
+    """Walks through one schedule, LEAD_MS ahead of the clock, and moves its due horizons."""
 
     def __init__(self, queue: Queue, by_due_time: SortedEntries) -> None:
         super().__init__(queue.context.scheduler.background)
@@ -70,6 +71,10 @@ class Preloader(Job):
                 self.expect(first.delivery_tag + 1 - wall_ms)
             return False
         self._is_walking = True
+        if first.delivery_tag <= wall_ms + DUE_STEP_MS:
+            for line in self._queue.lines():
+                if line.horizon is not None:
+                    line.horizon.expect_due(wall_ms + DUE_STEP_MS)
         while len(self.reads) < READS_MAX:
             due_ms, line_id, index = self._cursor
             entry = self._by_due_time.first_from(line_id, index, due_ms)

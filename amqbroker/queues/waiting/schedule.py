@@ -36,7 +36,7 @@ from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
 from amqbroker.queues.stored_state import save_state
 from amqbroker.queues.waiting.base import WaitingMessages
-from amqbroker.queues.waiting.due_times import due_times_of
+from amqbroker.queues.waiting.due_times import due_times_of, is_restoring
 from amqbroker.queues.waiting.early_releases import NOT_RELEASED, RELEASED_RECORD, EarlyReleases
 from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, eta_of, time_in
 from amqbroker.queues.waiting.preload import Preloader, page_in
@@ -160,6 +160,19 @@ class Schedule(WaitingMessages):
             self._preloader = Preloader(self._queue, self._by_due_time)
         if self._by_due_time.first() is entry:
             self.update_timer()
+
+    def mark_redelivered(self, line: Line, first: i64, last: i64) -> None:
+        """Flag the scheduled messages with these indexes as possible duplicates."""
+        found = self.entries.between(line.id, first, last + 1, self.entries.count)
+        found += self.marks.between(line.id, first, last + 1, self.marks.count)
+        is_few = len(found) <= self._queue.context.budget.size
+        for entry in found:
+            entry.redelivered = True
+            if is_few:
+                self._store(entry)
+        is_unloaded = first < last and is_restoring(self._queue)
+        if line.horizon is not None and (is_unloaded or not is_few):
+            line.horizon.withdraw_due_horizon()
 
     def _count_unreadable(self) -> None:
         queue = self._queue
@@ -313,6 +326,8 @@ class Schedule(WaitingMessages):
             if has_expired:
                 self._store(entry)
                 continue
+            if entry.line.horizon is not None:
+                entry.line.horizon.became_due(entry.delivery_tag)
             if message is not None:
                 page_in(entry, message)
             self.note_due(entry.line, entry.index, queue.context.now)
@@ -375,6 +390,8 @@ class Schedule(WaitingMessages):
         self.released.add(
             line.id, index, 0 if ttl_ms == NO_LIMIT else queue.context.wall_ms() + ttl_ms
         )
+        if line.horizon is not None:
+            line.horizon.released()
         if is_set_aside:
             queue.put_back([entry])
         queue.wake()

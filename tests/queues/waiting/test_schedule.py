@@ -347,6 +347,56 @@ def test_the_name_of_the_header_cannot_be_empty(node):
         set_policy(node.broker, "/", "p", "q", {"schedule-header": ""})
 
 
+def flags(ch, count):
+    return [ch.must_get("q").redelivered for _ in range(count)]
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_a_crash_marks_only_what_was_due_even_if_the_clock_is_set_back(node, is_paged):
+    node = PagingNode() if is_paged else node
+    ch = declare(node)
+    schedule(node, ch, 60, 10, 61, 0)
+    node.advance(11.0)
+    assert flags(ch, 2) == [False, False]
+    node.clock_set_s = -30.0
+    for _ in range(2):
+        node.restart(clean=False)
+        node.advance(1.0)
+    node.advance(100.0)
+    assert flags(node.channel(), 4) == [False, True, False, True]
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_a_failover_marks_only_due_released_and_duplicate_messages(is_paged):
+    cluster = MemoryCluster()
+    ch = declared(cluster, "b", **SCHEDULE)
+    for name in "ac" if is_paged else "":
+        broker(cluster, name).memory.replica_journal_bytes_max = 0
+    schedule(cluster, ch, 40, 5, 41, 0, 42, 43)
+    line = queue(cluster, "b").line
+    line.note_duplicates(line.next_index - 1, line.next_index - 1)
+    Command(cluster, "b", "deliver_now", name="q", where={"body": "41"}).end()
+    cluster.advance(6.0)
+    assert flags(ch, 3) == [False] * 3
+    kill_leader(cluster)
+    cluster.advance(40.0)
+    assert flags(channel(cluster, "c"), 6) == [False, True, True, True, False, True]
+
+
+def test_a_due_message_waits_until_the_mirrors_expect_it():
+    cluster = MemoryCluster()
+    ch = declared(cluster, "b", **SCHEDULE)
+    schedule(cluster, ch, 5)
+    ch.consume("q")
+    cluster.advance(3.8)
+    cluster.late = {("b", "a")}
+    cluster.advance(1.4)
+    assert queue(cluster, "b").unacked_count == 0
+    cluster.late = set()
+    cluster.advance(0.2)
+    assert queue(cluster, "b").unacked_count == 1
+
+
 def test_the_option_needs_all_nodes_to_know_it():
     cluster = MemoryCluster()
     run_version(cluster, "c", "0.5.0")
