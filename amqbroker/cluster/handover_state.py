@@ -33,6 +33,7 @@ from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
+from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.releases import STORED_STATE_RELEASE
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
@@ -252,7 +253,10 @@ class HandoverStates:
             for entry in marked:
                 entry.line.doubt(entry.index)
         for holder in holders_of(broker, queue):
-            marked.extend(holder.redelivered_entries())
+            if isinstance(holder, Schedule):
+                marked.extend([each for each in holder.notable_entries() if each.redelivered])
+            else:
+                marked.extend(holder.redelivered_entries())
         return {
             int(line.id): marks_of(line, attach(line, led).indexes(), marked)
             for line in queue.lines()

@@ -86,6 +86,8 @@ class Schedule(WaitingMessages):
         "_by_due_time",
         "_due_since",
         "_job",
+        "_notable",
+        "_notable_max",
         "_preloader",
         "_queue",
         "_unpaged_bytes",
@@ -105,6 +107,9 @@ class Schedule(WaitingMessages):
         # By line id: when the waiting messages became due. One that overtakes an earlier one counts
         # from the time of that one, which has waited longer.
         self._due_since: dict[int, ArrivalTimes] = {}
+        # A superset of `notable_entries`, and the size at which it is pruned.
+        self._notable: dict[QueueEntry, None] = {}
+        self._notable_max: i64 = 0
         self._unpaged_bytes: i64 = 0
         self._job: ScheduleJob | None = None
         self._preloader: Preloader | None = None
@@ -153,6 +158,7 @@ class Schedule(WaitingMessages):
             self.marked_bytes += entry.message.body_bytes()
         else:
             self.add_entry(entry)
+            self._note(entry)
         self._by_due_time.add(entry)
         if self._job is None:
             context.holders.add(self)
@@ -168,6 +174,8 @@ class Schedule(WaitingMessages):
         is_few = len(found) <= self._queue.context.budget.size
         for entry in found:
             entry.redelivered = True
+            if entry.outstanding:
+                self._note(entry)
             if is_few:
                 self._store(entry)
         is_unloaded = first < last and is_restoring(self._queue)
@@ -401,6 +409,31 @@ class Schedule(WaitingMessages):
         """Store the indexes of the released messages that may still be in the queue."""
         self.released.save(self._queue)
 
+    # Handovers.
+
+    def _note(self, entry: QueueEntry) -> None:
+        if _is_notable(entry):
+            self._notable[entry] = None
+            if len(self._notable) > self._notable_max:
+                self._notable = dict.fromkeys(self.notable_entries())
+                self._notable_max = 2 * len(self._notable)
+
+    def notable_entries(self) -> list[QueueEntry]:
+        """Return the set-aside entries that a handover must visit: those with a message in memory,
+        or with a `redelivered` flag that their backlog lacks.
+        """
+        return [entry for entry in self._notable if _is_notable(entry)]
+
+    def step_down(self) -> list[QueueEntry]:
+        """Remove all entries. Return the notable ones, and free the others gradually."""
+        context, notable = self._queue.context, self.notable_entries()
+        entries = self.detach_entries()
+        context.memory.evicted_unacked_count -= entries.count - len(notable)
+        context.disposal.add(entries.chunks(), entries.count)
+        for entry in notable:
+            entry.outstanding = False
+        return notable
+
     # Removal.
 
     def remove(self, entry: QueueEntry) -> None:
@@ -414,6 +447,7 @@ class Schedule(WaitingMessages):
         self._by_due_time.remove(entry)
         if entry.outstanding:
             self.remove_entry(entry)
+            self._notable.pop(entry, None)
         else:
             self.marks.remove(entry)
             self.marked_bytes -= entry.message.body_bytes()
@@ -441,8 +475,16 @@ class Schedule(WaitingMessages):
         self._by_due_time = SortedEntries(BY_TAG)
         self.marks = SortedEntries()
         self.marked_bytes = 0
+        self._notable = {}
         self._due_since = {}
         self.update_timer()
+
+
+def _is_notable(entry: QueueEntry) -> bool:
+    backlog = entry.line.backlog
+    if backlog is None or not entry.message.is_evicted():
+        return True
+    return entry.redelivered and not backlog.redelivered.contains(entry.index)
 
 
 def _take_marked_from_disk(mark: QueueEntry) -> QueueEntry | None:

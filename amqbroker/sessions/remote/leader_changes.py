@@ -91,6 +91,8 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
         for key, channel in _channels_with_deliveries(broker).items():
             if key not in consuming:
                 _release_deliveries(channel, queue, entries)
+    if queue.schedule is not None:
+        entries.extend(queue.schedule.step_down())
     entries.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:
         if get.is_active():

@@ -383,6 +383,19 @@ def test_a_failover_marks_only_due_released_and_duplicate_messages(is_paged):
     assert flags(channel(cluster, "c"), 6) == [False, True, True, True, False, True]
 
 
+def test_a_handover_keeps_paged_out_messages_and_their_flags():
+    cluster = MemoryCluster()
+    schedule(cluster, declared(cluster, "b", **SCHEDULE), *[30] * 5, size=1_000_000)
+    cluster.advance(0.5)
+    line = queue(cluster, "b").line
+    line.note_duplicates(line.next_index - 2, line.next_index - 2)
+    assert len(line.queue.schedule.notable_entries()) == 1
+    cluster.drain("b")
+    cluster.advance(31.0)
+    assert line.memory.evicted_unacked_count == 0
+    assert flags(channel(cluster, "c"), 5) == [False, False, False, True, False]
+
+
 def test_a_due_message_waits_until_the_mirrors_expect_it():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **SCHEDULE)
