@@ -9,6 +9,7 @@ import pytest
 from amqbroker.api.auth.access import PENDING_CHECKS_MAX
 from amqbroker.api.routes import ROUTES
 from amqbroker.api.server import CONCURRENT_REQUESTS_MAX
+from amqbroker.store.journal.local_records import local_key
 from amqbroker.testing import broker, cluster
 from tests.support.admin.api import Api
 from tests.support.auth.service import http_service, usual_response
@@ -132,7 +133,11 @@ def test_all_permission_checks_precede_the_first_change(
 
     def state():
         queues = core.vhosts["v"].queues.values()
-        return core.journal.position, {queue.name: queue.ready_count() for queue in queues}
+        definitions = core.journal.definitions.items()
+        return (
+            {key: value for key, value in definitions if not key.startswith(local_key(""))},
+            {q.name: (q.line.next_index, q.ready_count(), q.unacked_count) for q in queues},
+        )
 
     def respond(kind, _):
         states.append(thread.call(state))
