@@ -71,8 +71,8 @@ if TYPE_CHECKING:
 # Password hashing is deliberately slow. Limit it to half of the CPUs, so that logins cannot starve
 # established connections.
 PASSWORD_THREADS: Final = max(1, (os.cpu_count() or 1) // 2)
-# The number of concurrent segment reads: enough to keep a disk busy.
-READ_THREADS: Final = 4
+# The number of concurrent segment reads: enough to keep a disk busy with scattered blocks.
+READS_IN_FLIGHT_MAX: Final = 16
 # Segment reads try the page cache before they use a thread. A turn reads at most this much, and
 # leaves further reads to the next turn. Each read counts as at least READ_COST_BYTES.
 CACHED_READ_BYTES_PER_TURN: Final = 2 * 1024 * 1024
@@ -133,7 +133,7 @@ class Runner:
         self._read_cached = read_cached
         self._read_uncached = read_uncached or read_at
         self._waiting_reads: list[FileRead] = []
-        self._read_limiter = anyio.CapacityLimiter(READ_THREADS)
+        self._read_limiter = anyio.CapacityLimiter(READS_IN_FLIGHT_MAX)
         self.loop = asyncio.get_running_loop()
         # The context in which every turn runs. A turn may be requested from a worker thread's
         # context, in which anyio would not allow the turn to start tasks.

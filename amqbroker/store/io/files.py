@@ -41,6 +41,8 @@ from amqbroker.store.recovery.replay import Recovered
 
 # Amount of read-ahead to request from the kernel after a blocking read.
 READ_AHEAD_BYTES: Final = 2 * 1024 * 1024
+# A shorter read fetches a single block, whose neighbours are not needed.
+SEQUENTIAL_BYTES_MIN: Final = 64 * 1024
 # Up to this size, reading from the page cache on the event loop is faster than using a thread.
 READ_CACHED_BYTES_MAX: Final = 256 * 1024
 REWRITE_CHUNK_BYTES: Final = 1024 * 1024
@@ -155,13 +157,14 @@ class RealDisk:
             path.mkdir(mode=0o700, exist_ok=True)
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
-        """Read up to `length` bytes at `offset`, and start read-ahead for the data after them."""
+        """Read up to `length` bytes at `offset`, and start read-ahead if they are many."""
         path = self._prefix + name
         with OsErrors(path, "read"):
             descriptor = _open(path, os.O_RDONLY)
             try:
                 data = _read_all(descriptor, offset, length)
-                _read_ahead(descriptor, offset + length)
+                if length >= SEQUENTIAL_BYTES_MIN:
+                    _read_ahead(descriptor, offset + length)
                 return data
             finally:
                 os.close(descriptor)
