@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.queues.waiting.test_schedule import SCHEDULE, counts, declare, schedule
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared, kill_leader
 from tests.support.disk_nodes import SmallDiskNode
 from tests.support.queues.paging import press
+from tests.support.queues.schedules import SCHEDULE, counts, declare, schedule
 
 SIZE = 20_000
 DELAYS = [delay for late in (60, 61, 62) for delay in (*[0] * 5, late, *[0] * 5)]

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
-from pamqp.commands import Basic, Tx
+from pamqp.commands import Tx
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.policies import set_policy
@@ -19,36 +19,7 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared, kill_leader
 from tests.support.cluster.versions import run_version
 from tests.support.queues.paging import PagingNode, press
-from tests.support.transports import WALL_AT_ZERO
-
-SCHEDULE = {"x-schedule-header": "eta"}
-
-
-def after(node, seconds):
-    return datetime.fromtimestamp(WALL_AT_ZERO + node.now + seconds, UTC)
-
-
-def send(ch, body, eta, headers=None, **properties):
-    headers = {"task": "t", "eta": eta, "customer": "ann", **(headers or {})}
-    properties = Basic.Properties(delivery_mode=2, headers=headers, **properties)
-    ch.publish(body, key="q", properties=properties)
-
-
-def schedule(node, ch, *delays_s, size=0, **more):
-    """Publish one message for each delay. Its body is that delay."""
-    with ch.peer.one_write():
-        for delay_s in delays_s:
-            send(ch, (b"%d" % delay_s).ljust(size), after(node, delay_s).isoformat(), **more)
-
-
-def declare(node, arguments=None):
-    ch = node.channel()
-    ch.declare_queue("q", durable=True, arguments=SCHEDULE | (arguments or {}))
-    return ch
-
-
-def counts(of):
-    return of.ready_count(), of.scheduled_count()
+from tests.support.queues.schedules import SCHEDULE, after, counts, declare, schedule, send
 
 
 @pytest.mark.parametrize(
