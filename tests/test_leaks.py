@@ -131,6 +131,8 @@ def test_a_repeated_operation_leaves_no_state_behind(cluster, operation, client_
             sampling = SamplingPass(node.broker)
             while sampling.step():
                 pass
+        # The sample has saved the ledgers, which must reach the journals before they are counted.
+        cluster.advance(1.0)
         return references_by_class(nodes)
 
     before = repeat("first")

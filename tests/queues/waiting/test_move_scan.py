@@ -122,7 +122,7 @@ def test_a_move_leaves_and_reports_unreadable_messages():
     while move.scan.unreadable_count < 2:
         move.send_batch(1, 1)
         node.run()
-    assert "2 messages are unreadable" in move.warning()
+    assert "2 unreadable messages were not moved" in move.warning()
     assert counts(node)[2] == 2
     move.end()
 
