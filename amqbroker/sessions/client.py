@@ -147,8 +147,9 @@ class Client(TimerTarget):
         self.vhost_name = ""
         self.vhost: VirtualHost | None = None
         self.channels: dict[int, Channel] = {}
-        # The numbers of the closed channels. Late acks and nacks on them are ignored.
+        # The channels closed by the broker, and the last one closed. Their late acks are ignored.
         self._closed_channels: dict[int, bool] = {}
+        self._last_closed_number: i64 = -1
         self._channel: Channel | None = None
         self.cancel_notifier = CancelNotifier()
         self.pending_commands = PendingCommands(self)
@@ -170,8 +171,7 @@ class Client(TimerTarget):
         self.reading_blocked = False
         # Whether the client is throttled by a publish rate limit (sessions/flow/publish_limits.py).
         self.is_throttled = False
-        self.blocked_notice_sent = False
-        self.has_published = False
+        self.blocked_notice_sent = self.has_published = False
         self.last_publish_node = ""
         # The destination queue of a local link. Publishes go directly to it and bypass routing.
         self.target_queue = ""
@@ -482,7 +482,10 @@ class Client(TimerTarget):
 
         Such commands are dropped, as in LavinMQ.
         """
-        return number in self._closed_channels and is_settlement(command)
+        is_recent = number == self._last_closed_number or (
+            self._closes is not None and self._closes.is_delayed(number)
+        )
+        return (is_recent or number in self._closed_channels) and is_settlement(command)
 
     def _handle_channel_method(self, command: Method) -> None:
         frame = command.frame
@@ -545,10 +548,11 @@ class Client(TimerTarget):
             self._send_after_close(channel, m.ChannelCloseOk())
         if isinstance(frame, m.ChannelCloseOk) or (is_simultaneous and self.proxy_for):
             self._remove_channel(channel)
+            self._closed_channels[int(channel.number)] = True
 
     def _remove_channel(self, channel: Channel) -> None:
         del self.channels[int(channel.number)]
-        self._closed_channels[int(channel.number)] = True
+        self._last_closed_number = channel.number
         # A takeover that holds one of its claims must not restore the consumer.
         channel.closing = True
         self._adjust_channel_count(-1)

@@ -128,6 +128,9 @@ class Closes:
         channel.awaited_queues = None
         self._start(barrier)
 
+    def is_delayed(self, number: int) -> bool:
+        return number in self._barriers
+
     def on_channel_open(self, number: int) -> None:
         """Send a delayed close-ok now, because the client has reused the channel without it."""
         if number in self._barriers:
