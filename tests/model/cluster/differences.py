@@ -11,8 +11,8 @@ from tests.model.view import Shown
 # docs/internals/GUARANTEES.md describes each difference, with its reason.
 DIFFERENCES = (
     "Order across nodes",  # _next_deliveries, _pass_on
-    "Credit in flight",  # hides_waiting, lacks_credit
-    "Nacks in flight",  # publish
+    "Credit in flight",  # hides_waiting, lacks_credit, shares.py
+    "Nacks in flight",  # publish, bursts.play
     "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse

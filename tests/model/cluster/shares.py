@@ -19,6 +19,8 @@ class Shares:
         """Count the deliveries of the step that has just ended."""
         before, self._leads = self._leads, {}
         for channel in model.channels:
+            if model.pages and any(c.no_ack and c.queue.next() for c in channel.consumers.values()):
+                continue  # see "Credit in flight" in differences.py
             served = {queue for each, queue in model.served if each is channel}
             elsewhere = {queue for each, queue in model.served if each is not channel}
             stalled = [queue for queue in _stalled(channel) if queue not in elsewhere]
