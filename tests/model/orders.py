@@ -12,7 +12,7 @@ match exactly.
 
 from random import Random
 
-ORDERS_MAX = 300
+ORDERS_MAX = 3000
 
 
 class Order:
