@@ -317,7 +317,12 @@ class Broker:
         messages = [message for queue in queues for message in queue.messages]
         objects = [self, view, *queues, *messages, *self.letters, *self.channels]
         objects += [delivery for channel in self.channels for delivery in channel.held()]
-        in_some_order(attempt, objects, lambda: len(view.replies + view.deliveries + view.deaths))
+        in_some_order(
+            attempt,
+            objects,
+            lambda: len(view.replies + view.deliveries + view.deaths),
+            is_cluster=self.is_cluster,
+        )
 
     def _run_until_idle(self, view, continue_step):
         """Deliver, drop and dead-letter messages, and check that this explains all events."""

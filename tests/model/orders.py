@@ -12,7 +12,8 @@ match exactly.
 
 from random import Random
 
-ORDERS_MAX = 3000
+ORDERS_MAX = 300
+CLUSTER_ORDERS_MAX = 3000
 
 
 class Order:
@@ -41,7 +42,7 @@ class Order:
                 events = self.arrange(events)
 
 
-def in_some_order(attempt, objects, unexplained=lambda: 0):
+def in_some_order(attempt, objects, unexplained=lambda: 0, *, is_cluster=False):
     """Call `attempt` with one `Order` after another, until it raises no AssertionError.
 
     `objects` are rolled back after each failure. If all orders fail, raise the first of the
@@ -49,7 +50,7 @@ def in_some_order(attempt, objects, unexplained=lambda: 0):
     """
     saved = [(each, _copy(vars(each))) for each in objects]
     errors = []
-    for number in range(ORDERS_MAX):
+    for number in range(CLUSTER_ORDERS_MAX if is_cluster else ORDERS_MAX):
         try:
             return attempt(Order(number))
         except AssertionError as error:
