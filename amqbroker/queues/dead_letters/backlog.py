@@ -135,7 +135,8 @@ class DeadLetterBacklog:
         for line in self.queue.lines():
             if line.dead_letters is not None:
                 entries.extend([e for e in line.dead_letters.entries() if e not in untouched])
-        return entries
+        # A refused publish never becomes ready, and its index belongs to another message.
+        return [each for each in entries if each.delivery_tag != NEVER_ENQUEUED]
 
     def stop_draining(self) -> None:
         """Resume deliveries and routing, because the handover was cancelled."""
