@@ -141,6 +141,10 @@ class MemoryDisk:
         self.may_be_damaged = False
         self._last_state = None
 
+    def __getstate__(self):
+        """Leave the seal out of a copy, as a backup does."""
+        return vars(self) | {"_last_state": None}
+
     def open(self) -> tuple[Journal, Recovered]:
         """Recover the stored state, and return it with a journal that appends to a new file."""
         files = [(number, bytes(data)) for number, data in sorted(self.files.items())]
