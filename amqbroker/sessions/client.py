@@ -604,9 +604,15 @@ class Client(TimerTarget):
         channel.closing = True
         channel.confirms = None
         deferred = channel.take_deferred()
+        may_delay = self.broker.cluster is not None and not any(
+            remote_sessions.allows_one_worker(queue) for queue in channel.unacked.queues()
+        )
         channel.tear_down()
         close = m.ChannelClose(error.code, error.reply_text, error.class_id, error.method_id)
-        self._send_after_close(channel, close)
+        if may_delay:
+            self._send_after_close(channel, close)
+        else:
+            self.send(int(channel.number), close)
         # The deferred commands may include the client's own channel.close, which needs a reply.
         self.run(deferred)
 

@@ -509,6 +509,18 @@ def _relay_before_close(remote: RemoteChannel, content: Content) -> None:
     is_valid = not remote.held_deliveries and content.delivery_tag not in remote.revoked_tags
     if consumer.no_ack or (is_within_limit and is_valid):
         consumer.write(content.message, content.redelivered)
+        channel = consumer.channel
+        has_failed = channel.client.channels.get(channel.number) is channel
+        if has_failed and not consumer.no_ack and allows_one_worker(consumer.queue):
+            barrier.end()
+
+
+def allows_one_worker(queue: Queue) -> bool:
+    """Return whether a queue's messages must not be with two workers at once.
+
+    A channel that holds one must learn of an error before another worker receives the message.
+    """
+    return queue.groups is not None or queue.consumers.is_single_active
 
 
 def supports_claims(queue: Queue) -> bool:

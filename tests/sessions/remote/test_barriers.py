@@ -97,6 +97,17 @@ def test_a_delivery_in_flight_precedes_close_ok(cluster, ending):
     ch.peer.expect(reply, number)
 
 
+def test_a_channel_error_does_not_wait_while_its_groups_pass_to_another_worker(cluster):
+    ch = channel(cluster, "c")
+    ch.declare_queue("groups", arguments={"x-group-header": "key"})
+    ch.fill("groups", b"m")
+    ch.must_get("groups")
+    assert ch.get("q") is None
+    cluster.late = {("c", "b")}
+    ch.ack(99)
+    ch.expect_channel_close(406)
+
+
 def test_redeliveries_from_all_leaders_follow_recover_ok(cluster):
     ch = channel(cluster, "c")
     for node in "abc":

@@ -26,6 +26,9 @@ def check_waits(cluster, ledger):
 
 def _check_retries(queue, now):
     """Check that jitter keeps each delay within its percentage, the minimum and the maximum."""
+    if queue.retries._uncapped is not None:
+        # The backoff has just changed, and the end of the turn applies it.
+        return
     backoff = queue.rules.backoff
     for entry in queue.retries.held_entries():
         plain_ms = max(backoff.delay_ms(entry.deliveries, each) for each in (False, True))
