@@ -66,7 +66,9 @@ def end_retry_delays(backlog):
 
 def shorten_retry_delays(backlog):
     backlog.fill(RETRY, nack=True)
-    yield backlog.held_count
+    node = backlog.node
+    delayed = [node.queue(name).retries for name in backlog.names]
+    yield lambda: sum(r.due_at(each) > node.now + 1 for r in delayed for each in r.held_entries())
     backlog.set_policy(RETRY | {"delayed-retry-min": 1})
 
 

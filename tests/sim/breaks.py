@@ -224,8 +224,8 @@ def _unmarked(patch):
     """A new leader does not mark inherited messages as redelivered."""
     stand_up = replica.Replica.promote
 
-    def forget(self, term, held):
-        found = stand_up(self, term, held)
+    def forget(self, term, held, marks):
+        found = stand_up(self, term, held, marks)
         for entry in self.line.ready.entries():
             entry.redelivered = False
         return found
