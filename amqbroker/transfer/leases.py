@@ -352,9 +352,9 @@ class Lease(TimerTarget):
                 self._hold(held.value, entry)
         self.start_expiry(saved.remaining_ms / 1000)
 
-    def is_awaiting_page_in(self) -> bool:
+    def is_awaiting_disk(self) -> bool:
         """Return whether the lease is empty only because the next message is still being paged
-        in.
+        in, or waits for the write of its horizon.
         """
         queue = self.queue
         consumers = queue.consumers
@@ -366,7 +366,9 @@ class Lease(TimerTarget):
         ):
             return False
         is_eligible = not consumers.is_single_active or consumers.active_consumer is self.consumer
-        return is_eligible and not queue.first_line().is_head_loaded()
+        line = queue.first_line()
+        is_held_back = line.horizon is not None and line.horizon.holds_back_head()
+        return is_eligible and (is_held_back or not line.is_head_loaded())
 
     def refusal(self) -> str:
         """End the lease if its user has lost access, and return the reason. Otherwise return ""."""

@@ -13,6 +13,7 @@ from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import LEASE_BYTES_MAX, Lease, Leases
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
 from tests.support.queues.paging import PagingNode
@@ -157,12 +158,27 @@ def test_an_empty_lease_awaits_a_page_in_only_as_the_active_consumer() -> None:
     ch.expect_delivery(b"1")
     node.disk_is_slow = True
     lease = lender.open()
-    assert not lease.is_awaiting_page_in()
+    assert not lease.is_awaiting_disk()
     ch.cancel("c")
-    assert lease.is_awaiting_page_in()
+    assert lease.is_awaiting_disk()
     node.disk_is_slow = False
     node.run()
-    assert (bodies(lease), lease.is_awaiting_page_in()) == ([b"2", b"3"], False)
+    assert (bodies(lease), lease.is_awaiting_disk()) == ([b"2", b"3"], False)
+
+
+def test_a_lease_waits_for_the_write_of_a_horizon(node, ch, lender):
+    node.is_unfinished = True
+    ch.declare_queue("q", durable=True)
+    with ch.peer.one_write():
+        for _ in range(600):
+            ch.publish(b"m", key="q", properties=PERSISTENT)
+    node.disk_is_slow = True
+    assert len(lender.open("first", 600).start_expiry(60.0)) < 600
+    lease = lender.open()
+    assert lease.is_awaiting_disk()
+    node.disk_is_slow = False
+    node.run()
+    assert (len(bodies(lease)), lease.is_awaiting_disk()) == (10, False)
 
 
 def test_consumers_and_waiting_leases_share_messages_round_robin(

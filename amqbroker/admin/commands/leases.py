@@ -97,7 +97,7 @@ class LeaseCommands:
             with anyio.move_on_after(wait_s):
                 await arrived.wait()
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while opened.is_awaiting_page_in():
+                while opened.is_awaiting_disk():
                     await self._runner.wait_turn()
             messages = self._runner.administer(lambda _: _start_lease(opened, return_after_s))
             is_started = True

@@ -114,6 +114,10 @@ class Horizon:
             self._delivered_until = index + 1
         return True
 
+    def holds_back_head(self) -> bool:
+        """Return whether the line's first message must wait until the horizon has moved."""
+        return self._limit != self._announced and self._line.first_index() >= self._limit
+
     def review(self) -> None:
         """Set, move or withdraw the horizon, as the backlog and the deliveries require."""
         if self._has_releases:

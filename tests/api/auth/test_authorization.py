@@ -9,7 +9,7 @@ import pytest
 from amqbroker.api.auth.access import PENDING_CHECKS_MAX
 from amqbroker.api.routes import ROUTES
 from amqbroker.api.server import CONCURRENT_REQUESTS_MAX
-from amqbroker.store.journal.local_records import local_key
+from amqbroker.store.journal.local_records import LOCAL_KIND
 from amqbroker.testing import broker, cluster
 from tests.support.admin.api import Api
 from tests.support.auth.service import http_service, usual_response
@@ -133,9 +133,10 @@ def test_all_permission_checks_precede_the_first_change(
 
     def state():
         queues = core.vhosts["v"].queues.values()
+        # Apart from the offsets of streams, local records change in the background.
         definitions = core.journal.definitions.items()
         return (
-            {key: value for key, value in definitions if not key.startswith(local_key(""))},
+            {k: v for k, v in definitions if not k.startswith(LOCAL_KIND) or b"stream." in k},
             {q.name: (q.line.next_index, q.ready_count(), q.unacked_count) for q in queues},
         )
 
