@@ -40,11 +40,11 @@ class Processes:
         }
         place = self.folder / (folder or name)
         api = {"listeners": list(management), "metrics_listeners": []}
+        if name in self.nodes:
+            self.nodes[name].end()
         node = ForkedBroker(
             place, wait=False, cluster=cluster | settings, management=api, **(sections or {})
         )
-        if name in self.nodes:
-            self.nodes[name].end()
         self.nodes[name] = node
         if wait:
             node.expect_log(" ready on ")
