@@ -95,7 +95,8 @@ class ChannelConsumer(Consumer):
             return 0
         room = credit.available + credit.elsewhere
         if self.no_ack:
-            return UNLIMITED if room > 0 else 0
+            # If it had not been blocked, it would already have taken every message.
+            return UNLIMITED if self.blocked and room > 0 else room
         return room if self.prefetch == 0 else min(room, self.prefetch - self.unacked)
 
     def must_defer_delivery(self, publisher: int) -> bool:

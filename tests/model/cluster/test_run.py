@@ -17,7 +17,7 @@ from tests.model.machine import play
 GUARANTEES = Path(__file__).parents[3] / "docs/internals/GUARANTEES.md"
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(12), 3329])
 @pytest.mark.essential
 def test_a_cluster_matches_the_reference_model(seed):
     outcome = play(seed, cluster=True)
