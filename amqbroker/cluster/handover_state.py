@@ -168,7 +168,7 @@ class Inheritance:
         return keys
 
     def inherit_marks(self, led: QueueLeader, publish_numbers: dict[int, int]) -> dict[int, Marks]:
-        """Return the marks by line id. `publish_numbers` are those with which the term began."""
+        """Return the marks by line id. `publish_numbers` is a snapshot from the term's start."""
         state = self._state
         if self._queue.stream is not None:
             for name, bookmark in self._queue.stream.checkpoint.bookmarks.items():

@@ -348,7 +348,7 @@ class MirroredQueues:
             store_record(queue, unpacker.blob())
 
     def on_queue_state(self, node: str, queue_id: i64, unpacker: Unpacker) -> None:
-        """Store a state record, or sync those that are stored."""
+        """Apply a state record from the leader, or its request for a sync."""
         replica = self._followed_replica(node, queue_id, 0)
         if replica is None:
             return

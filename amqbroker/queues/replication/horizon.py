@@ -47,7 +47,7 @@ SLOW_WINDOW_S: Final = 1.0
 MARKED_RANGES_MAX: Final = 64
 # In place of a term, for an unreplicated queue.
 UNREPLICATED: Final = -1
-# The due horizon is kept between one and two such steps ahead of the clock.
+# The due horizon stays one to two of these intervals ahead of the wall clock.
 DUE_STEP_MS: Final = 1000
 # The record has the term and the horizon, the due horizon and the index below which it applies, and
 # then the marked ranges.

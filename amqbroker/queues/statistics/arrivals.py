@@ -79,7 +79,7 @@ class ArrivalTimes:
         return True
 
     def merge(self, now: float) -> None:
-        """Merge the checkpoints that are close for their age. The oldest one stays exact."""
+        """Downsample the checkpoints in proportion to their age. The oldest stays exact."""
         indexes, starts, times = self._indexes, self._starts, self._times
         last = 0
         for position in range(1, len(indexes)):
