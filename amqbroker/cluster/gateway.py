@@ -149,7 +149,7 @@ class ClusterGateway(ClusterApi):
             self.sessions.on_session_bytes(node, body)
         elif kind == protocol.STATUS:
             self.statuses.update(node, read_status(body))
-        elif kind >= protocol.CONTROL_REQUEST:
+        elif kind in (protocol.CONTROL_REQUEST, protocol.CONTROL_RESPONSE):
             self._control_messages.append(ControlMessage(node, kind, body))
         else:
             handler = self._handlers.get(kind)

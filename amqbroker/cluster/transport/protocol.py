@@ -1,6 +1,7 @@
 """The inter-node message types and their fields. The numeric values are part of the protocol.
 
 A node is never sent a type that its release does not know, unless the message is safe to ignore.
+Releases before 0.6 take every type above 63 for a control command, so they cannot ignore those.
 Integers are 8 bytes; strings and byte strings are length-prefixed (packing.py). A definitions
 version is an epoch and a number (definitions/log.py).
 """
