@@ -182,6 +182,7 @@ puppet: $(DEV)/.ready
 failures: $(DEV)/.interop
 	$(DEV)/bin/python $(QUIET) -m interop.failures $(ARGS)
 	$(DEV)/bin/python -m interop.failures.disks $(DISKS)
+	$(DEV)/bin/python -m interop.failures.lifecycle
 
 soak: $(DEV)/.interop
 	@$(INSTALL) -r benchmarks/requirements.txt
