@@ -49,6 +49,9 @@ tls:
   ciphers: ""
   # Maximum number of intermediate CAs between a client's certificate and the root CA.
   intermediates_max: 100
+  # Whether to use ca_certificates as RabbitMQ does: a client's chain must lead to a root CA in that file, and the file supplies
+  # the broker's own chain if `certificate` has none. If false, every certificate in the file is trusted, even without its root.
+  complete_chains: false
 
 # The directory for messages and definitions. If empty, the broker uses /var/lib/amqbroker if it exists and is writable,
 # otherwise $XDG_STATE_HOME/amqbroker, otherwise ~/.local/state/amqbroker.
@@ -289,6 +292,8 @@ server_properties:
 definitions:
   # Path of the file. If empty, nothing is imported.
   file: ""
+  # Whether to import the file's shovels and federation upstreams, which start at once. Existing links are kept in either case.
+  import_links: true
 
 # Clustering (docs/CLUSTER.md). Each node has its own settings and its own data directory.
 cluster:

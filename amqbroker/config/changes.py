@@ -29,6 +29,7 @@ SETTINGS_NEEDING_RESTART: Final = (
     *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",
     "definitions.file",
+    "definitions.import_links",
     "history.chart_bytes_max",
     "links.pause_at_start",
     "listeners",

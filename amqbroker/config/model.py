@@ -146,6 +146,7 @@ class Tls(Struct, frozen=True, forbid_unknown_fields=True):
     version_min: Literal["1.2", "1.3"] = "1.2"
     ciphers: str = ""
     intermediates_max: Annotated[int, Meta(ge=0, le=INTERMEDIATES_MAX)] = INTERMEDIATES_MAX
+    complete_chains: bool = False
 
 
 class Permission(Struct, frozen=True, forbid_unknown_fields=True):
@@ -364,6 +365,7 @@ class Definitions(Struct, frozen=True, forbid_unknown_fields=True):
     """An optional definitions file, from RabbitMQ or amqbroker, to import at every start."""
 
     file: Path = ""
+    import_links: bool = True
 
 
 class ServerProperties(Struct, frozen=True, forbid_unknown_fields=True):

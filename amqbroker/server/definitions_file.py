@@ -25,9 +25,7 @@ class DefinitionsError(Exception):
 
 def import_file(broker: Broker, file: str) -> None:
     """Import a definitions file before clients are accepted. Raises DefinitionsError."""
-    importer = DefinitionsImport(broker, read_definitions(file))
-    for _ in importer.check():
-        pass
+    importer = _checked_import(broker, read_definitions(file))
     if not importer.problems:
         for _ in importer.apply():
             pass
@@ -49,9 +47,7 @@ def check_file(config: Config) -> tuple[list[str], list[str]]:
     except DefinitionsError as error:
         return [str(error)], []
     node = Node(config, Journal(), None, Random(0), 0.0)
-    importer = DefinitionsImport(node.broker, document)
-    for _ in importer.check():
-        pass
+    importer = _checked_import(node.broker, document)
     return (
         [f"{file}: {line}" for line in truncate_lines(importer.problems)],
         [
@@ -59,6 +55,14 @@ def check_file(config: Config) -> tuple[list[str], list[str]]:
             for line in truncate_lines(importer.notes) + truncate_lines(importer.losses)
         ],
     )
+
+
+def _checked_import(broker: Broker, document: dict[str, object]) -> DefinitionsImport:
+    skip_links = not broker.config.definitions.import_links
+    importer = DefinitionsImport(broker, document, skip_links=skip_links)
+    for _ in importer.check():
+        pass
+    return importer
 
 
 def read_definitions(file: str) -> dict[str, object]:

@@ -6,6 +6,7 @@ from typing import Annotated, Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
+from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.findings import current_findings
 from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.admin.searching import run_search
@@ -45,7 +46,7 @@ class DiagnosticCommands:
     async def list_findings(self, vhost: str = "", disk: Annotated[bool, Since(5)] = False) -> Rows:
         """List the queues of this node that need attention.
 
-        `disk` adds the findings about damage and encryption, which older nodes would misread.
+        `disk` adds the findings about the node itself, which older nodes would misread.
         """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
@@ -60,6 +61,8 @@ class DiagnosticCommands:
             rows += DiskHealth(broker).finding_rows(queues) + report.drop_findings(broker, vhost)
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
                 rows.append([kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
+            if await admits_remote_guest(broker):
+                rows.append([kinds.REMOTE_GUEST, "", broker.name, 1, *report.NO_DETAILS])
         return Rows(list(report.COLUMNS), iter(rows))
 
     async def _should_report_unreplicated(self) -> bool:

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, final
 
 from amqbroker.cli.translation.advanced import add_terms
 from amqbroker.cli.translation.conf_syntax import Assignment, BadLine, parse_conf
@@ -19,8 +19,38 @@ FILE_BYTES_MAX: Final = 1_048_576
 # Variables can multiply the length of a value at each level.
 VALUE_LENGTH_MAX: Final = 65_536
 NESTING_MAX: Final = 20
+# Limits for all includes and variables together. A file or a value counts each time that it is
+# used.
+LOOKUPS_MAX: Final = 1_000
+CHARACTERS_MAX: Final = 2 * FILE_BYTES_MAX
 
-_VARIABLE: Final = re.compile(r"\$\(([^)]+)\)")
+# An unclosed variable matches too, so that the rest of the value is scanned only once.
+_VARIABLE: Final = re.compile(r"\$\(([^)]+)(\))?")
+
+
+class _LimitError(Exception):
+    """Includes or variables expand too far. The arguments are the place and the reason."""
+
+
+@final
+class _Budget:
+    """The work that includes and variables may still cause. The methods raise `_LimitError`."""
+
+    def __init__(self) -> None:
+        self._lookups = LOOKUPS_MAX
+        self._characters = CHARACTERS_MAX
+
+    def count_lookups(self, count: int, where: str) -> None:
+        self._lookups -= count
+        if self._lookups < 0:
+            raise _LimitError(where, f"files are included more than {LOOKUPS_MAX} times")
+
+    def counted(self, text: str, where: str) -> str:
+        self._characters -= len(text)
+        if self._characters < 0:
+            reason = f"the configuration expands to more than {CHARACTERS_MAX} characters"
+            raise _LimitError(where, reason)
+        return text
 
 
 def read_configuration(path: Path, plugins: Path | None, environ: Mapping[str, str]) -> Translation:
@@ -31,11 +61,18 @@ def read_configuration(path: Path, plugins: Path | None, environ: Mapping[str, s
     advanced = (
         main if main and main.suffix == ".config" else _existing(directory, "advanced.config")
     )
-    if main is not None and main != advanced:
-        _read_conf(translation, main, ())
-    for file in _additional_files(translation, directory / "conf.d"):
-        _read_conf(translation, file, ())
-    _expand_variables(translation, environ)
+    budget = _Budget()
+    try:
+        if main is not None and main != advanced:
+            _read_conf(translation, budget, main, ())
+        for file in _additional_files(translation, directory / "conf.d"):
+            _read_conf(translation, budget, file, ())
+        _expand_variables(translation, budget, environ)
+    except _LimitError as error:
+        # Findings about a partly read configuration would mislead.
+        refused = Translation()
+        _reject(refused, *error.args)
+        return refused
     if advanced is not None:
         _read_advanced(translation, advanced)
     if plugins := plugins or _existing(directory, "enabled_plugins"):
@@ -100,8 +137,10 @@ def _read(translation: Translation, file: Path) -> str:
     return ""
 
 
-def _read_conf(translation: Translation, file: Path, parents: tuple[Path, ...]) -> None:
-    for line in parse_conf(_read(translation, file)):
+def _read_conf(
+    translation: Translation, budget: _Budget, file: Path, parents: tuple[Path, ...]
+) -> None:
+    for line in parse_conf(budget.counted(_read(translation, file), str(file))):
         where = f"{file}:{line.line}"
         if isinstance(line, BadLine):
             _reject(translation, where, line.reason)
@@ -114,6 +153,7 @@ def _read_conf(translation: Translation, file: Path, parents: tuple[Path, ...]) 
         else:
             pattern = file.parent / line.pattern
             included = sorted(pattern.parent.glob(re.sub(r"\*+", "*", pattern.name or ".")))
+            budget.count_lookups(len(included) or 1, where)
             if not included:
                 reason = f"{pattern} matches no file here, so settings may be missing"
                 translation.report(Verdict.UNSAFE, reason, Entry("include", "", where))
@@ -121,29 +161,34 @@ def _read_conf(translation: Translation, file: Path, parents: tuple[Path, ...]) 
                 if each.resolve() in (*parents, file.resolve()) or len(parents) > NESTING_MAX:
                     _reject(translation, where, f"{each} includes itself")
                 else:
-                    _read_conf(translation, each, (*parents, file.resolve()))
+                    _read_conf(translation, budget, each, (*parents, file.resolve()))
 
 
-def _expand_variables(translation: Translation, environ: Mapping[str, str]) -> None:
+def _expand_variables(
+    translation: Translation, budget: _Budget, environ: Mapping[str, str]
+) -> None:
     """Replace `$(NAME)` with another key's value or a variable, and `$(<FILE)` with a file."""
     expanded: dict[str, str] = {}
 
-    def expand(entry: Entry, parents: tuple[str, ...]) -> str:
-        def replacement(match: re.Match[str]) -> str:
-            name = match[1].strip()
-            if name.startswith("<"):
-                directory = Path(entry.where.rpartition(":")[0]).parent
-                return _read(translation, directory / name[1:].strip()).strip()
-            if other := translation.get(name):
-                if name in parents or len(parents) > NESTING_MAX:
-                    raise ValueError(f"$({name}) refers to itself")
-                return expand(other, (*parents, name))
-            if name not in environ:
-                raise ValueError(f"$({name}) is neither a key nor a variable of this environment")
-            return environ[name]
+    def value_of(name: str, entry: Entry, parents: tuple[str, ...]) -> str:
+        if name.startswith("<"):
+            budget.count_lookups(1, entry.where)
+            file = Path(entry.where.rpartition(":")[0]).parent / name[1:].strip()
+            return budget.counted(_read(translation, file), entry.where).strip()
+        if other := translation.get(name):
+            if name in parents or len(parents) > NESTING_MAX:
+                raise ValueError(f"$({name}) refers to itself")
+            return budget.counted(expand(other, (*parents, name)), entry.where)
+        if name not in environ:
+            raise ValueError(f"$({name}) is neither a key nor a variable of this environment")
+        return budget.counted(environ[name], entry.where)
 
+    def expand(entry: Entry, parents: tuple[str, ...]) -> str:
         if entry.key not in expanded:
-            value = _VARIABLE.sub(replacement, entry.value)
+            value = _VARIABLE.sub(
+                lambda match: value_of(match[1].strip(), entry, parents) if match[2] else match[0],
+                budget.counted(entry.value, entry.where),
+            )
             if len(value) > VALUE_LENGTH_MAX:
                 raise ValueError(f"the value is longer than {VALUE_LENGTH_MAX} characters")
             expanded[entry.key] = value

@@ -83,6 +83,7 @@ class Translation:
         # The settings by dotted path.
         self.settings: dict[str, Setting] = {}
         self.findings: list[Finding] = []
+        self._reported: set[Finding] = set()
         self._handled: set[Entry] = set()
 
     def add(self, entry: Entry) -> None:
@@ -124,7 +125,8 @@ class Translation:
             if verdict is not Verdict.WARNING:
                 self._handled.add(entry)
             finding = Finding(verdict, entry.where, entry.key, reason)
-            if finding not in self.findings:
+            if finding not in self._reported:
+                self._reported.add(finding)
                 self.findings.append(finding)
 
     def warn(self, reason: str) -> None:

@@ -37,9 +37,8 @@ def translate_identity(translation: Translation, prefix: str, section: str, list
     ):
         translation.copy(f"{section}.{name}", translation.get(f"{prefix}.{key}"))
     if authorities := translation.get(f"{prefix}.cacertfile"):
-        comment = "If an intermediate CA signed the broker's certificate, append it to that file."
-        path = translation.text(authorities)
-        translation.set(f"{section}.ca_certificates", path, authorities, comment=comment)
+        translation.copy(f"{section}.ca_certificates", authorities)
+        translation.set("tls.complete_chains", True)
     translation.report(
         Verdict.NO_EFFECT, "OpenSSL's defaults apply", *translation.find(f"{prefix}.{_TUNING}")
     )

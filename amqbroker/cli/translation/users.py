@@ -31,11 +31,15 @@ def translate_users(translation: Translation, has_internal_logins: bool) -> None
     reason = "the default user and virtual host are not created if definitions are configured"
     translation.report(Verdict.NO_EFFECT, reason, *translation.find(_DEFAULT_USER_KEYS))
     if not _translate_import(translation):
-        comment = "RabbitMQ creates no default user here, so this one can do nothing."
-        translation.set("first_start.password", "", comment=comment)
-        translation.set("first_start.tags", [], comment=comment)
-        translation.set("first_start.permissions", {}, comment=comment)
+        _disable_default_user(translation, "RabbitMQ creates no default user here")
         translation.warn("no user can log in until you add one, or import RabbitMQ's definitions")
+
+
+def _disable_default_user(translation: Translation, reason: str) -> None:
+    comment = f"{reason}, so this user can do nothing."
+    translation.set("first_start.password", "", comment=comment)
+    translation.set("first_start.tags", [], comment=comment)
+    translation.set("first_start.permissions", {}, comment=comment)
 
 
 def _translate_loopback_users(translation: Translation) -> list[str]:
@@ -65,11 +69,22 @@ def _translate_default_user(
         translation.set("first_start.tags", names, *tags)
     _translate_default_permissions(translation)
     name = translation.text(user, FirstStart().user)
-    if has_internal_logins and name not in loopback_users:
-        which = "this file's password" if password else f"the password {FirstStart().password!r}"
+    if not has_internal_logins or name in loopback_users:
+        return
+    well_known = FirstStart().password
+    if translation.text(password, well_known) == well_known:
+        # The files do not prove that RabbitMQ has this login. The official container image allows
+        # guest from any host, and replaces that user according to its environment.
+        _disable_default_user(translation, f"Anyone could log in with the password {well_known!r}")
         translation.warn(
-            f"the first start creates the user {name!r}, who can log in from any host with "
-            f"{which}. If you have deleted that user in RabbitMQ, delete it here too"
+            f"the user {name!r} gets no password and no rights, because anyone could log in from "
+            f"any host with the password {well_known!r}. `amqbroker ctl migrate` imports the users "
+            "that RabbitMQ has; otherwise, edit first_start in the result"
+        )
+    else:
+        translation.warn(
+            f"the first start creates the user {name!r}, who can log in from any host with this "
+            "file's password. If you have deleted that user in RabbitMQ, delete it here too"
         )
 
 
@@ -110,6 +125,7 @@ def _translate_import(translation: Translation) -> bool:
         same = [entry for entry in usable if entry.value == usable[0].value]
         path = translation.text(usable[0])
         translation.set("definitions.file", path, *same, backend if local in same else None)
+        _leave_out_links(translation)
         once = translation.get("definitions.skip_if_unchanged")
         if translation.boolean(once):
             reason = (
@@ -120,3 +136,12 @@ def _translate_import(translation: Translation) -> bool:
     reason = "definitions.file is the only source, and is imported at every start"
     translation.report(Verdict.NO_EFFECT, reason, *translation.unhandled(unused))
     return bool(usable)
+
+
+def _leave_out_links(translation: Translation) -> None:
+    comment = "The file's shovels and upstreams would compete with RabbitMQ's for messages."
+    translation.set("definitions.import_links", False, comment=comment)
+    translation.warn(
+        "shovels and federation upstreams in the definitions file are skipped. `amqbroker ctl "
+        "migrate` moves them; otherwise, set definitions.import_links once RabbitMQ has stopped"
+    )

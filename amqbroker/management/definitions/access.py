@@ -210,6 +210,8 @@ class AccessChecker:
             _run_validator(reader, "value", checked_limits, "value", limits, vhosts.LIMITS)
             _run_validator(reader, "value", check_limits_supported, self._broker, limits)
             plan.add_step(reader, partial(vhosts.set_vhost_limits, self._broker, vhost, limits))
+        elif component in parameters.COMPONENTS and plan.skips_links:
+            plan.add_note(reader, f"{component} '{name}' is skipped: see definitions.import_links")
         elif component in parameters.COMPONENTS:
             value = reader.value("value")
             _run_validator(reader, "value", parameters.encode_value, value)

@@ -92,13 +92,19 @@ class DefinitionsImport:
     """
 
     def __init__(
-        self, broker: Broker, document: object, vhost: str = "", pause_links: bool = False
+        self,
+        broker: Broker,
+        document: object,
+        vhost: str = "",
+        pause_links: bool = False,
+        skip_links: bool = False,
     ) -> None:
         """`vhost` is the default for entries that do not name a virtual host. With `pause_links`,
-        the links of new and changed parameters do not start.
+        the links of new and changed parameters do not start. `skip_links` leaves them out.
         """
         plan = self._plan = ImportPlan(broker, vhost)
         plan.pauses_links = pause_links
+        plan.skips_links = skip_links
         self.problems = plan.problems
         self.notes = plan.notes
         self.losses: list[str] = []

@@ -32,6 +32,7 @@ class ImportPlan:
         self.is_from_rabbitmq = False
         # Whether new and changed shovels and federation upstreams are stored paused.
         self.pauses_links = False
+        self.skips_links = False
         self.problems: list[str] = []
         self.notes: list[str] = []
         self.losses = RetentionWarnings()

@@ -23,6 +23,7 @@ BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
 LINK_BLOCKED: Final = "link_blocked"  # The destination of a link does not accept messages.
 OVERTAKEN: Final = "overtaken"  # A stream's consumers have missed messages. Only in the metrics.
+REMOTE_GUEST: Final = "remote_guest"  # Other hosts can log in to a node as guest/guest.
 # Findings about disks (see disk_health.py). For the first two, `reason` is the node's name.
 DAMAGED_QUEUE: Final = "damaged_queue"  # `count` segments are damaged, and have no other replica.
 AWAITING_REPAIR: Final = "awaiting_repair"  # A replica lacks data that another replica has.
@@ -31,7 +32,14 @@ MESSAGES_LOST: Final = "messages_lost"  # A node has skipped `count` unreadable 
 RECORDS_LOST: Final = "records_lost"  # A node with unreplicated data started on a damaged journal.
 SET_ASIDE: Final = "set_aside"  # A node's directory `reason` holds data that its cluster lacks.
 PLAINTEXT: Final = "plaintext"  # A node is not encrypted, although `reason` suggests it should be.
-CRITICAL_KINDS: Final = (LINK_FAILED, DAMAGED_QUEUE, MESSAGES_LOST, RECORDS_LOST, SET_ASIDE)
+CRITICAL_KINDS: Final = (
+    LINK_FAILED,
+    DAMAGED_QUEUE,
+    MESSAGES_LOST,
+    RECORDS_LOST,
+    SET_ASIDE,
+    REMOTE_GUEST,
+)
 INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
 # The kinds that the web UI of release 0.3 knows. It fails on others, which later ones ignore.
 OLDEST_KINDS: Final = (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS)

@@ -91,7 +91,7 @@ class Certificates:
 def _file_digests(tls: Tls) -> dict[str, str]:
     """Return the SHA-256 digest of each certificate or key file, by setting name."""
     files = {"tls.certificate": tls.certificate, "tls.key": tls.key}
-    if tls.client_certificates != "none":
+    if _uses_authorities(tls):
         files["tls.ca_certificates"] = tls.ca_certificates
     found = {}
     for path, file in files.items():
@@ -109,12 +109,16 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     # stream.
     context.num_tickets = 0
     context.verify_flags = VERIFY_FLAGS
+    if tls.complete_chains:
+        context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     problems = _load_certificate(context, tls)
-    if tls.client_certificates != "none":
+    if _uses_authorities(tls):
+        # OpenSSL also builds the broker's chain from these, if its certificate comes without one.
         problems += _load_authorities(context, tls.ca_certificates)
+    if tls.client_certificates != "none":
         context.verify_mode = VERIFY_MODES[tls.client_certificates]
-        if tls.intermediates_max < INTERMEDIATES_MAX:
-            limit_chains(context, tls.intermediates_max)
+        if tls.intermediates_max < INTERMEDIATES_MAX or tls.complete_chains:
+            limit_chains(context, tls.intermediates_max, needs_issuer=tls.complete_chains)
     if tls.ciphers:
         try:
             context.set_ciphers(tls.ciphers)
@@ -125,6 +129,10 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     if problems:
         raise TlsError(problems)
     return context
+
+
+def _uses_authorities(tls: Tls) -> bool:
+    return tls.client_certificates != "none" or (tls.complete_chains and bool(tls.ca_certificates))
 
 
 def make_https_context(config: Config) -> ssl.SSLContext:
@@ -245,7 +253,7 @@ def report_validity(tls: Tls) -> None:
     """Log the broker certificate's expiry date, and warn about expired or future-dated ones."""
     now = datetime.now(UTC)
     files = [tls.certificate]
-    if tls.client_certificates != "none":
+    if _uses_authorities(tls):
         files.append(tls.ca_certificates)
     for file in files:
         for number, (since, until) in enumerate(validity_periods(_read(file)), 1):

@@ -11,9 +11,10 @@ from typing import Any, Final
 SESSIONS_MAX: Final = 20_480
 
 
-def limit_chains(context: ssl.SSLContext, intermediates_max: int) -> None:
+def limit_chains(context: ssl.SSLContext, intermediates_max: int, *, needs_issuer: bool) -> None:
     """Fail the handshakes whose path to the root has more intermediate CAs than the limit.
 
+    `needs_issuer` also refuses a self-signed certificate that is itself among the trusted ones.
     The trusted CAs must already be loaded.
     """
     issuers = {each["subject"]: each["issuer"] for each in context.get_ca_certs()}
@@ -29,13 +30,17 @@ def limit_chains(context: ssl.SSLContext, intermediates_max: int) -> None:
             digest = sha256(certificate).digest()
             # The public method, which Python 3.13 added, returns the certificates unparsed.
             chain = self._sslobj.get_verified_chain()  # type: ignore[attr-defined]
-            if chain:
-                path = [each.get_info() for each in chain[1:]]
-                is_accepted = _count_intermediates(path, issuers) <= intermediates_max
+            reason = ""
+            if not chain:
+                if digest not in accepted:
+                    reason = "it resumes a session whose certificate was not accepted"
+            elif needs_issuer and len(chain) == 1:
+                reason = "it is self-signed, and tls.complete_chains is set"
             else:
-                is_accepted = digest in accepted
-            if not is_accepted:
-                reason = f"its chain is longer than tls.intermediates_max ({intermediates_max})"
+                path = [each.get_info() for each in chain[1:]]
+                if _count_intermediates(path, issuers) > intermediates_max:
+                    reason = f"its chain is longer than tls.intermediates_max ({intermediates_max})"
+            if reason:
                 error = ssl.SSLCertVerificationError(reason)
                 error.verify_message = reason
                 raise error

@@ -6,9 +6,12 @@ import json
 import re
 import threading
 from pathlib import Path
+from random import Random
 
 import pytest
 
+from amqbroker.config import load
+from amqbroker.node import Node
 from amqbroker.server.definitions_file import (
     LINES_MAX,
     DefinitionsError,
@@ -16,6 +19,7 @@ from amqbroker.server.definitions_file import (
     read_definitions,
     truncate_lines,
 )
+from amqbroker.store.journal.journal import Journal
 from tests.support.admin.control import ask, error_of, rows
 from tests.support.node import MemoryNode, core
 from tests.support.process import BrokerProcess, broker_process
@@ -177,6 +181,20 @@ def test_an_unreadable_or_invalid_definitions_file_is_refused(
         file.write_text(text)
     with pytest.raises(DefinitionsError, match=f"{file}: .*{what}"):
         import_file(core(MemoryNode().node), str(file))
+
+
+@pytest.mark.parametrize("import_links", [True, False])
+def test_the_links_of_a_definitions_file_can_be_skipped(tmp_path: Path, import_links: bool) -> None:
+    ends = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    values = {"shovel": ends, "federation-upstream": {"uri": "amqp:///other"}}
+    links = [{"vhost": "/", "component": c, "name": "n", "value": v} for c, v in values.items()]
+    file = tmp_path / "file"
+    file.write_text(json.dumps({"users": [ANN], "parameters": links}))
+    config = load(options={"definitions": {"import_links": import_links}})
+    broker = Node(config, Journal(), None, Random(1), 0.0).broker
+    import_file(broker, str(file))
+    assert broker.users.get("ann")
+    assert len(broker.vhosts["/"].parameters) == (2 if import_links else 0)
 
 
 def test_utf_16_definitions_are_read_and_long_reports_are_truncated(tmp_path: Path) -> None:

@@ -67,3 +67,28 @@ def test_an_unreadable_file_is_invalid(translate, arguments, message):
     outcome = translate(**arguments)
     assert outcome.code == 2
     assert message in outcome.messages
+
+
+EXPLOSIONS = {
+    "mutual includes": {f"conf.d/{n}.conf": "include *.conf" for n in range(11)},
+    "doubled includes": {f"{n}": f"include {n + 1}\n" * 2 for n in range(19)},
+    "a large include": {"0": "include large\n" * 900, "large": "#" * 500_000},
+    "one long value": {"0": f"a = {'x' * 60_000}\nb = {'$(a)' * 30_000}"},
+    "many long values": {
+        "0": f"a = {'x' * 60_000}\n" + "".join(f"b{n} = $(a)\n" for n in range(99))
+    },
+    "files as values": {"0": f"a = {'$(<empty)' * 2_000}", "empty": ""},
+}
+
+
+@pytest.mark.parametrize("name", EXPLOSIONS)
+def test_expansion_stops_at_its_limits(translate, name):
+    outcome = translate("include 0", files=EXPLOSIONS[name])
+    assert outcome.code == 2
+    reason, _ = outcome.messages.splitlines()
+    assert "more than" in reason
+
+
+def test_unclosed_variables_are_plain_text(translate):
+    assert translate("default_pass = a$(b").config.first_start.password == "a$(b"
+    assert "longer than" in translate(f"default_pass = {'$(' * 400_000}").messages

@@ -57,3 +57,9 @@ def test_the_strictest_versions_and_ciphers_apply_to_all_listeners(translate):
 def test_a_list_without_tls_12_ciphers_requires_tls_13(translate):
     tls = translate(*TLS, "ssl_options.ciphers.1 = TLS_AES_256_GCM_SHA384").config.tls
     assert (tls.version_min, tls.ciphers) == ("1.3", "")
+
+
+def test_the_ca_file_keeps_the_meaning_that_it_has_in_rabbitmq(translate):
+    assert translate(*TLS, "ssl_options.cacertfile = ca.pem").config.tls.complete_chains
+    https = ("management.ssl.certfile = web.pem", "management.ssl.cacertfile = ca.pem")
+    assert translate(*https).config.https().complete_chains

@@ -3,6 +3,7 @@
 import pytest
 
 from amqbroker.config import FirstStart, Permission
+from amqbroker.config.model import Definitions
 
 
 @pytest.mark.parametrize(
@@ -12,12 +13,19 @@ from amqbroker.config import FirstStart, Permission
         (["loopback_users.guest = false"], ()),
         (["loopback_users.a\\.b = true"], ("a.b",)),
         (["default_user = ann"], ("guest",)),
+        (["loopback_users = none", "default_user = guest", "default_pass = guest"], ()),
     ],
 )
-def test_loopback_users_are_translated_with_a_warning_about_guest(translate, lines, names):
+def test_a_remote_default_user_with_the_well_known_password_can_do_nothing(translate, lines, names):
     outcome = translate(*lines)
     assert outcome.config.loopback_users == names
-    assert "can log in from any host with the password 'guest'" in outcome.messages
+    first = outcome.config.first_start
+    assert (first.password, first.tags, first.permissions) == ("", (), Permission())
+    assert "gets no password and no rights" in outcome.messages
+
+
+def test_a_guest_who_is_limited_to_localhost_is_kept(translate):
+    assert translate("loopback_users.guest = true").config.first_start == FirstStart()
 
 
 def test_the_default_user_gets_no_more_rights_than_in_rabbitmq(translate):
@@ -33,8 +41,10 @@ def test_the_default_user_gets_no_more_rights_than_in_rabbitmq(translate):
 @pytest.mark.parametrize(
     "key", ["load_definitions", "management.load_definitions", "definitions.local.path"]
 )
-def test_every_definitions_key_sets_the_definitions_file(translate, key):
-    assert translate(f"{key} = all.json").config.definitions.file == "all.json"
+def test_every_definitions_key_imports_the_file_without_its_links(translate, key):
+    assert translate(f"{key} = all.json").config.definitions == Definitions(
+        "all.json", import_links=False
+    )
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The limit on intermediate CAs in a client's certificate chain."""
+"""Which certificate chains the broker accepts and sends."""
 
 import ssl
 from contextlib import suppress
@@ -8,8 +8,8 @@ import pytest
 from pika.exceptions import AMQPConnectionError
 
 from amqbroker.config import Tls
-from amqbroker.server.tls.certificates import make_context
-from tests.support.auth.certificates import LOOPS, Authority, running
+from amqbroker.server.tls.certificates import PEM_CERTIFICATE, make_context
+from tests.support.auth.certificates import LOOPS, Authority, PlainAuthority, running
 
 
 @pytest.fixture
@@ -79,3 +79,39 @@ def test_a_listener_refuses_a_certificate_chain_that_is_too_long(authorities, lo
         with pytest.raises((AMQPConnectionError, OSError)):
             broker.connect(root.client(second.issue("ann")))
         broker.expect_log("its chain is longer than tls.intermediates_max (1)")
+
+
+def bundle(directory, *files):
+    path = directory / "bundle.pem"
+    path.write_text("".join(Path(file).read_text() for file in files))
+    return str(path)
+
+
+def without_chain(identity):
+    file = Path(identity[0])
+    file.write_text(PEM_CERTIFICATE.findall(file.read_text())[0])
+    return identity
+
+
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_complete_chains_trust_only_root_cas(authorities, is_complete, tmp_path):
+    root, first, _ = authorities
+    rootless = Authority(tmp_path, "rootless", above=Authority(tmp_path, "other"))
+    own = PlainAuthority(tmp_path).identity()
+    file = bundle(tmp_path, root.file, first.file, rootless.file, own[0])
+    settings = root.tls(ca_certificates=file, client_certificates="required")
+    server = make_context(Tls(**settings, complete_chains=is_complete))
+    for identity in (root.issue("ann"), first.issue("bob"), without_chain(first.issue("cy"))):
+        assert handshake(server, root.client(identity))[0]
+    for identity in (rootless.issue("eve"), own):
+        assert handshake(server, root.client(identity))[0] != is_complete
+
+
+def test_complete_chains_take_the_brokers_intermediates_from_the_ca_file(authorities, tmp_path):
+    root, first, second = authorities
+    identity = without_chain(second.issue("broker"))
+    file = bundle(tmp_path, first.file, second.file)
+    complete = Tls(*identity, ca_certificates=file, complete_chains=True)
+    assert handshake(make_context(complete), root.client())[0]
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(make_context(Tls(*identity, ca_certificates=file)), root.client())

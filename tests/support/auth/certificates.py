@@ -89,8 +89,15 @@ class PlainAuthority:
         """Issue a certificate and return its file and key file."""
         name = x509.Name.from_rfc4514_string(subject) if isinstance(subject, str) else subject
         key = ec.generate_private_key(ec.SECP256R1())
+        return self._write(self._signed(name, key, is_authority=False), key)
+
+    def identity(self) -> tuple[str, str]:
+        """Return the files of the CA's own self-signed certificate and of its key."""
+        return self._write(Path(self.file).read_bytes(), self._key)
+
+    def _write(self, certificate: bytes, key: ec.EllipticCurvePrivateKey) -> tuple[str, str]:
         certificate_file, key_file = self._directory / "client.pem", self._directory / "client.key"
-        certificate_file.write_bytes(self._signed(name, key, is_authority=False))
+        certificate_file.write_bytes(certificate)
         key_file.write_bytes(
             key.private_bytes(
                 serialization.Encoding.PEM,

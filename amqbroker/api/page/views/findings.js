@@ -189,6 +189,12 @@ const KINDS = {
       `Recover what you need from ${reason} in its data directory, then remove that directory.`,
     ],
   },
+  remote_guest: {
+    describe: ({ name }) => [
+      `Other hosts can log in to node ${name} as guest, with the password "guest".`,
+      "Change that password, delete the user, or add it to loopback_users.",
+    ],
+  },
   plaintext: {
     describe: ({ name, reason }) => [
       `Node ${name} stores its data in plaintext.`,
