@@ -27,7 +27,7 @@ def record_unroutable(
     """
     name, routing_key = split_address(message.address)
     exchange = vhost.exchanges.get(name)
-    if context.traces is not None and not _needs_no_listener(name, routing_key):
+    if context.traces is not None and not needs_no_listener(name, routing_key):
         context.traces.unroutable(vhost.name, message, reason, context.now)
     if reason is reasons.RETURNED:
         context.ledger.totals.add(reason, 1)
@@ -36,14 +36,14 @@ def record_unroutable(
         return
     if exchange is not None:
         exchange.traffic.dropped += 1
-    if _needs_no_listener(name, routing_key):
+    if needs_no_listener(name, routing_key):
         context.ledger.totals.add(reasons.NO_LISTENER, 1)
     else:
         context.ledger.totals.add(reason, 1)
         context.ledger.drops.add(context, reason, vhost.name, name, routing_key, 1)
 
 
-def _needs_no_listener(exchange: str, routing_key: str) -> bool:
+def needs_no_listener(exchange: str, routing_key: str) -> bool:
     """Return whether healthy applications routinely leave such a message without a receiver."""
     if exchange == DEFAULT_EXCHANGE:
         return routing_key.startswith(REPLY_PREFIX)

@@ -137,7 +137,7 @@ class _ArgumentReader:
     def assign(self, frame: Frame, name: str, kind: int) -> None:
         """Read one argument of any type except bit, and store it in attribute `name` of `frame`."""
         if kind == SHORT_STRING:
-            setattr(frame, name, self.short_string())
+            setattr(frame, name, self.short_string(name))
         elif kind == TABLE:
             start = self.position
             self.position = table_end(self.data, start, self.size, PEER_DEPTH)
@@ -148,11 +148,14 @@ class _ArgumentReader:
         else:
             setattr(frame, name, int(self.number(kind)))
 
-    def short_string(self) -> str:
-        size = self.number(1)
+    def short_string(self, name: str) -> str:
+        data = self.take(self.number(1))
         try:
-            return self.take(size).decode()
+            return data.decode()
         except UnicodeDecodeError:
+            if name == "reply_text":
+                # RabbitMQ 3.13 quotes names in Latin-1, and any peer may cut a text in a character.
+                return data.decode("latin-1")
             raise syntax_error("a name is not UTF-8") from None
 
     def take(self, size: i64) -> bytes:

@@ -100,6 +100,12 @@ def test_a_name_that_is_not_utf8_is_refused() -> None:
         decode_method(payload)
 
 
+@pytest.mark.parametrize("close", [methods.ChannelClose, methods.ConnectionClose])
+def test_a_reply_text_may_be_latin_1(close) -> None:
+    payload = payload_of(encode_method(1, close(406, "auftrage", 0, 0))).replace(b"ra", b"r\xe4")
+    assert decode_method(payload).reply_text == "aufträge"
+
+
 def test_a_long_string_that_is_not_utf8_round_trips() -> None:
     start_ok = methods.ConnectionStartOk(response="ab")
     payload = payload_of(encode_method(0, start_ok)).replace(b"ab", b"\xc3(")

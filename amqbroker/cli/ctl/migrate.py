@@ -22,7 +22,12 @@ PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
 @click.option("-p", "--vhost", default="", help="Migrate only this virtual host and its users.")
 @click.option("--dry-run", is_flag=True, help="Print the plan and its warnings; change nothing.")
 @click.option("--follow", is_flag=True, help="Keep moving new messages until Ctrl-C.")
-@click.option("--force", is_flag=True, help="Also move queues that could lose messages.")
+@click.option("--force", is_flag=True, help="Proceed even where messages could be lost.")
+@click.option(
+    "--clients-stopped",
+    is_flag=True,
+    help="State that nobody publishes or consumes, although the source has connections.",
+)
 @click.option("--rollback", is_flag=True, help="Move everything back from here to RabbitMQ.")
 @click.option("--move-links", is_flag=True, help="Also move running shovels and upstreams.")
 @click.option("--accept-losses", is_flag=True, help="Forget the losses that earlier runs found.")
@@ -67,6 +72,8 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     https://admin@rabbit:15671. The password is read from RABBITMQ_PASSWORD, a prompt or standard
     input.
 
+    A run that could lose messages is refused with exit code 65, and prints the steps that are safe.
+
     A message leaves its broker only once the other has stored it. After an interruption, run the
     command again to resume. It ends with the counts of each queue and with what it could not
     verify, and exits with 70 if messages are left behind or were lost.
@@ -78,6 +85,8 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     amqp_url = None if amqp is None else split_url(amqp, ("amqp", "amqps"), "--amqp")
     if not api_url.username:
         raise click.UsageError("URL must name an administrator, as in https://admin@rabbit:15671")
+    if options["follow"] and options["clients_stopped"]:
+        raise click.UsageError("--follow is for running clients: omit it, or --clients-stopped")
     rabbitmq = RabbitMQ(api_url, _read_password(api_url), cacert)
     migration = Migration(rabbitmq, amqp_url, Options(**options))
     if dry_run:

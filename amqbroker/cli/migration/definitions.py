@@ -5,10 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Set
 
+from amqbroker.auth.passwords import hashing_algorithm
+from amqbroker.cli.migration.exclusion import CLAIM_PREFIX
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER
 from amqbroker.cli.migration.record import PARAMETERS
 from amqbroker.cli.migration.shovels import PREFIXES
+from amqbroker.config.hashes import check_hash
 
 
 def select_definitions(document: Item, vhost: str) -> Item:
@@ -21,7 +24,7 @@ def select_definitions(document: Item, vhost: str) -> Item:
     def is_selected(section: str, item: Item) -> bool:
         name = item.get("name")
         if section == "global_parameters":
-            return not vhost and name not in PARAMETERS
+            return not vhost and name not in PARAMETERS and not str(name).startswith(CLAIM_PREFIX)
         if section == "users":
             return name != ROLLBACK_USER and (not vhost or name in users)
         if item.get("user") == ROLLBACK_USER:
@@ -69,6 +72,18 @@ def without(definitions: Item, queues: Set[QueueKey], exchanges: Set[QueueKey]) 
         "exchanges": [item for item in definitions["exchanges"] if key_of(item) not in exchanges],
         "bindings": list(filter(is_kept, definitions.get("bindings", []))),
     }
+
+
+def has_unusable_hash(user: Item) -> bool:
+    """Return whether an import would reject a user's password hash."""
+    stored = user.get("password_hash")
+    if not stored:
+        return False
+    try:
+        check_hash(str(stored))
+    except ValueError:
+        return True
+    return user.get("hashing_algorithm") not in (None, "", hashing_algorithm(str(stored)))
 
 
 def topology_of(definitions: Item) -> Item:

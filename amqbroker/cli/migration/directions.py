@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Mapping
 from time import sleep
 from typing import Final, Protocol, final
 from urllib.parse import SplitResult, quote, unquote
@@ -10,15 +11,24 @@ from urllib.parse import SplitResult, quote, unquote
 from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration import local
-from amqbroker.cli.migration.definitions import topology_of, with_names, without
-from amqbroker.cli.migration.link_values import remote_addresses, stream_start, with_local_ends
-from amqbroker.cli.migration.links import UPSTREAM, Links, describe, links_in, needs_protection
-from amqbroker.cli.migration.queues import Item, Queues, key_of
+from amqbroker.cli.migration.definitions import has_unusable_hash, topology_of, with_names, without
+from amqbroker.cli.migration.link_values import (
+    UPSTREAM,
+    describe,
+    from_stream_end,
+    links_in,
+    local_stream,
+    stream_start,
+    with_local_ends,
+)
+from amqbroker.cli.migration.links import needs_protection
+from amqbroker.cli.migration.plan import Plan
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
+from amqbroker.exchanges.registry import EXCHANGE_TYPES
+from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.definitions.rollback import Rollback as AdaptedDefinitions
 
-_NATIVE_HASH: Final = "amqbroker_password_hash"
-_PAUSED: Final = "amqbroker_paused"
 _EVERYTHING: Final = dict.fromkeys(("configure", "write", "read"), ".*")
 
 
@@ -42,14 +52,26 @@ class Direction(Protocol):
     def missing_exchange_types(self, definitions: Item) -> set[str]:
         """Return the exchange types for which the destination needs a plugin."""
 
-    def import_definitions(self, definitions: Item, *, dry_run: bool) -> list[str]:
+    def import_definitions(self, plan: Plan, *, dry_run: bool) -> list[str]:
         """Import definitions into the destination, and return warnings."""
 
     def import_topology(self, definitions: Item) -> None:
         """Import the queues, exchanges and bindings that applications have declared meanwhile."""
 
-    def handle_links(self, links: Links, definitions: Item, moves: bool) -> list[str]:
-        """Move the links or prepare their move, and return what remains to be done."""
+    def links(self, definitions: Item) -> list[Item]:
+        """Return the links with the settings that they get at the destination."""
+
+    def destination_definitions(self) -> Item:
+        """Return all definitions of the destination."""
+
+    def source_bindings(self) -> list[Item]:
+        """Return all bindings of the source."""
+
+    def source_connections(self) -> list[Item]:
+        """Return the `vhost` and the `name` of each connection to the source."""
+
+    def unroutable_counts(self) -> Mapping[QueueKey, int]:
+        """Return the number of unroutable messages of the destination's exchanges, where known."""
 
     def clean_up(self) -> None:
         """Undo the changes that only the shovels needed."""
@@ -80,10 +102,21 @@ class Cutover:
         return document
 
     def missing_exchange_types(self, definitions: Item) -> set[str]:
-        return set()
+        return {item.get("type") for item in definitions["exchanges"]} - set(EXCHANGE_TYPES)
 
-    def import_definitions(self, definitions: Item, *, dry_run: bool) -> list[str]:
+    def import_definitions(self, plan: Plan, *, dry_run: bool) -> list[str]:
+        definitions = dict(plan.definitions)
         links = links_in(definitions)
+        definitions["users"] = [
+            user | {"password_hash": ""} if has_unusable_hash(user) else user
+            for user in definitions["users"]
+        ]
+        # The handover creates the shovels that read a local stream, once the stream has its mark.
+        definitions["parameters"] = [
+            _without_history(item)
+            for item in definitions["parameters"]
+            if not local_stream(item, plan.source_queues)
+        ]
         warnings = self._adopt_cluster_name(links, dry_run)
         try:
             result = local.import_definitions(definitions, dry_run=dry_run)
@@ -99,30 +132,25 @@ class Cutover:
             for link in links
             if needs_protection(link)
         ]
-        warnings += [
-            f"{describe(link)} is paused here until --move-links moves it" for link in links
-        ]
-        return warnings + _stream_warnings(links)
+        return warnings
 
     def import_topology(self, definitions: Item) -> None:
         local.import_definitions(topology_of(definitions))
 
-    def handle_links(self, links: Links, definitions: Item, moves: bool) -> list[str]:
-        found, remarks = links_in(definitions), []
-        for link in filter(needs_protection, found):
-            try:
-                links.protect(link)
-            except BrokerError as error:
-                if moves:
-                    raise
-                remarks.append(
-                    f"{error.plain_explanation}; deleting this upstream or stopping RabbitMQ would "
-                    "lose federated messages"
-                )
-        if moves:
-            links.take_over(found)
-            return remarks + _address_doubts(found)
-        return remarks + [f"{describe(link)} still runs in RabbitMQ" for link in found]
+    def links(self, definitions: Item) -> list[Item]:
+        return list(map(_without_history, links_in(definitions)))
+
+    def destination_definitions(self) -> Item:
+        return exported_definitions()
+
+    def source_bindings(self) -> list[Item]:
+        return self._rabbitmq.bindings()
+
+    def source_connections(self) -> list[Item]:
+        return self._rabbitmq.connections()
+
+    def unroutable_counts(self) -> Mapping[QueueKey, int]:
+        return local.unroutable_counts()
 
     def clean_up(self) -> None:
         pass
@@ -174,15 +202,15 @@ class Rollback:
         used = {item["type"] for item in definitions["exchanges"]}
         return used - self._rabbitmq.exchange_types() - {"x-federation-upstream"}
 
-    def import_definitions(self, definitions: Item, *, dry_run: bool) -> list[str]:
-        adapted = self._adapt(definitions)
+    def import_definitions(self, plan: Plan, *, dry_run: bool) -> list[str]:
+        adapted = self._adapt(plan.definitions)
         document = adapted.document
         warnings = [f"omitted {text}" for text in adapted.omissions] + adapted.schedule_warnings()
         warnings += [
             f"check that RabbitMQ has the plugin {name}" for name in adapted.required_plugins()
         ]
         known = {user.get("name") for user in self._rabbitmq.definitions()["users"]}
-        for user in [user for user in document["users"] if _NATIVE_HASH in user]:
+        for user in [user for user in document["users"] if NATIVE_HASH_FIELD in user]:
             outcome = "needs a new password"
             if user["name"] in known:
                 outcome = "keeps its old password and tags"
@@ -190,7 +218,6 @@ class Rollback:
             warnings.append(f"user '{user['name']}' {outcome}: RabbitMQ cannot read its hash")
         links = links_in(document)
         document["parameters"] = [item for item in document["parameters"] if item not in links]
-        warnings += _stream_warnings([link for link in links if not link.get(_PAUSED)])
         if self._password:
             warnings.append(f"the shovels log in to RabbitMQ as a temporary user, {ROLLBACK_USER}")
         if not dry_run:
@@ -200,13 +227,20 @@ class Rollback:
     def import_topology(self, definitions: Item) -> None:
         self._import(topology_of(self._adapt(definitions).document))
 
-    def handle_links(self, links: Links, definitions: Item, moves: bool) -> list[str]:
-        found = links_in(self._adapt(definitions).document)
-        running = [link for link in found if not link.get(_PAUSED)]
-        if moves:
-            links.give_back(found, running)
-            return _address_doubts(running)
-        return [f"{describe(link)} still runs here: use --move-links" for link in running]
+    def links(self, definitions: Item) -> list[Item]:
+        return list(map(_without_history, links_in(self._adapt(definitions).document)))
+
+    def destination_definitions(self) -> Item:
+        return self._rabbitmq.definitions()
+
+    def source_bindings(self) -> list[Item]:
+        return local.bindings()
+
+    def source_connections(self) -> list[Item]:
+        return local.rows("list_connections", columns=["vhost", "name"])
+
+    def unroutable_counts(self) -> Mapping[QueueKey, int]:
+        return {}
 
     def clean_up(self) -> None:
         if self._has_user:
@@ -243,17 +277,6 @@ class Rollback:
                 self._rabbitmq.send("PUT", path, _EVERYTHING)
 
 
-def _stream_warnings(links: list[Item]) -> list[str]:
-    """Name the shovels whose position is lost, because RabbitMQ neither reports nor accepts one."""
-    return [
-        f"{describe(link)} reads a stream, and starts again at '{start}' when it is moved, which "
-        "repeats or skips messages: set its x-stream-offset first"
-        for link in links
-        if (start := stream_start(link)) is not None
-    ]
-
-
-def _address_doubts(links: list[Item]) -> list[str]:
-    if addresses := ", ".join(remote_addresses(links)):
-        return [f"that none of the moved links' addresses leads to the source: {addresses}"]
-    return []
+def _without_history(link: Item) -> Item:
+    """Keep the copy of a stream shovel from repeating the work of the original."""
+    return link if stream_start(link) is None else from_stream_end(link)

@@ -1,4 +1,4 @@
-"""Finds the settings of a link that mean something else in the other broker."""
+"""Reads the settings of links, and converts those that mean something else in the other broker."""
 
 from __future__ import annotations
 
@@ -6,10 +6,66 @@ from collections.abc import Set
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from amqbroker.cli.migration.queues import Item
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues
+from amqbroker.management.definitions.export import PAUSED_FIELD
 
+SHOVEL: Final = "shovel"
+UPSTREAM: Final = "federation-upstream"
 _URI_KEYS: Final = ("src-uri", "dest-uri", "uri")
 _DEFAULT_PORTS: Final = {"amqp": 5672, "amqps": 5671}
+
+
+def describe(link: Item) -> str:
+    """Return the name of a link's parameter for a message."""
+    return f"{link['component']} '{link.get('name')}' in vhost '{link.get('vhost')}'"
+
+
+def links_in(definitions: Item) -> list[Item]:
+    """Return the parameters that define links."""
+    parameters = definitions["parameters"]
+    return [item for item in parameters if item.get("component") in (SHOVEL, UPSTREAM)]
+
+
+def is_running(link: Item) -> bool:
+    """Return whether an exported link is not paused."""
+    return not link.get(PAUSED_FIELD)
+
+
+def running_links(definitions: Item) -> list[Item]:
+    """Return the parameters of the links that are not paused."""
+    return list(filter(is_running, links_in(definitions)))
+
+
+def value_of(link: Item) -> Item:
+    """Return the settings of a parameter, or none if they are malformed."""
+    value = link.get("value")
+    return value if isinstance(value, dict) else {}
+
+
+def local_vhosts(link: Item, keys: tuple[str, ...] = _URI_KEYS) -> set[str]:
+    """Return the virtual hosts of its own broker to which a link connects."""
+    default = str(link.get("vhost")) if "uri" in value_of(link) else "/"
+    return {unquote(uri.path[1:]) or default for uri in _uris(link, keys) if not uri.hostname}
+
+
+def local_source(link: Item, kind: str) -> QueueKey | None:
+    """Return the "queue" or "exchange" of its own broker that a shovel reads, if any."""
+    name, vhosts = value_of(link).get(f"src-{kind}"), local_vhosts(link, ("src-uri",))
+    is_local = vhosts and not any(uri.hostname for uri in _uris(link, ("src-uri",)))
+    return QueueKey(min(vhosts), str(name)) if is_local and name is not None else None
+
+
+def local_stream(link: Item, queues: Queues) -> QueueKey | None:
+    """Return the stream of its own broker that a shovel reads, if any."""
+    key = local_source(link, "queue")
+    return key if key and key in queues and queues[key].is_stream else None
+
+
+def from_stream_end(link: Item) -> Item:
+    """Return a stream shovel that reads only new messages."""
+    value = value_of(link)
+    arguments = dict(value.get("src-consumer-args") or {}) | {"x-stream-offset": "next"}
+    return {**link, "value": value | {"src-consumer-args": arguments}}
 
 
 def address_of(uri: SplitResult) -> tuple[str, int]:
@@ -46,17 +102,20 @@ def with_local_ends(link: Item, addresses: Set[tuple[str, int]], vhost: str) -> 
 
 def remote_addresses(links: list[Item]) -> list[str]:
     """Return `HOST:PORT` for every other broker to which the links connect."""
-    values = [link["value"] for link in links if isinstance(link.get("value"), dict)]
-    ends = [value.get(key) for value in values for key in _URI_KEYS]
-    uris = [_split(text) for end in ends for text in (end if isinstance(end, list) else [end])]
-    return sorted({"{}:{}".format(*address_of(uri)) for uri in uris if uri and uri.hostname})
+    uris = [uri for link in links for uri in _uris(link, _URI_KEYS)]
+    return sorted({"{}:{}".format(*address_of(uri)) for uri in uris if uri.hostname})
 
 
 def stream_start(link: Item) -> object:
     """Return the offset at which a shovel starts in a stream, or None if it reads no stream."""
-    value = link.get("value")
-    arguments = value.get("src-consumer-args") if isinstance(value, dict) else None
+    arguments = value_of(link).get("src-consumer-args")
     return arguments.get("x-stream-offset") if isinstance(arguments, dict) else None
+
+
+def _uris(link: Item, keys: tuple[str, ...]) -> list[SplitResult]:
+    ends = map(value_of(link).get, keys)
+    texts = [text for end in ends for text in (end if isinstance(end, list) else [end])]
+    return [uri for uri in map(_split, texts) if uri]
 
 
 def _split(text: object) -> SplitResult | None:

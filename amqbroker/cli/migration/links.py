@@ -11,7 +11,7 @@ bridge has caught up. The messages of those few seconds arrive twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from contextlib import contextmanager
 from time import monotonic, sleep
 from typing import Final, final
@@ -20,32 +20,36 @@ from urllib.parse import quote, unquote, urlsplit
 from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration import local
+from amqbroker.cli.migration.link_values import (
+    UPSTREAM,
+    describe,
+    links_in,
+    stream_start,
+    value_of,
+    with_local_ends,
+)
 from amqbroker.cli.migration.queues import Item, QueueKey, key_of
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
 from amqbroker.cli.migration.record import BRIDGED, MOVING_LINKS, NEEDED_BRIDGES, Record
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, local_uri
 
-UPSTREAM: Final = "federation-upstream"
-COMPONENTS: Final = ("shovel", UPSTREAM)
 TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.1
 # The time that RabbitMQ's link gets to publish the messages that it has fetched.
 IN_FLIGHT_S: Final = 1.0
 # The time that RabbitMQ's link gets to start, if no plugin reports its state.
 START_S: Final = 5.0
+# The states of a link that has reached both of its ends.
+_CONNECTED: Final = ("running", "blocked", "flow")
 _KEEP_QUEUE: Final = {"resource-cleanup-mode": "never"}
 _BRIDGE_SUFFIX: Final = " (bridge)"
 _BRIDGE: Final = {"resource-cleanup-mode": "default", "queue-suffix": _BRIDGE_SUFFIX}
 
 
-def describe(link: Item) -> str:
-    """Return the name of a link's parameter for a message."""
-    return f"{link['component']} '{link.get('name')}' in vhost '{link.get('vhost')}'"
-
-
-def links_in(definitions: Item) -> list[Item]:
-    """Return the parameters that define links."""
-    return [item for item in definitions["parameters"] if item.get("component") in COMPONENTS]
+def federates_own_exchange(link: Item) -> bool:
+    """Return whether an imported upstream connects exchanges of the same broker."""
+    is_local = link["component"] == UPSTREAM and not _is_remote(value_of(link))
+    return is_local and bool(_exchange_links(link))
 
 
 def needs_protection(link: Item) -> bool:
@@ -60,7 +64,17 @@ def needs_protection(link: Item) -> bool:
 class Links:
     """The changes to the links of both brokers. The methods raise `BrokerError`."""
 
-    def __init__(self, rabbitmq: RabbitMQ, record: Record, vhost: str) -> None:
+    def __init__(
+        self,
+        rabbitmq: RabbitMQ,
+        record: Record,
+        vhost: str,
+        addresses: Set[tuple[str, int]],
+        force: bool,
+    ) -> None:
+        """`addresses` are RabbitMQ's own. With `force`, the copy of a link is not checked."""
+        self._addresses = addresses
+        self._force = force
         self._rabbitmq = rabbitmq
         self._record = record
         self._vhost = vhost
@@ -76,54 +90,123 @@ class Links:
             return
         protected = {**link, "value": link["value"] | _KEEP_QUEUE}
         with self._bridge(link):
-            self._wait_until_drained(link, "")
+            self._probe_upstream_queues(link, "", must_drain=True)
             sleep(IN_FLIGHT_S)
-            self._start_in_rabbitmq(protected)
+            self._start_under_bridge(protected)
         local.import_definitions({"parameters": [protected]})
 
-    def take_over(self, links: list[Item]) -> None:
-        """Delete links in RabbitMQ, and resume their copies here."""
-        self._note_moving(links)
-        for link in links:
-            if link["component"] != UPSTREAM:
-                # A shovel from an exchange misses the messages while it runs in neither broker.
-                _set_running(link, True)
-            self._rabbitmq.send("DELETE", _path(link))
-        deleted = list(map(_entry, links))
-        for link in self._moving():
-            if link["component"] == UPSTREAM and _entry(link) not in deleted:
-                self._stop_orphaned_links(link)
-            _set_running(link, True)
-            self._note_moved(link)
+    def start_here(self, link: Item) -> None:
+        """Resume the copy of a link, and wait until it works. Otherwise leave it as it was."""
+        was_paused = any(row["state"] == "paused" for row in _statuses(link))
+        _set_running(link, True)
+        try:
+            self._verify(lambda: _first_problem(_statuses(link), _CONNECTED), link)
+        except BrokerError:
+            _set_running(link, not was_paused)
+            raise
 
-    def _stop_orphaned_links(self, upstream: Item) -> None:
-        """Delete an upstream again if its links have outlived an interrupted request to do so."""
-        if not self._rabbitmq.federation_links(key_of(upstream)):
-            return
-        link = next(
-            item
-            for item in links_in(exported_definitions())
-            if _address(item) == _address(upstream)
-        )
-        with self._bridge(link):
-            self._start_in_rabbitmq(link)
+    def start_in_rabbitmq(self, link: Item) -> None:
+        """Create the copy of a link, and wait until it works. A new copy that fails is deleted."""
+        existing = [
+            with_local_ends(item, self._addresses, self._vhost)["value"]
+            for item in self._rabbitmq.parameters()
+            if _address(item) == _address(link)
+        ]
+        if link["component"] == UPSTREAM and _exchange_links(link):
+            self._pass_on_cluster_name()
+        # Setting a parameter restarts its link, which deletes the queue of an exchange shovel.
+        if existing != [link["value"]]:
+            self._rabbitmq.send("PUT", _path(link), {"value": link["value"]})
+            sleep(IN_FLIGHT_S)
+        try:
+            self._verify(lambda: self._problem_in_rabbitmq(link), link)
+        except BrokerError:
+            if not existing:
+                self.delete_in_rabbitmq(link)
+            raise
+
+    def delete_in_rabbitmq(self, link: Item) -> None:
+        """Delete a link's parameter, if it exists."""
         self._rabbitmq.send("DELETE", _path(link))
 
-    def give_back(self, links: list[Item], running: list[Item]) -> None:
-        """Create those of `links` in RabbitMQ that are `running` here, and pause them here."""
-        self._note_moving(running)
-        moving = list(map(_entry, self._moving()))
-        for link in links:
-            if _entry(link) not in moving:
-                continue
-            if link["component"] == UPSTREAM and _exchange_links(link):
-                self._pass_on_cluster_name()
-                with self._bridge(link):
-                    self._start_in_rabbitmq({**link, "value": link["value"] | _KEEP_QUEUE})
-            else:
-                self._rabbitmq.send("PUT", _path(link), {"value": link["value"]})
-                _set_running(link, False)
-            self._note_moved(link)
+    def check_original(self, link: Item) -> None:
+        """Raise an error if RabbitMQ reports that it does not run a link."""
+        self._verify(lambda: self._problem_in_rabbitmq(link), link)
+
+    def take_over(self, link: Item) -> None:
+        """Start the copy of a link here, and delete the original once the copy is known to work."""
+        if link["component"] == UPSTREAM and _exchange_links(link):
+            # Two links would replace each other's bindings, so a probe tests the connection.
+            if not self._force:
+                self._probe_upstream_queues(link, "", must_drain=False)
+        else:
+            self.start_here(link)
+            _let_original_catch_up(link)
+        self._note_moving(link, True)
+        self.delete_in_rabbitmq(link)
+        _set_running(link, True)
+        self.start_here(link)
+        self._note_moving(link, False)
+
+    def finish_take_overs(self, originals: list[Item]) -> None:
+        """Start the copies of the links that an interrupted run has deleted in RabbitMQ."""
+        remaining = list(map(_entry, originals))
+        for link in links_in(exported_definitions()):
+            is_selected = self._vhost in ("", link["vhost"]) and _entry(link) not in remaining
+            if is_selected and self.is_moving(link):
+                if link["component"] == UPSTREAM:
+                    self._stop_orphaned_links(link)
+                _set_running(link, True)
+                self.start_here(link)
+                self._note_moving(link, False)
+
+    def _stop_orphaned_links(self, link: Item) -> None:
+        """Delete an upstream again if its links have outlived an interrupted request to do so."""
+        if not self._rabbitmq.federation_links(key_of(link)):
+            return
+        with self._bridge(link):
+            self._start_under_bridge(link)
+        self.delete_in_rabbitmq(link)
+
+    def give_back(self, link: Item) -> None:
+        """Create a link in RabbitMQ, and pause it here once that copy is known to work."""
+        if link["component"] == UPSTREAM and _exchange_links(link):
+            self._note_moving(link, True)
+            self._pass_on_cluster_name()
+            with self._bridge(link):
+                self._start_under_bridge({**link, "value": link["value"] | _KEEP_QUEUE})
+        else:
+            self.start_in_rabbitmq(link)
+            _let_original_catch_up(link)
+            _set_running(link, False)
+        self._note_moving(link, False)
+
+    def give_back_stream_shovel(self, link: Item) -> None:
+        """Give back a shovel once it has reached the end of its stream here."""
+
+        def problem() -> str:
+            rows = _statuses(link)
+            is_busy = any(row["pending"] for row in rows)
+            return _first_problem(rows) or ("it has not caught up" if is_busy else "")
+
+        self._verify(problem, link)
+        self.give_back(link)
+
+    def is_moving(self, link: Item) -> bool:
+        """Return whether a run has begun to move a link, and has not finished."""
+        return bool(self._record.get(MOVING_LINKS, _entry(link)))
+
+    def _verify(self, problem: Callable[[], str], link: Item) -> None:
+        if not self._force:
+            _wait(problem, link)
+
+    def _problem_in_rabbitmq(self, link: Item) -> str:
+        if link["component"] == UPSTREAM:
+            return _first_problem(self._rabbitmq.federation_links(key_of(link)))
+        if (rows := self._rabbitmq.shovels()) is None:
+            return ""
+        found = [row for row in rows if key_of(row) == key_of(link)]
+        return _first_problem(found, _CONNECTED) if found else "RabbitMQ has not started it"
 
     def _pass_on_cluster_name(self) -> None:
         """Give RabbitMQ this cluster's name, which the definitions lack if it is configured."""
@@ -131,20 +214,9 @@ class Links:
         if name != self._rabbitmq.cluster_name():
             self._rabbitmq.send("PUT", "global-parameters/cluster_name", {"value": name})
 
-    def _note_moving(self, links: list[Item]) -> None:
-        for link in links:
-            self._record.put(MOVING_LINKS, _entry(link), True)
+    def _note_moving(self, link: Item, is_moving: bool) -> None:
+        self._record.put(MOVING_LINKS, _entry(link), is_moving)
         self._record.save()
-
-    def _note_moved(self, link: Item) -> None:
-        self._record.put(MOVING_LINKS, _entry(link), None)
-        self._record.save()
-
-    def _moving(self) -> list[Item]:
-        return [
-            dict(zip(("component", "name"), key.name.split(" ", 1), strict=True), vhost=key.vhost)
-            for key, _ in self._record.items(MOVING_LINKS, self._vhost)
-        ]
 
     @contextmanager
     def _bridge(self, link: Item) -> Iterator[None]:
@@ -166,7 +238,7 @@ class Links:
         if record.get(NEEDED_BRIDGES, key) and _exchange_links(link):
             try:
                 self._wait_until_running_in_rabbitmq(link)
-                self._wait_until_drained(link, _BRIDGE_SUFFIX)
+                self._probe_upstream_queues(link, _BRIDGE_SUFFIX, must_drain=True)
             except BrokerError as error:
                 text = f"{error.plain_explanation}; it keeps running here until the next run"
                 raise BrokerError(error.code, error.exit_code, text) from None
@@ -175,7 +247,7 @@ class Links:
         record.put(NEEDED_BRIDGES, key, None)
         record.save()
 
-    def _start_in_rabbitmq(self, link: Item) -> None:
+    def _start_under_bridge(self, link: Item) -> None:
         self._record.put(NEEDED_BRIDGES, key_of(link), True)
         self._record.save()
         self._rabbitmq.send("PUT", _path(link), {"value": link["value"]})
@@ -188,13 +260,15 @@ class Links:
         else:
             _wait(lambda: _first_problem(self._rabbitmq.federation_links(key_of(link))), link)
 
-    def _wait_until_drained(self, link: Item, suffix: str) -> None:
-        """Wait until each upstream queue whose name has this suffix has been empty once."""
+    def _probe_upstream_queues(self, link: Item, suffix: str, *, must_drain: bool) -> None:
+        """Wait until each upstream queue with this suffix has been reached, or seen empty."""
         cluster = self._rabbitmq.cluster_name()
         for status in _exchange_links(link):
-            self._watch_queue(link, status["details"], cluster, suffix)
+            self._watch_queue(link, status["details"], cluster, suffix, must_drain)
 
-    def _watch_queue(self, link: Item, details: Item, cluster: str, suffix: str) -> None:
+    def _watch_queue(
+        self, link: Item, details: Item, cluster: str, suffix: str, must_drain: bool
+    ) -> None:
         """Read a queue's length with a yielding shovel, which also fetches if nobody else does."""
         vhost, name = link["vhost"], f"{PROBE_PREFIX}upstream queue"
         uris = [_with_vhost(uri, vhost) for uri in _uris(link["value"])]
@@ -211,7 +285,8 @@ class Links:
             found = local.rows("list_links", vhost=vhost, kind="shovel")
             status = next(row for row in found if row["name"] == name)
             is_empty = status["backlog"] == 0 and not status["pending"]
-            if is_empty or "NOT_FOUND - no queue" in status["reason"]:
+            is_done = is_empty if must_drain else status["state"] in _CONNECTED
+            if is_done or "NOT_FOUND - no queue" in status["reason"]:
                 return ""
             return str(status["reason"] or "its upstream queue still has messages")
 
@@ -230,11 +305,25 @@ def _wait(problem: Callable[[], str], link: Item) -> None:
         sleep(POLL_S)
 
 
-def _first_problem(statuses: list[Item] | None) -> str:
+def _first_problem(statuses: list[Item] | None, good: tuple[str, ...] = ("running",)) -> str:
     for status in statuses or []:
-        if (state := status.get("state") or status.get("status")) != "running":
+        if (state := status.get("state") or status.get("status")) not in good:
             return str(status.get("reason") or status.get("error") or f"its link is {state}")
     return ""
+
+
+def _let_original_catch_up(link: Item) -> None:
+    """Wait for the messages that were published before the copy of a shovel subscribed."""
+    if "src-exchange" in value_of(link) or stream_start(link) is not None:
+        sleep(IN_FLIGHT_S)
+
+
+def _statuses(link: Item) -> list[Item]:
+    return [
+        row
+        for row in local.rows("list_links", vhost=link["vhost"])
+        if (row["component"], row["parameter"]) == (link["component"], link["name"])
+    ]
 
 
 def _exchange_links(link: Item) -> list[Item]:

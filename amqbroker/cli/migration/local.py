@@ -52,6 +52,22 @@ def queues_to_roll_back() -> Queues:
     return found
 
 
+def bindings() -> list[Item]:
+    """Return all bindings, also those of exclusive queues, in the format of definitions."""
+    fields = {"source_name": "source", "destination_name": "destination"}
+    fields["destination_kind"] = "destination_type"
+    found = rows("list_bindings", columns=["vhost", "routing_key", "arguments", *fields])
+    return [{fields.get(name, name): value for name, value in row.items()} for row in found]
+
+
+def unroutable_counts() -> Counter[QueueKey]:
+    """Return the number of messages that each exchange has dropped because it had no route."""
+    counts: Counter[QueueKey] = Counter()
+    for row in rows("list_unroutable", columns=["vhost", "exchange", "unroutable"]):
+        counts[QueueKey(row["vhost"], row["exchange"])] += row["unroutable"]
+    return counts
+
+
 def has_migration_consumer() -> bool:
     """Return whether a shovel of a migration consumes from this broker."""
     consumers = rows("list_consumers", columns=["consumer_tag"])

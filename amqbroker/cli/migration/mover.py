@@ -142,6 +142,7 @@ class Mover:
         for queue in self.queues.values():
             if status := statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None):
                 queue.has_shovel = True
+                queue.note_failure(status)
                 self._stop(queue, now)
                 self._continue_stopping(queue, status, now)
         for vhost, name in statuses:
@@ -193,6 +194,7 @@ class Mover:
                 self._continue_stopping(queue, status, now)
             else:
                 queue.observe(status, now)
+                queue.note_failure(status)
                 is_running = status["state"] == "running"
                 if queue.source.is_stream and is_running and not self._options.follow:
                     queue.end.search(self._shovels, queue.key, statuses, now)
@@ -210,10 +212,8 @@ class Mover:
     def _should_stop(self, queue: QueueProgress, status: Item) -> bool:
         if status["details"].get("refused"):
             queue.obstacle = queue.error
-            queue.count_interruption(has_happened=True)
             return True
         if queue.source.delivery_limit is not None and status["state"] == "terminated":
-            queue.count_interruption(has_happened=status["backlog"] is not None)
             return True
         if queue.is_at_delivery_limit and not self._options.force:
             return True
@@ -235,7 +235,7 @@ class Mover:
         record.save()
         keys: Item = {}
         if queue.source.is_stream:
-            marks = [f"{way} {record.get(MARKS, key)}" for way in ("in", "out")]
+            marks = record.marks(key)
             mark, skipped = reversed(marks) if self._shovels.is_rollback else marks
             keys = {"dest-mark": mark, "src-skip-mark": skipped, "src-resume-offset": queue.offset}
             if checksum := record.get(CHECKSUMS[self._offsets], key):
@@ -266,10 +266,12 @@ class Mover:
             queue.count_forwarded(status["forwarded"])
         if not is_final:
             queue.account.is_count_exact = False
+        queue.count_return(status)
+        self._record.put(INTERRUPTIONS, queue.key, queue.interruptions)
         if queue.source.is_stream:
             queue.note_position(status)
             self._record.put(self._offsets, queue.key, queue.offset)
             self._record.put(CHECKSUMS[self._offsets], queue.key, queue.checksum)
-            self._record.save()
+        self._record.save()
         self._shovels.delete(queue.key.vhost, self._shovels.name_of(queue.key))
         queue.has_shovel, queue.pending, queue.stopped_at = False, 0, None

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Set
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
 from typing import Final
 
 from amqbroker.cli.common import format_count
-from amqbroker.cli.migration.queues import Item, QueueKey, Queues
+from amqbroker.cli.migration.link_values import running_links
+from amqbroker.cli.migration.queues import Item, QueueKey, Queues, QueueState
+from amqbroker.cli.migration.routes import Route, shovel_queues
+from amqbroker.exchanges.registry import CONSISTENT_HASH, MODULUS_HASH
 
 DELAYED_TYPE: Final = "x-delayed-message"
 _QUEUE_TYPES: Final = ("classic", "quorum", "stream")
@@ -19,6 +23,15 @@ _TRIMMED: Final = (
 _UNLIMITED: Final = (
     "message retention will differ in {}: amqbroker has no default delivery limit. Set the policy "
     "key delivery-limit to keep RabbitMQ's"
+)
+_BLOCKING: Final = (
+    "a message that is always requeued blocks {} in amqbroker, where it keeps its position. Set "
+    "the policy keys delivery-limit and dead-letter-exchange, or delayed-retry-type and "
+    "delayed-retry-min"
+)
+_REHASHED: Final = (
+    "exchange '{}' in vhost '{}' maps keys to other queues at the destination, so new messages can "
+    "overtake a key's backlog. If order matters, stop the publishers and let its queues drain first"
 )
 _FULL: Final = "not all messages fit into {} at the destination until its consumers make room"
 
@@ -34,6 +47,10 @@ class Plan:
     user: str
     # The exchange types that the destination lacks.
     missing_types: Set[str] = frozenset()
+    # All bindings of the source, also those of temporary queues.
+    routes: Set[Route] = frozenset()
+    # The running links of the virtual hosts that are not migrated.
+    other_links: Sequence[Item] = ()
     force: bool = False
     follow: bool = False
 
@@ -47,7 +64,7 @@ class Plan:
             return "it is exclusive"
         if queue.is_auto_delete:
             return "it is auto-delete, so a shovel would delete it; let its consumers empty it"
-        if queue.type not in _QUEUE_TYPES or key.name.startswith("amq."):
+        if not self.can_import(key):
             return "it cannot be imported; let its consumers empty it, or delete it"
         if queue.is_paused:
             return "it is paused; resume_queue lets it be moved"
@@ -66,6 +83,12 @@ class Plan:
             return "with a delivery limit of 0, any interruption drops messages; --force moves it"
         return ""
 
+    def can_import(self, key: QueueKey) -> bool:
+        """Return whether the destination accepts the name and the type of a queue."""
+        queue = self.source_queues[key]
+        is_reserved = key.name.startswith("amq.") and not queue.delayed_exchange
+        return queue.type in _QUEUE_TYPES and not is_reserved
+
     def warnings(self) -> list[str]:
         """Return the consequences that an operator should know before messages are moved."""
         queues = self.source_queues
@@ -76,7 +99,7 @@ class Plan:
             if (reason := self.obstacle(key))
         ]
         movable = [key for key in queues if not self.obstacle(key)]
-        lines += self._limit_warnings(movable)
+        lines += self._limit_warnings(movable) + self._hash_warnings()
         streams = [key for key in movable if queues[key].is_stream]
         movable = [key for key in movable if not queues[key].is_stream]
         limited: dict[int, list[QueueKey]] = {}
@@ -99,6 +122,7 @@ class Plan:
         throttled = [
             key for key in movable if queues[key].has_any("delivery-rate", "group-delivery-rate")
         ]
+        feeding = shovel_queues(queues, self.routes, running_links(self.definitions))
         rivalry = "consumers at the source compete with the migration in"
         if self.follow:
             rivalry = "messages stay with the source's consumers until the destination has one in"
@@ -111,13 +135,21 @@ class Plan:
             (throttled, "a delivery rate limit also applies to the migration in"),
             (dropping, "--follow moves nothing until the destination has a consumer in"),
             (
-                [key for key, queue in queues.items() if queue.is_temporary],
+                [key for key in queues if queues[key].is_temporary and key not in feeding],
                 "subscribers miss messages during their switch, and must themselves declare",
             ),
         ):
             if keys:
                 lines.append(f"{text} {name_some(keys)}")
         return lines
+
+    def _hash_warnings(self) -> list[str]:
+        return [
+            _REHASHED.format(item.get("name"), item.get("vhost"))
+            for item in self.definitions["exchanges"]
+            if (item.get("arguments") or {}).get("x-delayed-type", item.get("type"))
+            in (CONSISTENT_HASH, MODULUS_HASH)
+        ]
 
     def _limit_warnings(self, keys: list[QueueKey]) -> list[str]:
         """Name the queues whose limits will work differently at the destination."""
@@ -140,11 +172,18 @@ class Plan:
             for key, queue in queues.items()
             if self.destination_queues.get(key, queue).rejects_overflow and self._exceeds_limit(key)
         ]
-        return [
-            text.format(name_some(found))
-            for found, text in ((trimmed, _TRIMMED), (unlimited, _UNLIMITED), (full, _FULL))
-            if found
+        blocking = [
+            key
+            for key, queue in queues.items()
+            if queue.type == "quorum"
+            and queue.ledger is None
+            and not any(
+                each.limit("delivery-limit") is not None or each.has_any("delayed-retry-min")
+                for each in (queue, self.destination_queues.get(key, queue))
+            )
         ]
+        texts = {_TRIMMED: trimmed, _UNLIMITED: unlimited, _BLOCKING: blocking, _FULL: full}
+        return [text.format(name_some(found)) for text, found in texts.items() if found]
 
     def _may_read(self, key: QueueKey) -> bool:
         """Return False if the permissions are known to forbid consuming from a queue."""
@@ -166,10 +205,17 @@ class Plan:
         destination = self.destination_queues.get(key, replace(queue, messages=0, size_bytes=0))
         totals = {
             "max-length": (destination.messages or 0) + (queue.messages or 0),
-            "max-length-bytes": destination.size_bytes + queue.size_bytes,
+            "max-length-bytes": _size_bound(destination) + _size_bound(queue),
         }
         limits = {option: destination.limit(option) for option in totals}
         return any(limit is not None and totals[key] > limit for key, limit in limits.items())
+
+
+def _size_bound(queue: QueueState) -> float:
+    """Return the size of a queue's messages, or if it is not reported, the most that it can be."""
+    if queue.size_bytes is not None or queue.messages == 0:
+        return queue.size_bytes or 0
+    return queue.limit("max-length-bytes") or math.inf
 
 
 def name_some(keys: list[QueueKey]) -> str:

@@ -98,7 +98,7 @@ class Account:
             self.is_count_exact &= last is None
             return False
         self._first = self._first or destination
-        self._destination_had_consumers |= destination.consumers > 0
+        self._destination_had_consumers |= destination.may_have_consumers
         self._is_contested |= source.consumers > 0 and not destination.consumers
         has_restarted = self._read_ledger(source, destination, now)
         if self._is_contested:

@@ -45,6 +45,8 @@ class QueueProgress:
     # The number of times that the messages at the head of the source may have been returned.
     interruptions: int = 0
     moved_at_interruption: int = 0
+    # Whether the current shovel has failed in a way that returns its messages.
+    has_failed: bool = False
     # The reason why the shovel is not forwarding, or "".
     error: str = ""
     # Whether the current shovel has had nothing to forward for IDLE_S.
@@ -166,6 +168,16 @@ class QueueProgress:
         if has_happened and self.source.delivery_limit is not None:
             self.interruptions += 1
             self.moved_at_interruption = self.moved
+
+    def note_failure(self, status: Item) -> None:
+        """Remember a failure of the shovel, which its status no longer shows once it is paused."""
+        is_disconnected = status["state"] == "terminated" and status["backlog"] is not None
+        self.has_failed |= is_disconnected or bool(status["details"].get("refused"))
+
+    def count_return(self, status: Item) -> None:
+        """Account for the messages that a shovel has returned, or returns when it is deleted."""
+        self.count_interruption(has_happened=self.has_failed or bool(status["pending"]))
+        self.has_failed = False
 
     def note_position(self, status: Item) -> bool:
         """Take a stream's position from the status of its shovel, and return whether it moved."""

@@ -33,13 +33,15 @@ class QueueState:
     ready: int | None = 0
     # The number of messages, including unacknowledged ones.
     messages: int | None = 0
-    size_bytes: int = 0
+    # None if it is not reported.
+    size_bytes: int | None = 0
     waiting_retries: int = 0
     scheduled: int = 0
     # The number of messages that a stream retains, as far as it is known.
     stream_length: int | None = None
     # The number of consumers, without the migration's own.
     consumers: int = 0
+    are_consumers_known: bool = True
     arguments: Mapping[str, object] = field(default_factory=dict)
     policy: Mapping[str, object] = field(default_factory=dict)
     # The number of interrupted deliveries that a message survives; None if they cost nothing.
@@ -79,10 +81,22 @@ class QueueState:
         return set(self._values("overflow")) == {"reject-publish"}
 
     @property
+    def may_have_consumers(self) -> bool:
+        return self.consumers > 0 or not self.are_consumers_known
+
+    @property
     def can_drop(self) -> bool:
         """Whether the queue's settings let it drop or dead-letter messages that nobody consumes."""
-        overflows = self.has_any("max-length", "max-length-bytes") and not self.rejects_overflow
-        return overflows or self.has_any("message-ttl", "dead-letter-exchange")
+        return self._overflows or self.has_any("message-ttl", "dead-letter-exchange")
+
+    @property
+    def needs_consumer(self) -> bool:
+        """Whether a limit of the queue removes messages that a consumer would have received."""
+        return not self.is_stream and (self._overflows or self.has_any("message-ttl", "expires"))
+
+    @property
+    def _overflows(self) -> bool:
+        return self.has_any("max-length", "max-length-bytes") and not self.rejects_overflow
 
     def describe(self, key: QueueKey) -> str:
         """Return the name of the queue for a message."""

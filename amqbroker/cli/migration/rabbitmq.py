@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
 from amqbroker.cli.migration.link_values import address_of
+from amqbroker.cli.migration.policies import PolicyTable
 from amqbroker.cli.migration.queues import CONSUMER_TAG, Item, QueueKey, Queues, QueueState, key_of
 
 # The temporary user as which the shovels of a rollback log in.
@@ -31,7 +32,8 @@ _QUEUES: Final = "queues?disable_stats=true"
 # For this listing, RabbitMQ asks classic queues for their length instead of reporting a sample that
 # is seconds old. It silently omits the queues that do not respond, such as those still recovering.
 _QUEUE_TOTALS: Final = f"{_QUEUES}&enable_queue_totals=true"
-_QUEUE_STATISTICS: Final = "queues?columns=vhost,name,effective_policy_definition,message_bytes"
+_POLICY: Final = "effective_policy_definition"
+_QUEUE_STATISTICS: Final = f"queues?columns=vhost,name,{_POLICY},message_bytes"
 
 
 def split_url(text: str, schemes: tuple[str, str], label: str) -> SplitResult:
@@ -92,16 +94,25 @@ class RabbitMQ:
 
     def global_parameters(self) -> list[Item]:
         """Return the global parameters."""
-        return self._check_rows(self._get("global-parameters"), "global-parameters")
+        return self._rows("global-parameters")
 
     def own_addresses(self, amqp_url: SplitResult) -> set[tuple[str, int]]:
         """Return the hosts and ports by which RabbitMQ's links can be known to reach RabbitMQ."""
-        rows = self._check_rows(self._object("overview").get("listeners", []), "overview")
+        overview = self._object("overview")
+        rows = self._check_rows(overview.get("listeners", []), "overview")
         listeners = [row for row in rows if row.get("protocol") in ("amqp", "amqp/ssl")]
+        if not rows:
+            listeners = [{"node": overview.get("node"), "port": port} for port in self._ports()]
         hosts = {"localhost", "127.0.0.1", "::1", str(self._url.hostname)}
         hosts |= {str(row.get("node")).rpartition("@")[2].lower() for row in listeners}
         addresses = {(host, row.get("port", 0)) for host in hosts for row in listeners}
         return addresses | {address_of(amqp_url)}
+
+    def _ports(self) -> list[int]:
+        """Return the ports of all listeners. Without statistics, only a failed check names them."""
+        path = "health/checks/port-listener/1"
+        [result] = self._check_rows([self._parse(path, 200, self._request("GET", path)[1])], path)
+        return list(result.get("ports", []))
 
     def exchange_types(self) -> set[str]:
         """Return the exchange types, including those of the enabled plugins."""
@@ -112,15 +123,41 @@ class RabbitMQ:
         """Return all queues, including those that are down."""
         rows = self._by_name(_QUEUES) | self._by_name(_QUEUE_TOTALS)
         statistics = self._by_name(_QUEUE_STATISTICS)
+        listed = self._optional_rows("consumers")
         consumers = Counter(
             key_of(row["queue"])
-            for row in self._optional_rows("consumers") or []
+            for row in listed or []
             if isinstance(row.get("queue"), dict) and row.get("consumer_tag") != CONSUMER_TAG
         )
+        # Statistics can be disabled, and a new queue has none yet.
+        if unsampled := [key for key in rows if statistics.get(key, {}).get(_POLICY) is None]:
+            policies = PolicyTable(self._rows("policies"), self._rows("operator-policies"))
+            for key in unsampled:
+                statistics.setdefault(key, {})[_POLICY] = policies.definition_for(rows[key])
         return {
-            key: self._read_queue(row, statistics.get(key, {}), consumers[key])
+            key: self._read_queue(row, statistics[key], None if listed is None else consumers[key])
             for key, row in rows.items()
         }
+
+    def has_statistics(self) -> bool:
+        """Return whether RabbitMQ reports consumers and the sizes of queues."""
+        return self._optional_rows("consumers") is not None
+
+    def bindings(self) -> list[Item]:
+        """Return all bindings, also those of exclusive queues."""
+        return self._rows("bindings")
+
+    def connections(self) -> list[Item]:
+        """Return the connections. This listing is current, and needs no statistics."""
+        return self._rows("connections?disable_stats=true")
+
+    def parameters(self) -> list[Item]:
+        """Return the parameters of all virtual hosts."""
+        return self._rows("parameters")
+
+    def shovels(self) -> list[Item] | None:
+        """Return the states of the shovels, or None without the plugin that reports them."""
+        return self._optional_rows("shovels")
 
     def delayed_counts(self) -> dict[QueueKey, int | None]:
         """Return the number of waiting messages of each delayed exchange, where it is reported."""
@@ -172,8 +209,10 @@ class RabbitMQ:
         return SplitResult("amqps" if is_tls else "amqp", address, "", query, "")
 
     def _by_name(self, path: str) -> dict[QueueKey, Item]:
-        rows = self._check_rows(self._get(path), path)
-        return {key_of(row): row for row in rows}
+        return {key_of(row): row for row in self._rows(path)}
+
+    def _rows(self, path: str) -> list[Item]:
+        return self._check_rows(self._get(path), path)
 
     def _object(self, path: str) -> Item:
         return self._check_rows([self._get(path)], path)[0]
@@ -239,7 +278,7 @@ class RabbitMQ:
         text = f"the response of {self} to GET /api/{path.partition('?')[0]} {problem}"
         return BrokerError("unavailable", EXIT_UNAVAILABLE, text)
 
-    def _read_queue(self, row: Item, statistics: Item, consumers: int) -> QueueState:
+    def _read_queue(self, row: Item, statistics: Item, consumers: int | None) -> QueueState:
         kind = str(row.get("type", "classic"))
         is_up = row.get("state") not in ("down", "crashed")
 
@@ -253,11 +292,12 @@ class RabbitMQ:
             is_auto_delete=row.get("auto_delete") is True,
             ready=count("messages_ready"),
             messages=count("messages"),
-            size_bytes=statistics.get("message_bytes") or 0,
+            size_bytes=statistics.get("message_bytes"),
             stream_length=row.get("messages") if is_up and kind == "stream" else None,
-            consumers=consumers,
+            consumers=consumers or 0,
+            are_consumers_known=consumers is not None,
             arguments=row.get("arguments") or {},
-            policy=statistics.get("effective_policy_definition") or {},
+            policy=statistics[_POLICY] or {},
         )
         if kind != "quorum":
             return queue

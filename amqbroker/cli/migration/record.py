@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
+from copy import deepcopy
 from typing import Any, Final, final
 
 from amqbroker.cli.client import request
 from amqbroker.cli.migration import local
+from amqbroker.cli.migration.exclusion import file_lock
 from amqbroker.cli.migration.queues import Item, QueueKey
 
 # For each stream of RabbitMQ, the first offset that has not been copied. Reading a stream does not
@@ -23,14 +24,14 @@ CHECKSUMS: Final = {OFFSETS: "checksums", ROLLBACK_OFFSETS: "rollback_checksums"
 MARKS: Final = "marks"
 # The numbers of lost messages by cause, until the operator accepts them.
 LOSSES: Final = "losses"
+# The number of messages that an exchange has dropped while it lacked a route of the source.
+ROUTE_LOSSES: Final = "route_losses"
 # The ledger up to which a queue's drops have been judged, while it has a shovel.
 LEDGERS: Final = "ledgers"
 # The start of the ledger and the length of each queue to which the last run has moved messages.
 HOLDINGS: Final = "holdings"
 # The number of times that a shovel may have returned the same messages to a queue.
 INTERRUPTIONS: Final = "interruptions"
-# A random value that exists for a moment, to find out whether a URL leads to this broker.
-PROBES: Final = "probes"
 # The links that `--move-links` has begun to move, by `COMPONENT NAME`.
 MOVING_LINKS: Final = "moving_links"
 # The value of an upstream's parameter, while a bridge replaces it.
@@ -44,9 +45,13 @@ class Record:
     """Tables with one value for each virtual host and name. Its methods raise `BrokerError`."""
 
     def __init__(self) -> None:
-        self._tables: Item = local.global_parameter(RECORD_PARAMETER)
-        self._tables[OFFSETS] = local.global_parameter(OFFSETS)
-        self._saved = {name: json.dumps(value) for name, value in self._parameters().items()}
+        self._tables: Item = {}
+        # The entries that `save` has to store, by table and key.
+        self._changes: dict[tuple[str, QueueKey], object] = {}
+
+    def load(self) -> None:
+        """Read the tables. Call this once no other run can change the entries of this one."""
+        self._tables = _load()
 
     def get(self, table: str, key: QueueKey, default: Any = None) -> Any:
         """Return a value."""
@@ -63,25 +68,46 @@ class Record:
 
     def put(self, table: str, key: QueueKey, value: object) -> None:
         """Set a value, or remove it if it is empty or 0. `save` stores the change."""
-        if value:
-            self._tables.setdefault(table, {}).setdefault(key.vhost, {})[key.name] = value
-        else:
-            self._tables.get(table, {}).get(key.vhost, {}).pop(key.name, None)
+        if (value or None) != self.get(table, key):
+            self._changes[table, key] = value
+            _put(self._tables, table, key, value)
+
+    def marks(self, stream: QueueKey) -> list[str]:
+        """Return the marks on the messages of a stream that a cutover and a rollback copy."""
+        return [f"{way} {self.get(MARKS, stream)}" for way in ("in", "out")]
 
     def save(self) -> None:
-        """Store the parameters that have changed."""
-        for name, value in self._parameters().items():
-            if (text := json.dumps(value)) != self._saved[name]:
-                if value:
+        """Store the changed entries, and keep those of a run for another virtual host."""
+        if not self._changes:
+            return
+        with file_lock("record"):
+            tables = _load()
+            stored = _parameters(deepcopy(tables))
+            for (table, key), entry in self._changes.items():
+                _put(tables, table, key, entry)
+            for name, value in _parameters(tables).items():
+                if value and value != stored[name]:
                     request("set_global_parameter", name=name, value=value)
-                else:
+                elif value != stored[name]:
                     request("clear_global_parameter", name=name)
-                self._saved[name] = text
+        self._changes = {}
 
-    def _parameters(self) -> dict[str, Item]:
-        tables = {
-            name: {vhost: values for vhost, values in table.items() if values}
-            for name, table in self._tables.items()
-        }
-        offsets = tables.pop(OFFSETS)
-        return {RECORD_PARAMETER: {name: t for name, t in tables.items() if t}, OFFSETS: offsets}
+
+def _load() -> Item:
+    return local.global_parameter(RECORD_PARAMETER) | {OFFSETS: local.global_parameter(OFFSETS)}
+
+
+def _put(tables: Item, table: str, key: QueueKey, value: object) -> None:
+    if value:
+        tables.setdefault(table, {}).setdefault(key.vhost, {})[key.name] = value
+    else:
+        tables.get(table, {}).get(key.vhost, {}).pop(key.name, None)
+
+
+def _parameters(tables: Item) -> dict[str, Item]:
+    used = {
+        name: {vhost: values for vhost, values in table.items() if values}
+        for name, table in tables.items()
+    }
+    offsets = used.pop(OFFSETS)
+    return {RECORD_PARAMETER: {name: t for name, t in used.items() if t}, OFFSETS: offsets}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from typing import final
 
 from amqbroker.cli.client import EXIT_SOFTWARE
@@ -10,6 +10,7 @@ from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.migration.plan import name_some
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey
+from amqbroker.cli.migration.routes import Route
 from amqbroker.cli.output import escape_controls, print_rows, print_warnings
 
 
@@ -20,7 +21,7 @@ class Report:
     def __init__(self) -> None:
         # The statements that the command could neither prove nor refute.
         self.doubts: list[str] = []
-        self._failures: list[str] = []
+        self.failures: list[str] = []
 
     def add_delayed(self, counts: Mapping[QueueKey, int | None]) -> None:
         """Account for the messages that wait in RabbitMQ's delayed exchanges."""
@@ -29,7 +30,18 @@ class Report:
             if count is None:
                 self.doubts.append(f"{name}: RabbitMQ does not report whether messages wait in it")
             elif count:
-                self._failures.append(f"{name}: {format_count(count, 'message')} not yet due")
+                self.failures.append(f"{name}: {format_count(count, 'message')} not yet due")
+
+    def add_routes(self, gaps: Set[Route], losses: Mapping[QueueKey, int]) -> None:
+        """Account for the routes that the destination has lacked."""
+        self.failures += [
+            f"exchange '{key.name}' in vhost '{key.vhost}': {format_count(count, 'message')} "
+            "dropped while it lacked a route of the source; every run fails until --accept-losses"
+            for key, count in sorted(losses.items())
+        ]
+        if gaps:
+            others = f" and {format_count(len(gaps) - 1, 'other')}" if len(gaps) > 1 else ""
+            self.doubts.append(f"that no message missed {max(gaps)}{others} at the destination")
 
     def print(
         self, queues: Mapping[QueueKey, QueueProgress], losses: Mapping[QueueKey, dict[str, int]]
@@ -38,7 +50,7 @@ class Report:
         ordered = [queues[key] for key in sorted(queues)]
         rows = [_row(queue, sum(losses.get(queue.key, {}).values())) for queue in ordered]
         print_rows(["vhost", "name", "moved", "left", "messages", "problem", "lost"], rows)
-        failures = self._failures
+        failures = self.failures
         if left := [f"{queue.name}: {queue.problem()}" for queue in ordered if queue.problem()]:
             failures += [*left, f"messages are left in {format_count(len(left), 'queue')}"]
         for key, causes in sorted(losses.items()):

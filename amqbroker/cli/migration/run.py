@@ -1,10 +1,10 @@
-"""The steps of a migration: plan, import, move until the source stays empty, and report."""
+"""The steps of a migration: classify, import, move until the source stays empty, and report."""
 
 from __future__ import annotations
 
-import secrets
+import re
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from time import monotonic, sleep
@@ -12,8 +12,13 @@ from typing import Final, final
 from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
+from amqbroker.cli.common import fail
+from amqbroker.cli.migration.comparison import surplus_warnings
 from amqbroker.cli.migration.definitions import select_definitions, with_actual_queues
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
+from amqbroker.cli.migration.exclusion import claim
+from amqbroker.cli.migration.handover import Handover, link_warnings
+from amqbroker.cli.migration.link_values import running_links
 from amqbroker.cli.migration.links import Links
 from amqbroker.cli.migration.mover import Mover, MoverOptions
 from amqbroker.cli.migration.plan import Plan
@@ -21,16 +26,23 @@ from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey, Queues
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, PROBES, Record
+from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, ROUTE_LOSSES, Record
 from amqbroker.cli.migration.report import Report
+from amqbroker.cli.migration.routes import Route, RouteWatch, routes_of
+from amqbroker.cli.migration.safety import LIVE, Risk, Survey, offline_steps, refusal
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
-from amqbroker.cli.output import is_quiet, print_rows, print_warnings
+from amqbroker.cli.output import escape_controls, is_quiet, print_rows, print_warnings
 
 POLL_S: Final = 0.25
 # Listing queues is expensive for a large broker, so the pause between two listings is this many
 # times as long as a listing took, up to a maximum.
 LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
+# The start of the connection name of a link's local end, in RabbitMQ and in amqbroker.
+_LINK_END: Final = re.compile(r"<|link-")
+_NO_STATISTICS: Final = (
+    "whether RabbitMQ has consumers, and the lengths of its streams: its statistics are disabled"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +52,7 @@ class Options:
     vhost: str
     force: bool
     follow: bool
+    clients_stopped: bool
     rollback: bool
     move_links: bool
     accept_losses: bool
@@ -62,67 +75,101 @@ class Migration:
         self._mover = Mover(self._shovels, self._record, mover_options)
         self._display = ProgressDisplay(sys.stderr, is_quiet())
         self._list_queues_at = 0.0
+        self._report = Report()
+        addresses = rabbitmq.own_addresses(self._direction.amqp_url)
+        self._links = Links(rabbitmq, self._record, options.vhost, addresses, options.force)
+        self._handover = Handover(self._links, self._record, self._report, options.rollback)
+        self._routes = RouteWatch(set(), [])
 
     def show_plan(self) -> None:
-        """Validate the import, and print the action that `run` would take for each queue."""
+        """Validate the import, and print each queue and every other object that is not live."""
         plan = self._make_plan()
-        self._import(plan, dry_run=True)
-        rows: list[list[object]] = []
-        for key, queue in sorted(plan.source_queues.items()):
-            obstacle = plan.obstacle(key)
-            action = f"skip: {obstacle}" if obstacle else "copy" if queue.is_stream else "move"
-            kind = "delayed" if queue.delayed_exchange else queue.type
-            name = queue.delayed_exchange or key.name
-            rows.append([key.vhost, name, kind, queue.messages, action])
-        print_rows(["vhost", "name", "type", "messages", "action"], rows)
+        survey = self._survey(plan)
+        self._import(survey, dry_run=True)
+        risks = survey.risks()
+        print_warnings([f"{risk.safety}: {risk}" for risk in risks] + offline_steps(risks))
+        _print_plan(plan, risks)
 
     def run(self) -> None:
-        """Import the definitions and move the messages. Exit with 70 if any are left or lost."""
+        """Migrate. Exit with 65 if that is not safe, and with 70 if messages are left or lost."""
         options, record = self._options, self._record
-        self._check_is_another_broker()
-        links = Links(self._rabbitmq, record, options.vhost)
-        links.remove_old_bridges()
-        if options.accept_losses:
-            for key, _ in record.items(LOSSES, options.vhost):
-                record.put(LOSSES, key, None)
-        plan = self._make_plan(is_first_look=True)
-        report = Report()
+        # Rollbacks share a temporary user, so only one can run.
+        with claim("" if options.rollback else options.vhost) as token:
+            if token in str(self._rabbitmq.global_parameters()):
+                # A shovel from a queue to itself would reorder it.
+                text = f"{self._rabbitmq} leads to this broker"
+                raise BrokerError("bad-argument", EXIT_USAGE, text)
+            record.load()
+            self._links.remove_old_bridges()
+            survey = self._survey(self._make_plan(is_first_look=True))
+            self._refuse_if_unsafe(survey.risks())
+            if options.accept_losses:
+                for table in (LOSSES, ROUTE_LOSSES):
+                    for key, _ in record.items(table, options.vhost):
+                        record.put(table, key, None)
+            if not survey.has_statistics:
+                self._report.doubts.append(_NO_STATISTICS)
+            self._migrate(survey)
+            self._print_report()
+
+    def _migrate(self, survey: Survey) -> None:
+        options, plan = self._options, survey.plan
+        self._routes = RouteWatch(plan.routes, running_links(plan.definitions))
         try:
-            self._import(plan, dry_run=False)
+            self._import(survey, dry_run=False)
             self._add_queues(plan, plan.source_queues)
             self._stop_shovels()
-            report.doubts += self._direction.handle_links(
-                links, plan.definitions, options.move_links
+            self._check_routes(plan.source_queues, plan.routes)
+            links = self._direction.links(plan.definitions)
+            self._handover.begin(
+                links, plan.source_queues, moves=options.move_links, follow=options.follow
             )
             # Ctrl-C ends only this step normally: the report would not show unfinished links.
             with suppress(KeyboardInterrupt):
+                if options.follow:
+                    print_warnings(["ready: switch the consumers, and then the publishers"])
                 self._move()
         finally:
             # After SIGHUP, the terminal is gone.
             with suppress(OSError):
                 self._display.clear()
             self._clean_up()
+        self._handover.finish(self._mover.queues)
         self._list_queues()
-        self._report(report)
 
-    def _check_is_another_broker(self) -> None:
-        """Refuse a URL that leads to this broker, in which a shovel would reorder the queues."""
-        key, token = QueueKey("", ""), secrets.token_hex(8)
-        self._record.put(PROBES, key, token)
-        self._record.save()
-        try:
-            is_same = token in str(self._rabbitmq.global_parameters())
-        finally:
-            self._record.put(PROBES, key, None)
-            self._record.save()
-        if is_same:
-            raise BrokerError("bad-argument", EXIT_USAGE, f"{self._rabbitmq} leads to this broker")
+    def _survey(self, plan: Plan) -> Survey:
+        vhost = self._options.vhost
+        destination = select_definitions(self._direction.destination_definitions(), vhost)
+        return Survey(
+            plan=plan,
+            is_rollback=self._options.rollback,
+            vhost=vhost,
+            destination_definitions=with_actual_queues(destination, {}),
+            rabbitmq_shovels=self._rabbitmq.shovels(),
+            has_statistics=self._rabbitmq.has_statistics(),
+            delayed_counts=self._delayed_in_rabbitmq(),
+        )
+
+    def _refuse_if_unsafe(self, risks: list[Risk]) -> None:
+        options = self._options
+        if risks and not options.force:
+            has_clients = not options.clients_stopped and self._source_has_clients()
+            if lines := refusal(risks, follow=options.follow, has_clients=has_clients):
+                fail(EXIT_DATA, *map(escape_controls, lines))
+        print_warnings([f"{risk.safety}: {risk}" for risk in risks])
+
+    def _source_has_clients(self) -> bool:
+        return any(
+            self._options.vhost in ("", row.get("vhost"))
+            and not _LINK_END.match(str(row.get("name")))
+            for row in self._direction.source_connections()
+        )
 
     def _make_plan(self, *, is_first_look: bool = False) -> Plan:
         direction, vhost = self._direction, self._options.vhost
         destination_queues = direction.destination_queues(is_first_look=is_first_look)
-        # Queues are listed first, so that the definitions include all of them.
-        queues = self._source_queues()
+        # These are listed first, so that the definitions include all of them.
+        queues, routes = self._source_queues(), self._source_routes()
         document = direction.definitions(vhost)
         definitions = select_definitions(document, vhost)
         if vhost and not definitions["vhosts"]:
@@ -136,6 +183,10 @@ class Migration:
             # The permissions of a user from an external back end are unknown.
             user=direction.reader if direction.reader in users else "",
             missing_types=direction.missing_exchange_types(definitions),
+            routes=routes,
+            other_links=[
+                link for link in running_links(document) if vhost not in ("", link.get("vhost"))
+            ],
             force=self._options.force,
             follow=self._options.follow,
         )
@@ -147,14 +198,21 @@ class Migration:
             if self._options.vhost in ("", key.vhost) and not key.name.startswith(PROBE_PREFIX)
         }
 
-    def _import(self, plan: Plan, *, dry_run: bool) -> None:
-        print_warnings(self._direction.import_definitions(plan.definitions, dry_run=dry_run))
+    def _source_routes(self) -> set[Route]:
+        routes = routes_of(self._direction.source_bindings())
+        return {route for route in routes if self._options.vhost in ("", route.exchange.vhost)}
+
+    def _import(self, survey: Survey, *, dry_run: bool) -> None:
+        plan = survey.plan
+        print_warnings(self._direction.import_definitions(plan, dry_run=dry_run))
+        print_warnings(surplus_warnings(plan.definitions, survey.destination_definitions))
+        print_warnings(link_warnings(running_links(plan.definitions), plan.source_queues))
         print_warnings(plan.warnings())
         print_warnings(
             [
                 f"the messages waiting in delayed exchange '{key.name}' in vhost '{key.vhost}' "
                 "cannot be moved until they are due"
-                for key in self._delayed_in_rabbitmq()
+                for key in survey.delayed_counts
             ]
         )
 
@@ -170,6 +228,8 @@ class Migration:
         for key in sorted(keys):
             source, destination = plan.source_queues[key], plan.destination_queues.get(key)
             queue = QueueProgress(key, source, destination, imported.obstacle(key))
+            if queue.obstacle and not plan.obstacle(key):
+                self._display.warn(f"{queue.name} is not moved: {queue.obstacle}")
             queue.was_left_running = (key.vhost, self._shovels.name_of(key)) in running
             self._mover.add(queue)
 
@@ -183,7 +243,7 @@ class Migration:
             now, previous = monotonic(), counts
             counts = (mover.moved(), mover.remaining())
             self._display.show(mover.queues.values(), *counts, now)
-            is_complete = has_polled and mover.is_complete()
+            is_complete = has_polled and mover.is_complete() and not self._routes.shovel_backlog
             if counts != previous:
                 changed_at = now
             if counts != previous or not is_complete:
@@ -213,17 +273,25 @@ class Migration:
         return True
 
     def _list_queues(self) -> None:
-        """Update the counts, and import the queues that applications have declared meanwhile."""
-        queues = self._source_queues()
+        """Update the counts, and import what applications have declared meanwhile."""
+        queues, routes = self._source_queues(), self._source_routes()
         known = self._mover.queues
         # Applications declare temporary queues all the time, and those are never moved.
-        if any(key not in known and not queue.is_temporary for key, queue in queues.items()):
+        has_new = any(key not in known and not queue.is_temporary for key, queue in queues.items())
+        if has_new or self._routes.added(queues, routes):
             plan = self._make_plan()
             self._direction.import_topology(plan.definitions)
-            queues = plan.source_queues
+            queues, routes = plan.source_queues, set(plan.routes)
             self._add_queues(plan, queues.keys() - known.keys())
+        self._check_routes(queues, routes)
         self._mover.update_source(queues)
-        self._mover.update_destination(self._direction.destination_queues(), monotonic())
+        destination = self._handover.without_early_consumers(self._direction.destination_queues())
+        self._mover.update_destination(destination, monotonic())
+
+    def _check_routes(self, queues: Queues, routes: Set[Route]) -> None:
+        losses = self._routes.update(queues, routes, self._direction.unroutable_counts())
+        for key, count in losses.items():
+            self._record.put(ROUTE_LOSSES, key, self._record.get(ROUTE_LOSSES, key, 0) + count)
 
     def _stop_shovels(self) -> None:
         while not self._mover.stop_all(monotonic()):
@@ -237,8 +305,8 @@ class Migration:
             self._display.warn("the shovels may still be running: run this command again")
             raise
 
-    def _report(self, report: Report) -> None:
-        record, vhost = self._record, self._options.vhost
+    def _print_report(self) -> None:
+        report, record, vhost = self._report, self._record, self._options.vhost
         for key, queue in sorted(self._mover.queues.items()):
             report.doubts += [f"{queue.name}: {text}" for text in queue.account.close(queue.source)]
             record.put(LOSSES, key, dict(queue.account.losses))
@@ -246,4 +314,19 @@ class Migration:
             record.put(HOLDINGS, key, queue.account.holding)
         record.save()
         report.add_delayed(self._delayed_in_rabbitmq())
+        report.add_routes(self._routes.gaps, dict(record.items(ROUTE_LOSSES, vhost)))
         report.print(self._mover.queues, dict(record.items(LOSSES, vhost)))
+
+
+def _print_plan(plan: Plan, risks: list[Risk]) -> None:
+    verdicts = {(risk.kind, risk.key): [risk.safety, risk.reason] for risk in risks}
+    rows: list[list[object]] = []
+    for key, queue in sorted(plan.source_queues.items()):
+        obstacle = plan.obstacle(key)
+        action = f"skip: {obstacle}" if obstacle else "copy" if queue.is_stream else "move"
+        queue_type = "delayed" if queue.delayed_exchange else queue.type
+        name = queue.delayed_exchange or key.name
+        verdict = verdicts.pop(("queue", key), [LIVE, ""])
+        rows.append([key.vhost, name, queue_type, queue.messages, action, "queue", *verdict])
+    rows += [[*key, "", None, "", kind, *verdict] for (kind, key), verdict in verdicts.items()]
+    print_rows(["vhost", "name", "type", "messages", "action", "kind", "safety", "reason"], rows)

@@ -93,6 +93,20 @@ def link_states(node, command):
     ]
 
 
+def add_shovel(node, settings):
+    """Start a shovel, by default between local ends and into the queue `out`."""
+    value = {"src-uri": "amqp://", "dest-uri": "amqp://", "dest-queue": "out"} | settings
+    invoke(node, "set_parameter", "shovel", "theirs", json.dumps(value))
+    wait_until(lambda: link_states(node, "shovel_status") == ["running"], "the shovel runs")
+
+
+def publish(node, exchange, key, body):
+    with connect(node) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish(exchange, key, body)
+
+
 def test_migration_copies_definitions_and_keeps_exchanges_and_routing_keys(
     running, source, channel
 ):
@@ -207,7 +221,7 @@ def test_ctrl_c_before_the_links_have_moved_is_a_failure(running, source, channe
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    fill(channel, "q", 0)
+    add_shovel(source, {"src-queue": "q"})
     monkeypatch.setattr(links.Links, "take_over", interrupt)
     assert migrate(running, source, "--move-links")[0].exit_code != 0
 
@@ -330,7 +344,7 @@ def test_a_loss_fails_every_run_until_it_is_accepted(running, source, channel):
 
 def test_an_auto_delete_queue_is_not_imported(running, source, channel):
     fill(channel, "subscriber", 0, auto_delete=True)
-    result, _ = migrate(running, source)
+    result, _ = migrate(running, source, "--clients-stopped")
     assert (result.exit_code, running.queues()) == (0, {})
     assert "queue 'subscriber'" in result.stderr
 
@@ -378,7 +392,7 @@ def test_a_rollback_returns_queues_streams_and_delayed_messages(running, source,
     exchanges = invoke(source, "list_exchanges", "name", "messages_delayed", "--json").stdout
     assert {"name": "later", "messages_delayed": 1} in json.loads(exchanges)
     assert ("rollback" in invoke(source, "list_users").stdout, parameters(running)) == (False, [])
-    assert migrate(running, source)[1]["events"]["moved"] == 0
+    assert migrate(running, source, "--clients-stopped")[1]["events"]["moved"] == 0
 
 
 def test_federated_messages_survive_a_cutover_and_its_rollback(running, source, channel, tmp_path):
@@ -417,8 +431,166 @@ def test_a_federation_link_that_outlives_an_interrupted_deletion_is_stopped(
     record = json.dumps({"moving_links": {"/": {"federation-upstream site": True}}})
     invoke(running, "set_global_parameter", "migration_record", record)
     # RabbitMQ no longer exports such an upstream, although it still runs the link.
-    take_over = links.Links.take_over
-    monkeypatch.setattr(links.Links, "take_over", lambda self, _: take_over(self, []))
+    monkeypatch.setattr(directions.Cutover, "links", lambda *_: [])
     result, _ = migrate(running, source, "--move-links")
     assert (result.exit_code, link_states(source, "federation_status")) == (0, []), result.output
     assert link_states(running, "federation_status") != ["paused"]
+
+
+@pytest.mark.parametrize("options", [["--follow"], []])
+def test_a_run_that_a_subscriber_would_notice_is_refused(running, source, channel, options):
+    fill(channel, "q")
+    fill(channel, "subscriber", 0, exclusive=True)
+    before = invoke(running, "export_definitions", "-").stdout
+    result, _ = migrate(running, source, *options)
+    assert result.exit_code == 65
+    assert "refused: queue 'subscriber'" in result.stderr
+    assert "1. Stop the publishers" in result.stderr
+    assert invoke(running, "export_definitions", "-").stdout == before
+    _, rows = migrate(running, source, "--dry-run")
+    assert (rows["q"]["safety"], rows["subscriber"]["safety"]) == ("live", "offline")
+    assert migrate(running, source, "--force")[0].exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "reads",
+    [
+        {"src-exchange": "amq.direct", "src-exchange-key": "to.log"},
+        {"src-queue": "log"},
+        {"src-queue": "log", "src-consumer-args": {"x-stream-offset": "first"}},
+    ],
+)
+def test_a_shovel_forwards_the_messages_of_both_brokers_once(running, source, reads):
+    with connect(source) as connection:
+        fill(connection.channel(), "log", 0, arguments={"x-queue-type": "stream"})
+    add_shovel(source, reads)
+    steps = [
+        ([source], []),
+        ([source, running], ["--move-links"]),
+        ([running], ["--rollback", "--move-links"]),
+        ([source], ["--move-links"]),
+    ]
+    sent = []
+    for nodes, options in steps:
+        for node in nodes:
+            sent.append(str(len(sent)))
+            publish(node, "amq.direct", "to.log", sent[-1])
+        result, _ = migrate(running, source, *options)
+        assert result.exit_code == 0, result.output
+    publish(running, "amq.direct", "to.log", "last")
+    wait_until(lambda: "last" in bodies(running, "out"), "the shovel catches up")
+    assert sorted(bodies(running, "out")) == [*sent, "last"]
+
+
+def test_follow_starts_the_shovel_of_a_queue_before_publishers_switch(running, source, monkeypatch):
+    def act():
+        publish(running, "", "q", "m")
+        wait_for_length(running, "out", 1)
+        raise KeyboardInterrupt
+
+    add_shovel(source, {"src-queue": "q"})
+    on_poll(monkeypatch, act)
+    assert (migrate(running, source, "--follow")[0].exit_code, parameters(source)) == (
+        0,
+        ["theirs"],
+    )
+
+
+@pytest.mark.parametrize("options", [[], ["--rollback"]])
+def test_a_shovel_stays_if_its_copy_fails(running, source, tmp_path, monkeypatch, options):
+    monkeypatch.setattr(links, "TIMEOUT_S", 0.5)
+    old, new = (running, source) if options else (source, running)
+    with broker(data_dir=str(tmp_path / "site")) as site:
+        add_shovel(old, {"src-queue": "q", "dest-uri": site.url})
+        invoke(site, "set_vhost_limits", '{"max-connections": 1}')
+        result, _ = migrate(running, source, "--move-links", *options)
+        assert (result.exit_code, link_states(old, "shovel_status")) == (70, ["running"])
+        assert link_states(new, "shovel_status") == ([] if options else ["paused"])
+
+
+def test_a_message_that_misses_a_new_binding_is_a_loss(running, source, channel, monkeypatch):
+    def act():
+        channel.queue_bind("q", "amq.topic", "#")
+        publish(running, "amq.topic", "key", "lost")
+        raise KeyboardInterrupt
+
+    fill(channel, "q", 0)
+    on_poll(monkeypatch, act)
+    result, _ = migrate(running, source, "--follow")
+    assert "exchange 'amq.topic' in vhost '/': 1 message dropped" in result.stderr
+    publish(running, "amq.topic", "key", "routed")
+    assert (result.exit_code, bodies(running, "q")) == (70, ["routed"])
+    assert migrate(running, source)[0].exit_code == 70
+    assert migrate(running, source, "--accept-losses")[0].exit_code == 0
+
+
+def test_giving_up_with_messages_in_flight_counts_as_a_delivery(
+    running, source, channel, monkeypatch
+):
+    monkeypatch.setattr(mover, "STOP_TIMEOUT_S", 0.2)
+    fill(channel, "q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
+    running.block()
+    assert migrate(running, source, "--give-up=2")[0].exit_code == 70
+    _, rows = migrate(running, source, "--give-up=1")
+    running.unblock()
+    assert "would exceed its delivery limit" in rows["q"]["problem"]
+
+
+def test_simultaneous_runs_need_different_virtual_hosts(running, source, channel, monkeypatch):
+    def act():
+        assert migrate(running, source)[0].exit_code == 69
+        assert migrate(running, source, "--vhost=/")[0].exit_code == 69
+        assert migrate(running, source, "--vhost=other")[1]["log"]["moved"] == 3
+        wait_for_length(running, "events", 3)
+        raise KeyboardInterrupt
+
+    stream = {"x-queue-type": "stream"}
+    fill(channel, "events", arguments=stream)
+    invoke(source, "add_vhost", "other")
+    invoke(source, "set_permissions", "-p", "other", "guest", ".*", ".*", ".*")
+    address = pika.URLParameters(source.url)
+    address.virtual_host = "other"
+    with pika.BlockingConnection(address) as connection:
+        fill(connection.channel(), "log", arguments=stream)
+    on_poll(monkeypatch, act)
+    assert migrate(running, source, "--vhost=/", "--follow")[1]["events"]["moved"] == 3
+    assert [row["messages"] for row in migrate(running, source)[1].values()] == [3, 3]
+
+
+def test_a_run_on_another_node_is_noticed(running, source):
+    invoke(running, "set_global_parameter", "migration_run_b_1", '{"host": "node-b"}')
+    result, _ = migrate(running, source)
+    assert (result.exit_code, "started on node-b" in result.stderr) == (69, True)
+
+
+@pytest.mark.parametrize("options", [[], ["--rollback"]])
+def test_access_and_bindings_that_only_the_destination_has_are_named(running, source, options):
+    destination = source if options else running
+    invoke(destination, "add_user", "former", "s3cret")
+    invoke(destination, "set_permissions", "former", ".*", ".*", ".*")
+    with connect(destination) as connection:
+        fill(connection.channel(), "tap", 0)
+    lines = migrate(running, source, *options)[0].stderr.splitlines()
+    assert [line.split(": ")[1] for line in lines if "only the destination" in line] == [
+        "only the destination has a permission of user 'former' in vhost '/'",
+        "only the destination has user 'former'",
+        "only the destination has the binding from exchange 'amq.direct' to queue 'tap' with key "
+        "'to.tap' in vhost '/'",
+    ]
+
+
+def test_an_unusable_password_hash_does_not_stop_a_dry_run(running, source, monkeypatch):
+    export = directions.RabbitMQ.definitions
+
+    def with_bad_user(self):
+        # Only RabbitMQ stores such a hash.
+        document = export(self)
+        document["users"].append({"name": "ann", "password_hash": "c2VjcmV0", "tags": []})
+        return document
+
+    monkeypatch.setattr(directions.RabbitMQ, "definitions", with_bad_user)
+    result, rows = migrate(running, source, "--dry-run")
+    assert (result.exit_code, rows["ann"]["safety"]) == (0, "unsupported")
+    assert migrate(running, source)[0].exit_code == 65
+    assert migrate(running, source, "--force")[0].exit_code == 0
+    assert invoke(running, "authenticate_user", "ann", "").exit_code != 0

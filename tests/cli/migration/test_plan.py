@@ -103,3 +103,23 @@ def test_a_shorter_ttl_at_the_destination_needs_force():
     stricter = replace(plan(), destination_queues={KEY: QueueState(arguments={"x-message-ttl": 1})})
     assert "expire messages earlier" in stricter.obstacle(KEY)
     assert replace(stricter, force=True).obstacle(KEY) == ""
+
+
+@pytest.mark.parametrize(("here", "is_moved"), [(0, True), (1, False)])
+def test_a_queue_of_unknown_size_may_be_full(here, is_moved):
+    known = plan(arguments={"x-max-length-bytes": 1000}, here=here)
+    queues = {KEY: replace(known.source_queues[KEY], size_bytes=None)}
+    assert (replace(known, source_queues=queues).obstacle(KEY) == "") == is_moved
+
+
+@pytest.mark.parametrize(("policy", "warns"), [({}, True), ({"delivery-limit": 5}, False)])
+def test_a_quorum_queue_without_a_delivery_limit_can_be_blocked(policy, warns):
+    warnings = plan(QueueState("quorum"), policy=policy).warnings()
+    assert any("always requeued blocks queue 'q'" in line for line in warnings) == warns
+
+
+def test_a_hashing_exchange_is_named():
+    hashed = plan()
+    hashed.definitions["exchanges"] = [{"vhost": "/", "name": "e", "type": "x-consistent-hash"}]
+    [warning] = hashed.warnings()
+    assert warning.startswith("exchange 'e' in vhost '/' maps keys to other queues")

@@ -77,7 +77,7 @@ def test_a_bad_response_is_explained(response, message):
 
 @pytest.mark.parametrize("totals", [b"[]", b'[{"name": "q", "state": "down", "messages": 0}]'])
 def test_a_queue_that_is_down_is_not_empty(totals):
-    with server(OK + b'[{"name": "q"}]', OK + totals, OK + b"[]", OK + b"[]") as url:
+    with server(OK + b'[{"name": "q"}]', OK + totals, *[OK + b"[]"] * 4) as url:
         [queue] = RabbitMQ(url, "").queues().values()
     assert queue.messages is None
 
@@ -121,7 +121,37 @@ def test_https_verifies_the_server_and_implies_amqps(tmp_path):
 )
 def test_quorum_queues_have_a_default_delivery_limit_from_4_0_on(version, arguments, limit):
     rows = [{"name": "q", "type": "quorum", "arguments": arguments}]
-    documents = [rows, rows, [], [], *([] if arguments else [{"rabbitmq_version": version}])]
+    documents = [
+        rows,
+        rows,
+        [],
+        [],
+        [],
+        [],
+        *([] if arguments else [{"rabbitmq_version": version}]),
+    ]
     with server(*(OK + json.dumps(each).encode() for each in documents)) as url:
         [queue] = RabbitMQ(url, "").queues().values()
     assert queue.delivery_limit == limit
+
+
+def test_without_statistics_policies_are_derived_and_other_data_is_unknown():
+    rows = [{"vhost": "/", "name": "jobs", "policy": "b"}, {"vhost": "other", "name": "jobs"}]
+
+    def policy(name, definition):
+        return {"vhost": "/", "name": name, "pattern": "^j", "definition": definition}
+
+    policies = [policy("a", {"expires": 1}), policy("b", {"message-ttl": 8, "max-length": 9})]
+    documents = [rows, rows, rows, policies, [policy("cap", {"max-length": 5})]]
+    responses = [OK + json.dumps(each).encode() for each in documents]
+    responses.insert(3, b"HTTP/1.0 400 Stats are disabled\r\n\r\n")
+    with server(*responses) as url:
+        jobs, other = RabbitMQ(url, "").queues().values()
+    assert (jobs.policy, other.policy) == ({"message-ttl": 8, "max-length": 5}, {})
+    assert (jobs.size_bytes, jobs.may_have_consumers) == (None, True)
+
+
+def test_without_statistics_a_health_check_reveals_the_brokers_own_ports():
+    with server(OK + b'{"node": "r@mq"}', b'HTTP/1.0 503 No\r\n\r\n{"ports": [5672]}') as url:
+        addresses = RabbitMQ(url, "").own_addresses(urlsplit("amqp://proxy:1"))
+    assert addresses >= {("localhost", 5672), ("mq", 5672), ("proxy", 1)}
