@@ -117,6 +117,22 @@ groups:
           summary: "{{ $value }} nodes store plaintext, although they have an empty key source or encrypted peers"
           description: "The log and the web UI name the nodes. Give each a key, and run `amqbroker journal convert --in-place`."
           runbook: docs/internals/RUNBOOK.md#plaintextnode
+      - alert: CertificateExpiring
+        expr: >-
+          0 < rabbitmq_certificate_remaining_seconds
+          < clamp_max(rabbitmq_certificate_lifetime_seconds / 4, 14 * 86400)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.setting }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Renew the file, and run `amqbroker ctl reload`."
+          runbook: docs/internals/RUNBOOK.md#certificateexpiring
+      - alert: CertificateExpired
+        expr: rabbitmq_certificate_remaining_seconds <= 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.setting }} on {{ $labels.instance }} has expired"
+          description: "New connections may fail. Renew the file, and run `amqbroker ctl reload`."
+          runbook: docs/internals/RUNBOOK.md#certificateexpired
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m
@@ -150,7 +166,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} cluster nodes"
-          description: "Start the nodes, or remove them with `amqbroker ctl forget_cluster_node`."
+          description: "`amqbroker ctl cluster_status` names the cause. Remove a node only if it will not return."
           runbook: docs/internals/RUNBOOK.md#nodeunreachable
       - alert: PublishersBlocked
         expr: rabbitmq_alarms_memory_used_watermark == 1 or rabbitmq_alarms_free_disk_space_watermark == 1

@@ -296,6 +296,7 @@ definitions:
   import_links: true
 
 # Clustering (docs/CLUSTER.md). Each node has its own settings and its own data directory.
+# A reload applies the secrets, tls and zookeeper to new connections. Turning tls on or off needs a restart.
 cluster:
   # The cluster name, identical on all nodes. It may contain letters, digits, "-", "_" and ".". If empty, clustering is off.
   name: ""
@@ -312,6 +313,8 @@ cluster:
   address: ""
   # Shared secret that nodes need in order to join, at least 16 characters long. It may be empty if nodes use certificates.
   secret: ""
+  # A second accepted secret, for use while the secret is being changed (docs/CLUSTER.md#changing-the-secret).
+  previous_secret: ""
   # Mutual TLS between nodes, enabled by setting certificate. Any certificate signed by a CA in ca_certificates is accepted.
   # Files are in PEM format. If key is empty, it is read from the certificate file.
   tls:
@@ -324,7 +327,7 @@ cluster:
     # All servers, each as host:port. The default port is 2181.
     hosts: []
     # A ZooKeeper user dedicated to this cluster. If empty, any ZooKeeper client can read and change the cluster's data. To add
-    # a user to a running cluster, set it on every node and do a rolling restart.
+    # a user to a running cluster, set it on every node and reload them.
     user: ""
     password: ""
     # TLS to ZooKeeper, with the same keys as cluster.tls. It is enabled by setting ca_certificates, and trusts only those CAs.

@@ -39,6 +39,11 @@ CASES = {
     "DataSetAside": {"rabbitmq_disk_set_aside_directories": ON_OFF},
     "VerificationBehind": {"rabbitmq_disk_verification_age_seconds": "700000x30 0x30"},
     "PlaintextNode": {"rabbitmq_plaintext_nodes": ON_OFF},
+    "CertificateExpiring": {
+        "rabbitmq_certificate_remaining_seconds": "20000x30 30000x30",
+        "rabbitmq_certificate_lifetime_seconds": "86400x60",
+    },
+    "CertificateExpired": {"rabbitmq_certificate_remaining_seconds": "0x30 9000000x30"},
     "ZooKeeperUnreachable": {"rabbitmq_zookeeper_unreachable": ON_OFF},
     "ReplicasMissing": {"rabbitmq_queue_copies_behind": ON_OFF},
     "DiskSlow": {"rabbitmq_disk_slow": ON_OFF},

@@ -19,6 +19,7 @@ from typing import Any, Final, final
 
 from amqbroker import __version__
 from amqbroker.admin.call_arguments import essential_parameters_in_use, split_by_release
+from amqbroker.admin.node_names import is_local_name
 from amqbroker.admin.older_controller import first_unknown_option
 from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import (
@@ -134,6 +135,11 @@ class CommandDispatcher:
             self._check_leader_version(leader, command, arguments)
             return leader
         named = self._member_id(node) if node else ""
+        if node and not named:
+            own_name = gateway.name_of(gateway.node_id)
+            if not is_local_name(node, own_name):
+                text = f"node '{own_name}' knows no node '{node}': cluster_status lists the nodes"
+                raise ManagementError(REFUSED, text)
         if named in ("", gateway.node_id):
             return ""
         if command.on is On.LOCAL_NODE:

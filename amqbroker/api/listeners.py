@@ -10,6 +10,7 @@ import asyncio
 import logging
 import socket
 import ssl
+from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, final
 
@@ -17,6 +18,7 @@ import anyio.to_thread
 
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
+from amqbroker.config.changes import with_https_client_checks
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.connection import address_of
 from amqbroker.server.sockets.listeners import socket_error_reason
@@ -62,6 +64,9 @@ class HttpListeners:
         self._tasks: set[asyncio.Task[None]] = set()
         self._http_server: HttpServer | None = None
         self.endpoints: list[HttpEndpoint] = []
+        self._first_settings = runner.node.broker.config.https()
+        # The context for new HTTPS connections.
+        self._tls: ssl.SSLContext | None = None
 
     async def open(self, config: Config) -> list[dict[str, object]]:
         """Listen on every configured address that can be bound.
@@ -72,7 +77,8 @@ class HttpListeners:
         tls: ssl.SSLContext | None = None
         if management.tls_listeners:
             try:
-                tls = make_https_context(config)
+                tls = self._tls = make_https_context(config)
+                tls.sni_callback = self._use_current_certificate
             except TlsError as error:
                 logger.warning("HTTP API with TLS is not available: %s", error)
         for plain in management.listeners:
@@ -85,6 +91,25 @@ class HttpListeners:
             {"host": each.host, "port": each.port, "protocol": each.protocol}
             for each in self.endpoints
         ]
+
+    def prepare_reload(self, config: Config) -> Callable[[], None]:
+        """Load the HTTPS certificates, and return a function that applies them. Raises TlsError."""
+        new = self._tls
+        if new is not None and config.https().certificate:
+            # Only a restart changes whether the listeners ask for client certificates.
+            new = make_https_context(with_https_client_checks(config, self._first_settings))
+
+        def apply() -> None:
+            self._tls = new
+
+        return apply
+
+    def _use_current_certificate(
+        self, connection: ssl.SSLObject | ssl.SSLSocket, *_: object
+    ) -> None:
+        """Switch a starting handshake to the latest context, which a server cannot replace."""
+        assert self._tls is not None
+        connection.context = self._tls
 
     async def _listen(self, listener: Listener, protocol: str, tls: ssl.SSLContext | None) -> None:
         loop = asyncio.get_running_loop()

@@ -136,7 +136,7 @@ def broker_options(command: Command) -> Command:
     """Add the options that select a broker and a timeout, valid before or after the command name.
 
     In a cluster, --node selects a node. Scripts written for rabbitmqctl pass --node and --longnames
-    just to locate the broker, so --longnames and unknown node names are ignored.
+    just to locate the broker, so --longnames is ignored, and a single broker ignores --node.
     """
 
     def store(context: click.Context, option: click.Parameter, value: object) -> None:

@@ -102,6 +102,9 @@ def reload_() -> None:
     print_info(f"reloaded: {names or 'no changes'}")
     if isinstance(restart, list) and restart:
         click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
+    warnings = result.get("warnings")
+    for warning in warnings if isinstance(warnings, list) else []:
+        click.echo(f"amqbroker: {warning}", err=True)
 
 
 @ctl_command()

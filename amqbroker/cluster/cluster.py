@@ -44,7 +44,7 @@ REGISTER_RECORD: Final = "cluster.register"
 REMOVED_MESSAGE: Final = (
     "this node was removed from the cluster by `amqbroker ctl forget_cluster_node`, or another "
     "node was restored from its backup and replaced it. To rejoin the cluster, start it with an "
-    "empty data directory"
+    "empty data directory. Keep the old one until you are sure that you need none of its messages"
 )
 # A clock offset larger than this is logged as a warning.
 CLOCK_WARNING_S: Final = 5.0

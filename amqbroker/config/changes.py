@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from amqbroker.config.load import load
-from amqbroker.config.model import Amount, Auth, Cluster, Config, Listener, Management
+from amqbroker.config.model import Amount, Auth, Cluster, Config, Listener, Management, Tls
 
 
 def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, object]]:
@@ -22,10 +22,18 @@ def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, objec
             yield path + key, value
 
 
+_CLUSTER_SETTINGS: Final = tuple(path for path, _ in _iter_settings(Cluster(), "cluster."))
+# The prefixes of the cluster settings that a reload applies.
+_RELOADABLE: Final = (
+    "cluster.secret",
+    "cluster.previous_secret",
+    "cluster.tls.",
+    "cluster.zookeeper.",
+)
 # Settings that are read only at startup.
 SETTINGS_NEEDING_RESTART: Final = (
     *(path for path, _ in _iter_settings(Auth(), "auth.")),
-    *(path for path, _ in _iter_settings(Cluster(), "cluster.")),
+    *(path for path in _CLUSTER_SETTINGS if not path.startswith(_RELOADABLE)),
     *(path for path, _ in _iter_settings(Management(), "management.")),
     "data_dir",
     "definitions.file",
@@ -43,6 +51,15 @@ SETTINGS_NEEDING_RESTART: Final = (
 )
 
 
+def settings_needing_restart(before: Config, after: Config) -> tuple[str, ...]:
+    """Return the settings that a reload from `before` to `after` cannot change."""
+    old, new = before.cluster, after.cluster
+    # Open peer connections cannot turn TLS on or off, and the secret may be empty only with TLS.
+    if old.name != new.name or bool(old.tls.certificate) != bool(new.tls.certificate):
+        return (*SETTINGS_NEEDING_RESTART, *_CLUSTER_SETTINGS)
+    return SETTINGS_NEEDING_RESTART
+
+
 def changed_settings(before: Config, after: Config) -> list[str]:
     """Return the sorted paths of the settings that differ, such as `limits.frame_max`."""
     old = dict(_iter_settings(before))
@@ -55,7 +72,7 @@ def reloaded_config(before: Config, after: Config) -> Config:
     Settings that need a restart keep their values from `before`. All others come from `after`.
     """
     result: Struct = after
-    for path in SETTINGS_NEEDING_RESTART:
+    for path in settings_needing_restart(before, after):
         result = _copy_setting(result, before, path)
     assert isinstance(result, Config)
     return result
@@ -88,6 +105,17 @@ def with_channel_max(config: Config, count: int) -> Config:
     )
     assert isinstance(changed, Config)
     return changed
+
+
+def with_https_client_checks(config: Config, earlier: Tls) -> Config:
+    """Return a copy of `config` whose HTTPS listeners ask for client certificates as `earlier`."""
+    replace = msgspec.structs.replace
+    tls = replace(
+        config.management.tls,
+        client_certificates=earlier.client_certificates,
+        ca_certificates=config.https().ca_certificates or earlier.ca_certificates,
+    )
+    return replace(config, management=replace(config.management, tls=tls))
 
 
 def with_log_level(config: Config, level: str) -> Config:

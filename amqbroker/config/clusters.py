@@ -30,8 +30,9 @@ def cluster_problems(config: Config) -> Iterator[tuple[str, str]]:
         yield "node", f"expected only letters, digits and -_.@ characters, got {cluster.node!r}"
     if not cluster.secret and not cluster.tls.certificate:
         yield "secret", "a shared secret is required unless cluster.tls has a certificate"
-    elif 0 < len(cluster.secret) < SECRET_SIZE_MIN:
-        yield "secret", f"must be at least {SECRET_SIZE_MIN} characters long"
+    for key, secret in (("secret", cluster.secret), ("previous_secret", cluster.previous_secret)):
+        if 0 < len(secret) < SECRET_SIZE_MIN:
+            yield key, f"must be at least {SECRET_SIZE_MIN} characters long"
     yield from _address_problems(config)
     yield from _tls_problems("tls", cluster.tls)
     yield from _zookeeper_problems(cluster)

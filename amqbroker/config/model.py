@@ -416,6 +416,7 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
     bind: NodeListener = NodeListener("127.0.0.1")
     address: str = ""
     secret: str = ""
+    previous_secret: str = ""
     tls: NodeTls = field(default_factory=NodeTls)
     zookeeper: ZooKeeper = field(default_factory=ZooKeeper)
 

@@ -1,8 +1,9 @@
 """Reloads the configuration of a running broker, on SIGHUP or `amqbroker ctl reload`.
 
 A reload is atomic: an error in the file or an invalid certificate leaves everything unchanged.
-Logging, limits, alarms, certificates, encryption keys, users and virtual hosts are updated. Changed
-settings that take effect only at start-up are reported as needing a restart.
+Logging, limits, alarms, certificates, encryption keys, users, virtual hosts, the cluster's secrets
+and its ZooKeeper servers are updated. Changed settings that take effect only at start-up are
+reported as needing a restart.
 """
 
 from __future__ import annotations
@@ -14,22 +15,27 @@ from typing import final
 import anyio
 
 from amqbroker.admin.registry import BAD_DATA
+from amqbroker.api.listeners import HttpListeners
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
-    SETTINGS_NEEDING_RESTART,
     changed_settings,
     reloaded_config,
+    settings_needing_restart,
 )
 from amqbroker.config.encryption import key_sources
 from amqbroker.core.events.audit import Actor, Event
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server import logs
+from amqbroker.server.cluster.credentials import load_credentials
+from amqbroker.server.cluster.service import ClusterService
 from amqbroker.server.encryption.rotation import KeyRotation
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.resources.monitor import apply_limits
 from amqbroker.server.sockets.listeners import Listeners
 from amqbroker.server.startup_checks import warn_about_guest
+from amqbroker.server.tls.certificates import TlsError
+from amqbroker.server.tls.inventory import CertificateInventory
 
 logger = logging.getLogger("amqbroker")
 
@@ -42,7 +48,13 @@ class ConfigReloader:
     """Reloads a broker's configuration, or only its certificates and keys if `reread` is None."""
 
     def __init__(
-        self, runner: Runner, listeners: Listeners, keys: KeyRotation, reread: ConfigReader | None
+        self,
+        runner: Runner,
+        listeners: Listeners,
+        http: HttpListeners,
+        cluster: ClusterService | None,
+        keys: KeyRotation,
+        reread: ConfigReader | None,
     ) -> None:
         self._keys = keys
         # Loading the keys can take long, and reloads must not overlap.
@@ -51,6 +63,9 @@ class ConfigReloader:
         self._runner = runner
         self._listeners = listeners
         self._reread = reread
+        self._http = http
+        self._cluster = cluster
+        self._inventory = CertificateInventory(runner.node.broker)
 
     def handle_sighup(self) -> None:
         """Make `run` reload the configuration."""
@@ -65,6 +80,7 @@ class ConfigReloader:
             try:
                 changed, restart, _ = await self.reload()
                 details = {"changed": changed, "needs_restart": restart}
+                await self.check_peers(changed)
             except ManagementError as error:
                 details = {"error": error.code}
             event = Event("reload", Actor("signal"), ADMINISTRATOR, details)
@@ -85,6 +101,15 @@ class ConfigReloader:
                 logger.error("configuration not reloaded: %s", line)
             raise
 
+    async def check_peers(self, changed: list[str]) -> list[str]:
+        """Log and return warnings about the nodes that do not accept the changed credentials.
+
+        The open connections to them would hide a mistake until the next restart.
+        """
+        if self._cluster is None or not any(path.startswith("cluster.") for path in changed):
+            return []
+        return await self._cluster.reachability.check_credentials()
+
     async def _reload(self) -> tuple[list[str], list[str], int]:
         if self._reread is None:
             logger.info(
@@ -102,8 +127,9 @@ class ConfigReloader:
         renewed = await self._renew_credentials(after)
         before = self._runner.node.broker.config
         differing = changed_settings(before, after)
-        restart = [path for path in differing if path in SETTINGS_NEEDING_RESTART]
-        changed = [path for path in {*differing, *renewed} if path not in SETTINGS_NEEDING_RESTART]
+        fixed = settings_needing_restart(before, after)
+        restart = [path for path in differing if path in fixed]
+        changed = list({*differing} - {*fixed} | {*renewed})
         changed.sort()
         position = self._apply(before, reloaded_config(before, after))
         if "loopback_users" in changed or "users" in changed:
@@ -120,14 +146,25 @@ class ConfigReloader:
         """
         encryption = (config or self._runner.node.broker.config).encryption
         keys = await self._keys.prepare(encryption)
+        current = self._runner.node.broker.config
+        effective = reloaded_config(current, config or current)
+        try:
+            apply_https = self._http.prepare_reload(effective)
+            access = self._cluster and load_credentials(effective.cluster)
+        except TlsError as error:
+            raise ManagementError(REFUSED, str(error)) from None
         # If the new file has no TLS listeners, it may have no certificate settings either.
         tls = config.tls if config is not None and config.tls_listeners else None
         problem = self._listeners.reload_certificates(tls)
         if problem:
             raise ManagementError(REFUSED, problem)
+        apply_https()
+        renewed = self._inventory.update(effective)
+        if self._cluster is not None and access is not None:
+            self._cluster.reconfigure(effective.cluster, access, renewed)
         self._runner.node.broker.authenticators.reload()
         sources = key_sources(encryption) if self._keys.apply(keys, encryption) else []
-        return self._listeners.renewed_certificates() + [f"encryption.{key}" for key in sources]
+        return renewed + [f"encryption.{key}" for key in sources]
 
     def _apply(self, before: Config, config: Config) -> int:
         runner = self._runner

@@ -213,27 +213,27 @@ async def serve(
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         moves = add_commands(runner, listeners, admin)
-        reloader = _add_reloader(runner, listeners, directory, admin, application)
         history, statistics = _add_history(runner, admin, directory)
         environment.on_start(runner, admin.commands)
         monitor = ResourceMonitor(runner, directory, application.collector if application else None)
         http = HttpListeners(runner, admin.commands)
         await monitor.measure_disk()
         control = ControlServer(data_dir, admin.commands)
-        cluster_service = local_node and ClusterService(
+        cluster = local_node and ClusterService(
             runner, admin.commands, config, local_node, environment
         )
+        reloader = _add_reloader(runner, listeners, http, cluster, directory, admin, application)
         try:
             await listeners.open(config)
             async with anyio.create_task_group() as tasks:
                 services = (runner, monitor, StallDetector(runner), reloader, history)
                 _start_all(tasks, [each.run for each in services], optional_tasks)
                 listeners.http_listeners = await http.open(config)
-                if cluster_service is not None:
-                    tasks.start_soon(cluster_service.run)
+                if cluster is not None:
+                    tasks.start_soon(cluster.run)
                     _watch_disk(tasks, runner, directory, listeners, admin, application)
                     await control.open()
-                    await cluster_service.join(stop)
+                    await cluster.join(stop)
                 if not stop.is_set():
                     warn_about_guest(node.broker)
                     await listeners.accept()
@@ -380,13 +380,16 @@ def _add_history(
 def _add_reloader(
     runner: Runner,
     listeners: Listeners,
+    http: HttpListeners,
+    cluster: ClusterService | None,
     directory: DataDirectory,
     admin: NodeCommands,
     application: Application | None,
 ) -> ConfigReloader:
     """Register the commands that reload the configuration or restart the broker."""
     reread = None if application is None else application.config_reader
-    reloader = ConfigReloader(runner, listeners, KeyRotation(runner.node.broker, directory), reread)
+    keys = KeyRotation(runner.node.broker, directory)
+    reloader = ConfigReloader(runner, listeners, http, cluster, keys, reread)
     ConfigCommands(runner, admin.commands, reloader)
     if application is not None:
         application.set_reloader(reloader)

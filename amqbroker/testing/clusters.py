@@ -14,10 +14,12 @@ from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
 from amqbroker.config import Cluster as ClusterConfig
 from amqbroker.config import Config
-from amqbroker.server.cluster.peers import PeerCredentials, Peers
+from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S
+from amqbroker.server.cluster.credentials import PeerCredentials
+from amqbroker.server.cluster.peers import Peers
+from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.loop.runner import Runner
 from amqbroker.testing.broker_thread import (
-    STOP_TIMEOUT_S,
     BrokerThread,
     ThreadEnvironment,
     temporary_data_dir,
@@ -59,9 +61,10 @@ class PartitionablePeers(Peers):
         self._cut_peer_ids.clear()
 
     async def connect(self, peer_id: str, address: str) -> None:
-        """Connect to a node. If the connection to that node is cut, the attempt hangs."""
+        """Connect to a node. If the connection to that node is cut, the attempt times out."""
         if peer_id in self._cut_peer_ids:
-            await asyncio.sleep(STOP_TIMEOUT_S)
+            await asyncio.sleep(CONNECT_TIMEOUT_S)
+            raise TimeoutError
         await super().connect(peer_id, address)
 
 
@@ -74,7 +77,7 @@ class _NodeEnvironment(ThreadEnvironment):
         self._coordinator_state = coordinator_state
         self.partitionable: PartitionablePeers | None = None
 
-    def coordinator(self, cluster: ClusterConfig) -> Coordinator:
+    def coordinator(self, cluster: ClusterConfig, resolver: Resolver) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
         return InMemoryCoordinator(self._coordinator_state)
 

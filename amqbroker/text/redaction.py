@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 HIDDEN: Final = "***"
-SECRET_FIELDS: Final = ("password", "password_hash", "key_password", "secret")
+SECRET_FIELDS: Final = ("password", "password_hash", "key_password", "secret", "previous_secret")
 
 # Matches `://user:` and the remainder of a URL. `_hide_url_password` looks for the @, because
 # requiring it in the pattern would cause quadratic backtracking.
@@ -14,8 +14,8 @@ _URL_LOGIN: Final = re.compile(r"""(://[^\s:@/"']*:)([^\s"']*)""")
 # Matches `"password": "..."` in JSON and `&password=...` in a URL. It does not match a setting's
 # path such as `cluster.secret: `, because the text after that is an error message.
 _NAMED_SECRET: Final = re.compile(
-    r"(?:(?<!\.)|(?!(?:password(?:_hash)?|secret): ))"
-    r"""((?:password(?:_hash)?|\bsecret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
+    r"(?:(?<!\.)|(?!(?:password(?:_hash)?|(?:previous_)?secret): ))"
+    r"""((?:password(?:_hash)?|\b(?:previous_)?secret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
 # These match the same two passwords in a string that is a single AMQP URI. The end of the URI is
 # known, so the passwords may contain quotes and spaces.

@@ -174,7 +174,9 @@ def main() -> int:
     enter_own_namespaces("interop.failures")
     print(f"seed {options.seed}", flush=True)
     folder = Path(tempfile.mkdtemp(prefix="amqbroker-failures-"))
-    machines = Machines(folder, Network())
+    network = Network()
+    network.use_host_names()
+    machines = Machines(folder, network)
     run = Run(machines, options)
     try:
         run.go()

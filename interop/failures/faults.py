@@ -64,6 +64,8 @@ class Faults:
                 "cut from ZooKeeper": self._cut_keepers,
                 "full disk": self._fill,
             }
+        if machines.network.name_server is not None:
+            kinds["kill without DNS"] = self._kill_without_names
         self.kinds = {kind: make for kind, make in kinds.items() if not only or kind in only}
         self._of_controller = [kind for kind in OF_CONTROLLER if kind in self.kinds]
         self._count = 0
@@ -117,6 +119,28 @@ class Faults:
 
     def _kill_controller(self) -> tuple[str, set[str], Callable[[], None]]:
         return self._kill(self._controller(), "controller")
+
+    def _kill_without_names(self) -> tuple[str, set[str], Callable[[], None]]:
+        """Kill a node after ZooKeeper has ended all sessions, while no name can be resolved."""
+        node, server = self._node, self.machines.network.name_server
+        assert server is not None
+        others = [each for each in BROKERS if each != node]
+        _, _, kill_keeper = self._kill_keeper()
+
+        def has_failed_over() -> bool:
+            queues = self.machines.queues(others)
+            return bool(queues) and all(node not in in_sync for _, in_sync in queues.values())
+
+        def carry_out() -> None:
+            server.is_silent = True
+            kill_keeper()
+            self.machines.brokers[node].kill()
+            wait_for(has_failed_over, "the queues have failed over")
+            server.is_silent = False
+            self.machines.brokers[node].start()
+            self.machines.wait_ready(node)
+
+        return node, {node}, carry_out
 
     def _controller(self) -> str:
         members = wait_for(self.machines.members, "a node knows the members")

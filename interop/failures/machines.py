@@ -95,9 +95,10 @@ class Machines:
                 "name": "failures",
                 "node": name,
                 "bind": f"{here}:{PEER_PORT}",
+                "address": f"{self.network.hosts[name]}:{PEER_PORT}",
                 "secret": "known to the nodes of this run",
                 "zookeeper": {
-                    "hosts": [f"{self.network.addresses[each]}:{KEEPER_PORT}" for each in keepers]
+                    "hosts": [f"{self.network.hosts[each]}:{KEEPER_PORT}" for each in keepers]
                 },
             },
         }

@@ -12,7 +12,10 @@ import sys
 from collections.abc import Sequence
 from itertools import combinations
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Final
+
+from interop.failures.name_server import NameServer
 
 BROKERS: Final = ("a", "b", "c")
 KEEPERS: Final = ("ka", "kb", "kc")
@@ -20,6 +23,7 @@ KEEPERS: Final = ("ka", "kb", "kc")
 _OWN: Final = ("--net", "--mount", "--pid", "--fork", "--mount-proc", "--kill-child")
 _INSIDE: Final = "FAILURES_INSIDE"
 _NAMES: Final = Path("/run/netns")
+_SWITCH: Final = "10.77.0.250"
 # A MAC address that no host has.
 _NOWHERE: Final = "02:00:00:00:00:ff"
 
@@ -35,8 +39,29 @@ class Network:
         self.addresses = {name: f"{first}.{number}" for number, name in enumerate(names, 1)}
         # The address at which clients reach each broker.
         self.fronts = dict(self.addresses)
+        # The name or address by which the brokers reach each host.
+        self.hosts = dict(self.addresses)
+        self.name_server: NameServer | None = None
         if self.can_cut:
             self._build()
+
+    def use_host_names(self) -> None:
+        """Give the hosts names and a name server, if the run has its own namespaces."""
+        if not self.can_cut:
+            return
+        self.hosts = {name: f"{name}.cluster.test" for name in self.addresses}
+        records = {host: self.addresses[name] for name, host in self.hosts.items()}
+        self.name_server = NameServer(_SWITCH, records)
+        for name, text in (
+            ("resolv.conf", f"nameserver {_SWITCH}\n"),
+            ("nsswitch.conf", "hosts: files dns\n"),
+        ):
+            # The mount is visible only in this run's mount namespace.
+            with NamedTemporaryFile("w", buffering=1) as file:
+                file.write(text)
+                subprocess.run(
+                    ["mount", "--bind", file.name, f"/etc/{name}"], check=True, timeout=10
+                )
 
     def enter(self, name: str) -> list[str]:
         """Return the command prefix that runs a program on this host."""
@@ -69,7 +94,7 @@ class Network:
         _ip("link set lo up")
         _ip("link add switch type bridge")
         _ip("link set switch up")
-        _ip("addr add 10.77.0.250/24 dev switch")
+        _ip(f"addr add {_SWITCH}/24 dev switch")
         for number, (name, address) in enumerate(self.addresses.items(), 1):
             _ip(f"netns add {name}")
             _ip(f"-n {name} link set lo up")

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from amqbroker.config import ConfigError, load
-from amqbroker.config.changes import SETTINGS_NEEDING_RESTART, changed_settings, reloaded_config
+from amqbroker.config.changes import changed_settings, reloaded_config
 from amqbroker.config.clusters import advertised_address
 from amqbroker.config.display import redacted_settings
 
@@ -119,9 +119,8 @@ def test_cluster_secrets_are_redacted() -> None:
     assert '"bind": "127.0.0.1:25672"' in text
 
 
-def test_changing_the_node_name_or_zookeeper_hosts_needs_a_restart() -> None:
+def test_changing_the_node_name_needs_a_restart_but_the_zookeeper_hosts_do_not() -> None:
     before = load(options={"cluster": GOOD})
     after = load(options={"cluster": GOOD | {"node": "b", "zookeeper": {"hosts": ["b"]}}})
     assert changed_settings(before, after) == ["cluster.node", "cluster.zookeeper.hosts"]
-    assert set(changed_settings(before, after)) <= set(SETTINGS_NEEDING_RESTART)
-    assert reloaded_config(before, after) == before
+    assert changed_settings(reloaded_config(before, after), after) == ["cluster.node"]

@@ -161,7 +161,7 @@ class ForkedBroker(BrokerProcess):
     """A broker that the fork server starts at once, which saves the time for imports.
 
     `settings` are the sections of the configuration file. By default, the broker listens on a free
-    port, logs at the debug level, and has no HTTP API.
+    port, logs at the debug level, and has no HTTP API. A `config_file` allows reloads.
     """
 
     def __init__(
@@ -170,11 +170,16 @@ class ForkedBroker(BrokerProcess):
         *,
         file_size_bytes_max: int | None = None,
         arguments: Sequence[str] = (),
+        config_file: Path | None = None,
         wait: bool = True,
         **settings: object,
     ) -> None:
         environment = {**os.environ, "AMQBROKER_DATA_DIR": str(data_dir)}
-        super().__init__(["--config", "/dev/stdin", *arguments], data_dir, environment=environment)
+        super().__init__(
+            ["--config", str(config_file or "/dev/stdin"), *arguments],
+            data_dir,
+            environment=environment,
+        )
         self._file_size_bytes_max = file_size_bytes_max
         self._settings = {
             "listeners": ["127.0.0.1:0"],
@@ -182,6 +187,9 @@ class ForkedBroker(BrokerProcess):
             "management": {"listeners": [], "metrics_listeners": []},
             **settings,
         }
+        if config_file is not None:
+            config_file.parent.mkdir(parents=True, exist_ok=True)
+            config_file.write_text(json.dumps(self._settings))
         self.start()
         if wait:
             self.await_ready()

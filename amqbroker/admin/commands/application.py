@@ -6,10 +6,11 @@ import logging
 from typing import TYPE_CHECKING, Final
 
 from amqbroker.admin.commands.node import server_info
-from amqbroker.admin.registry import BAD_DATA, STOPPED, Commands, On, Result
+from amqbroker.admin.node_names import is_local_name
+from amqbroker.admin.registry import BAD_DATA, STOPPED, Arguments, Command, Commands, On, Result
 from amqbroker.config import ConfigError
 from amqbroker.config.display import redacted_settings
-from amqbroker.management.errors import ManagementError
+from amqbroker.management.errors import REFUSED, ManagementError
 
 if TYPE_CHECKING:
     from amqbroker.server.application import Application
@@ -64,6 +65,13 @@ def commands_while_stopped(application: Application) -> Commands:
         application.request_exit()
         return {}
 
+    async def refuse_other_nodes(_command: Command, _arguments: Arguments, node: str) -> None:
+        cluster = application.config.cluster
+        if cluster.name and node and not is_local_name(node, cluster.node):
+            reason = f"the local node, '{cluster.node}', is stopped and cannot reach node '{node}'"
+            raise ManagementError(REFUSED, reason)
+
+    commands.forwarder = refuse_other_nodes
     commands.add(On.NAMED_NODE, ping)
     commands.add(On.NAMED_NODE, environment)
     commands.add(On.LOCAL_NODE, start_app)

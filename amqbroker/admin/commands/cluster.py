@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64decode
+from collections.abc import Collection
 from typing import Annotated, Final, final
 
 import anyio
@@ -11,6 +12,8 @@ from amqbroker.admin.registry import FAILED, Commands, On, Result, Since
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.membership.coordinator import CoordinatorError
+from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.replication.critical_queues import (
     is_unreplicated,
     queues_depending_on_node,
@@ -24,6 +27,8 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
+from amqbroker.server.cluster.reachability import Reachability
+from amqbroker.server.cluster.renewal import renewal_refusal
 from amqbroker.server.loop.runner import Runner
 
 READY: Final = "ready"
@@ -48,12 +53,14 @@ class ClusterCommands:
         gateway: ClusterGateway,
         coordination: Coordination,
         encryption: EncryptionWatch,
+        reachability: Reachability,
     ) -> None:
         self._runner = runner
         self._cluster = cluster
         self._gateway = gateway
         self._coordination = coordination
         self._encryption = encryption
+        self._reachability = reachability
         commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.CONTROLLER, self.apply_configuration)
         commands.add(On.CONTROLLER, self.forget_cluster_node)
@@ -108,6 +115,7 @@ class ClusterCommands:
                     "disk_slow": self._gateway.has_slow_disk(member.id),
                     "replaced": member.id in replaced,
                     "plaintext": member.id in plaintext,
+                    "connection_error": self._reachability.cause(member.id),
                 }
             )
         return {
@@ -160,6 +168,11 @@ class ClusterCommands:
         member = self._gateway.nodes.member_named(node, is_running=True)
         if member == "" or not self._gateway.is_up(member):
             raise ManagementError(BAD_ARGUMENT, f"node '{node}' is not running in this cluster")
+        leaderless = self._gateway.placements.leaderless_queues(member)
+        await self._require_stopped(
+            {each for queue in leaderless if queue.placement for each in queue.placement.in_sync}
+        )
+        self._require_controller()
 
         def let_lead(_broker: Broker) -> tuple[int, int]:
             placements = self._gateway.placements
@@ -185,6 +198,8 @@ class ClusterCommands:
         member = self._gateway.nodes.member_named(node, is_running=False)
         if member == "":
             raise ManagementError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
+        await self._require_stopped([member])
+        self._require_controller()
         if self._gateway.is_up(member):
             raise ManagementError(REFUSED, f"node '{node}' is running: stop it first")
 
@@ -209,17 +224,62 @@ class ClusterCommands:
         await self._runner.wait_durable(position)
         return {"queues": queues}
 
-    async def renew_cluster(self) -> Result:
-        """Rewrite the cluster's membership after the coordinator has lost its data."""
-        await self._require_durable_definitions()
-        if not self._coordination.renew():
-            raise ManagementError(
-                "refused",
-                "there is nothing to renew: this node considers the coordinator's data valid. To "
-                "restore a whole cluster from backups, first delete its data in ZooKeeper",
+    async def _require_stopped(
+        self, nodes: Collection[str], *, trusts_closed_port: bool = True
+    ) -> None:
+        """Raise ManagementError if one of these nodes is running, but is not connected."""
+        try:
+            found = await self._reachability.find_running(
+                nodes, trusts_closed_port=trusts_closed_port
             )
+        except CoordinatorError as error:
+            text = f"cannot check whether the unreachable nodes have stopped: {error}"
+            raise ManagementError(REFUSED, text) from None
+        if found:
+            advice = "Restore the connection. To give up that node's data instead, stop it first"
+            raise ManagementError(REFUSED, f"{found}. {advice}")
+
+    def _require_controller(self) -> None:
+        if not self._gateway.is_controller():
+            raise ManagementError(REFUSED, "the controller has changed", retryable=True)
+
+    async def renew_cluster(self, force: Annotated[bool, Since(6)] = False) -> Result:
+        """Rewrite the cluster's membership after the coordinator has lost its data."""
+        coordination = self._coordination
+        await self._require_durable_definitions()
+        if await self._renewal_refusal(force=force):
+            # The other nodes may not have noticed the loss yet.
+            await anyio.sleep(POLL_INTERVAL_S)
+            if refusal := await self._renewal_refusal(force=force):
+                raise ManagementError(REFUSED, refusal)
+        await self._require_durable_definitions()
+        if not coordination.renew():
+            raise ManagementError(REFUSED, "ZooKeeper's state has just changed", retryable=True)
         self._runner.end_turn()
+        if not await coordination.refresh():
+            text = "ZooKeeper has not confirmed the new member list yet: see cluster_status"
+            raise ManagementError(FAILED, text)
         return {}
+
+    async def _renewal_refusal(self, *, force: bool) -> str:
+        coordination, election = self._coordination, self._cluster.election
+        if await coordination.refresh():
+            text = "there is nothing to renew: ZooKeeper has the cluster's member list"
+            raise ManagementError(REFUSED, text)
+        register, own_id = election.register or election.saved_register, self._cluster.own_id
+        if register is None or not coordination.is_register_lost():
+            return coordination.error() or "ZooKeeper is not responding"
+        if coordination.has_foreign_register and not force:
+            return (
+                "this ZooKeeper has another cluster with the same name: check "
+                "cluster.zookeeper.hosts. To overwrite its member list, stop its nodes and use "
+                "--force"
+            )
+        others = [member for member in register.known_nodes() if member.id != own_id]
+        found = await self._reachability.probe_addresses(others)
+        return renewal_refusal(
+            own_id, self._reachability.own_report(), register, found, force=force
+        )
 
     async def _require_durable_definitions(self) -> None:
         """Wait until this node has the cluster's definitions on disk. Raises ManagementError.
@@ -239,25 +299,38 @@ class ClusterCommands:
             FAILED, "this node could not write the latest definitions to disk: see the log"
         )
 
+    def _nodes_to_give_up(self) -> list[str]:
+        """Return the other nodes that were last in sync. Raises ManagementError if a takeover is
+        impossible, or if a connected node makes it unnecessary.
+        """
+        gateway, election = self._gateway, self._cluster.election
+        register, witnesses = election.register, election.witnesses
+        if register is None or not self._coordination.is_available():
+            cause = self._coordination.error() or "ZooKeeper is unreachable"
+            raise ManagementError(REFUSED, f"a takeover must write to ZooKeeper, but {cause}")
+        is_running = gateway.nodes.incarnation_of(register.controller) == register.incarnation
+        peers = [node for node in register.members if node != gateway.node_id]
+        if is_running and any(gateway.is_up(node) for node in peers):
+            text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
+            raise ManagementError(REFUSED, f"{text}: use let_lead")
+        for node, version in witnesses.peer_versions.items():
+            if not is_running and version[0] > 0 and version > witnesses.own_version:
+                text = f"node '{gateway.name_of(node)}' is running and has newer definitions"
+                raise ManagementError(REFUSED, f"{text}: run take_over there")
+        return [
+            node for node in [*register.members, *register.last_left] if node != gateway.node_id
+        ]
+
     async def take_over(self, force: bool = False) -> Result:
         """Make this node the controller and the leader of each queue that it has a replica of.
 
         This works even if the node's data is out of date, and therefore requires `force`.
         """
         gateway, election = self._gateway, self._cluster.election
-        register = election.register
-        if register is None:
-            raise ManagementError(
-                REFUSED, "ZooKeeper is unreachable, but a takeover must write to it"
-            )
-        is_running = gateway.nodes.incarnation_of(register.controller) == register.incarnation
-        if is_running and not gateway.is_controller():
-            text = f"the controller, node '{gateway.name_of(register.controller)}', is running"
-            raise ManagementError(REFUSED, f"{text}: use let_lead")
         await self._require_durable_definitions()
-        others = [
-            node for node in [*register.members, *register.last_left] if node != gateway.node_id
-        ]
+        await self._require_stopped(self._nodes_to_give_up(), trusts_closed_port=False)
+        # A node may have connected in the meantime.
+        others = self._nodes_to_give_up()
         names = [gateway.name_of(node) for node in others]
         warning = refused_publishes_warning(self._runner.node.broker, gateway.node_id)
         if not force:

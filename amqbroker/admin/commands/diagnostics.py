@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Annotated, Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
@@ -13,6 +14,7 @@ from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
 from amqbroker.management.findings import kinds, report
+from amqbroker.management.findings.certificates import certificate_findings
 from amqbroker.management.findings.disk_health import DiskHealth
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import FirstMatches, Match
@@ -59,6 +61,7 @@ class DiagnosticCommands:
         if disk:
             queues = (queue for each in vhosts for queue in each.queues.values())
             rows += DiskHealth(broker).finding_rows(queues) + report.drop_findings(broker, vhost)
+            rows += certificate_findings(broker, time.time())
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
                 rows.append([kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
             if await admits_remote_guest(broker):

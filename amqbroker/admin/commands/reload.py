@@ -39,11 +39,15 @@ class ConfigCommands:
         """Reload the configuration file and apply its users and virtual hosts cluster-wide."""
         changed, restart, position = await self._reloader.reload()
         await self._runner.wait_durable(position)
-        if self._runner.node.cluster is not None:
-            found = config_differences(self._runner.node.broker)
+        warnings = await self._reloader.check_peers(changed)
+        node = self._runner.node
+        # A node may need the reload in order to join, so it cannot rely on a controller.
+        is_member = node.cluster is not None and node.is_serving
+        if is_member and (found := config_differences(node.broker)):
             changes = [[b64encode(part).decode() for part in change] for change in found]
             await self._commands.run("apply_configuration", {"changes": changes})
-        return {"changed": changed, "needs_restart": restart}
+        result: Result = {"changed": changed, "needs_restart": restart}
+        return {**result, "warnings": warnings} if warnings else result
 
     async def set_channel_max(self, count: int) -> Result:
         """Set the channel limit for new connections, until the next restart or reload."""

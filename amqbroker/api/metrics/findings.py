@@ -1,10 +1,11 @@
-"""The metrics with which alerts name a queue, an exchange or a link.
+"""The metrics with which alerts name a queue, an exchange, a link or a certificate.
 
 Healthy objects have no series, and the number of series for each kind of problem is limited.
 """
 
 from __future__ import annotations
 
+import time
 from typing import Final, final
 
 import anyio.lowlevel
@@ -73,7 +74,7 @@ class _Gauges:
 
 
 async def finding_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
-    """Return the name, help text and samples of each gauge about queues and exchanges."""
+    """Return the name, help text and samples of each gauge, except those about links."""
     findings, gauges = await current_findings(broker), _Gauges()
     for kind in QUEUE_KINDS:
         if kind == kinds.UNREPLICATED:
@@ -95,6 +96,19 @@ async def finding_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
         ("finding_age_seconds", "Age of the oldest message, or of the latest drop", gauges.ages),
         ("finding_replica", "1 for a queue with a damaged or lagging replica", gauges.replicas),
         ("finding_unnamed_queues", "Queues with a problem that have no series", gauges.unnamed),
+        *_certificate_gauges(broker),
+    ]
+
+
+def _certificate_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
+    remaining: Samples = []
+    lifetimes: Samples = []
+    for setting, (since, until) in broker.alarms.certificate_periods.items():
+        remaining.append(({"setting": setting}, round(until - time.time())))
+        lifetimes.append(({"setting": setting}, round(until - since)))
+    return [
+        ("certificate_remaining_seconds", "Time until a loaded certificate expires", remaining),
+        ("certificate_lifetime_seconds", "Length of a certificate's validity period", lifetimes),
     ]
 
 

@@ -49,6 +49,9 @@ def cluster_status() -> None:
             # Brokers before 0.4.0 do not report why ZooKeeper is unavailable.
             cause = status.get("coordinator_error") or "ZooKeeper is unavailable"
             print_info(f"nodes cannot join or leave: {cause}")
+        for member in members:
+            if error := member.get("connection_error"):
+                print_info(f"no connection to node '{member['name']}': {error}")
     print_rows(list(MEMBER_COLUMNS), rows)
 
 
@@ -65,9 +68,18 @@ def forget_cluster_node(member: str, force: bool) -> None:
 
 
 @ctl_command()
-def renew_cluster() -> None:
-    """Restore the member list after ZooKeeper lost it."""
-    request("renew_cluster")
+@click.option("--force", is_flag=True, help="Accept the loss of data that only other nodes have.")
+def renew_cluster(force: bool) -> None:
+    """Restore the member list after ZooKeeper lost it.
+
+    The command first asks the other nodes. It does nothing if they still have a ZooKeeper with the
+    list, or, unless --force is given, if they may have newer data.
+    """
+    # Brokers before 0.6.0 do not know the argument.
+    if force:
+        request("renew_cluster", force=True)
+    else:
+        request("renew_cluster")
     print_info("this node is now the controller; the other nodes will follow it")
 
 

@@ -84,6 +84,12 @@ class DiskVersions:
         witnesses = self._witnesses
         if witnesses.awaited_nodes is None:
             return ""
+        for node in witnesses.awaited_nodes:
+            if node in witnesses.incompatible_nodes:
+                return (
+                    f"waiting for node '{self._nodes.name_of(node)}', which is running: "
+                    f"{witnesses.incompatible_nodes[node]}"
+                )
         if not witnesses.awaited_nodes:
             return (
                 "waiting for an operator: this node stopped last, but has lost definitions to disk "
@@ -101,8 +107,9 @@ class DiskVersions:
             limit = "This node has found damage, so it never continues alone"
         return (
             f"waiting for node {names}: after a total outage, two nodes that were in sync must "
-            f"compare their data, because one disk may have lost its latest writes. {limit}. If no "
-            "such node can return, run `amqbroker ctl take_over`"
+            f"compare their data, because one disk may have lost its latest writes. {limit}. If "
+            "they are running, `amqbroker ctl cluster_status` shows why they are unreachable. If "
+            "no such node can return, run `amqbroker ctl take_over`"
         )
 
     def _announce_recovery(self) -> None:

@@ -41,6 +41,13 @@ class Coordinator:
         """
         raise NotImplementedError
 
+    def announce(self, node: str) -> None:
+        """List `node` in `present_nodes` for as long as it keeps reading the value."""
+
+    async def present_nodes(self) -> set[str]:
+        """Return the nodes that are known to be connected. Raises CoordinatorError."""
+        return set()
+
     async def close(self) -> None:
         """Disconnect."""
         raise NotImplementedError

@@ -46,6 +46,8 @@ class Witnesses:
         # Whether the local definitions are known to be incomplete.
         self.has_lost_definitions = False
         self.peer_versions: dict[str, DiskVersion] = {}
+        # The running nodes that cannot connect because of a secret or the like, with the cause.
+        self.incompatible_nodes: dict[str, str] = {}
         # How long to wait for a witness, or 0 for no limit.
         self.timeout_s = 0.0
         # None unless this node is waiting for a witness. Then the nodes of which one must return,
@@ -85,6 +87,8 @@ class Witnesses:
             is_member_known = all(node in known for node in register.members)
             return REPLACE if is_newest and is_member_known and self._own_id in witnesses else WAIT
         self.awaited_nodes = absent
+        if any(node in self.incompatible_nodes for node in absent):
+            return WAIT
         has_timed_out = 0 < self.timeout_s <= waited_s
         return TAKE_OVER if has_timed_out and self._may_go_on_alone(register) else WAIT
 

@@ -6,6 +6,9 @@ server.
 If a user is configured, that user owns the znode. ZooKeeper lets anyone with delete permission on
 the parent delete a znode, but only if it has no children. The register therefore gets a guard child
 that only its owner can delete.
+
+Each session also has an ephemeral znode beside the register, `NAME@NODE_ID@NUMBER`. Only the
+recovery commands read these, to tell an unreachable node from a stopped one.
 """
 
 from __future__ import annotations
@@ -16,7 +19,6 @@ import random
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from socket import SOCK_STREAM
 from typing import Final, NamedTuple, TypeVar
 
 from kazoo.exceptions import (
@@ -34,6 +36,8 @@ from kazoo.security import ACL, OPEN_ACL_UNSAFE, Permissions, make_acl, make_dig
 
 from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.zookeeper_session import CONNECT_TIMEOUT_S, Session
+from amqbroker.server.cluster.connector import describe_failure
+from amqbroker.server.cluster.resolver import Resolver, split_host
 from amqbroker.server.tls.certificates import TlsError
 
 logger = logging.getLogger("amqbroker.cluster")
@@ -92,10 +96,20 @@ class _Server(NamedTuple):
         return f"{self.host}:{self.port}"
 
 
+def _cause_of(error: BaseException) -> str:
+    is_specific = isinstance(error, TimeoutError) or (isinstance(error, OSError) and error.errno)
+    return describe_failure(error) if is_specific else "connection closed"
+
+
 class ZooKeeper(Coordinator):
     """A coordinator backed by ZooKeeper."""
 
-    def __init__(self, settings: ZooKeeperSettings) -> None:
+    def __init__(self, settings: ZooKeeperSettings, resolver: Resolver | None = None) -> None:
+        self._resolver = resolver or Resolver()
+        self._hosts = [split_host(each) for each in settings.hosts.split(",")]
+        self._node = ""
+        # Whether the current session has its ephemeral znode.
+        self._is_announced = False
         self._settings = settings
         self._path = settings.path
         self._parent_path = settings.path.rpartition("/")[0]
@@ -118,6 +132,11 @@ class ZooKeeper(Coordinator):
             # This server may lag behind the leader, so sync before reading.
             await session.wait_for(session.client.sync_async(self._path))
             data, stat = await session.wait_for(session.client.get_async(self._path))
+            if self._node and not self._is_announced:
+                self._is_announced = True
+                path, acl = f"{self._path}@{self._node}@", self._settings.acl
+                # The result is not awaited, because the cluster works without this znode.
+                session.client.create_async(path, b"", acl, ephemeral=True, sequence=True)
             return VersionedValue(data, stat.version + 1)
 
         try:
@@ -148,6 +167,22 @@ class ZooKeeper(Coordinator):
         await self._restrict_acl_if_needed()
         return True
 
+    def announce(self, node: str) -> None:
+        self._node = node
+
+    async def present_nodes(self) -> set[str]:
+
+        async def list_siblings(session: Session) -> list[str]:
+            return list(
+                await session.wait_for(session.client.get_children_async(self._parent_path))
+            )
+
+        try:
+            paths = [f"{self._parent_path}/{name}" for name in await self._request(list_siblings)]
+        except (NoNodeError, NoAuthError):
+            return set()
+        return {path.split("@")[1] for path in paths if path.startswith(f"{self._path}@")}
+
     async def close(self) -> None:
         self._is_open = False
         session, self._session = self._session, None
@@ -166,6 +201,7 @@ class ZooKeeper(Coordinator):
             session = None
         if session is None:
             session = self._session = await self._connect()
+            self._is_announced = False
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 return await operation(session)
@@ -176,7 +212,7 @@ class ZooKeeper(Coordinator):
             session.abort()
             if isinstance(error, _SESSION_ERRORS):
                 self._avoid_server_on_timeout(error)
-                raise self._unreachable_error() from None
+                raise self._unreachable_error([_cause_of(error)]) from None
             if isinstance(error, KazooException):
                 raise CoordinatorError(
                     f"ZooKeeper rejected a request for {self._path}: {type(error).__name__}"
@@ -187,7 +223,7 @@ class ZooKeeper(Coordinator):
         """Open a session on the first server that accepts one."""
         if not self._is_open:
             raise CoordinatorError("the connection to ZooKeeper is closed")
-        reasons = []
+        reasons, causes = [], []
         for server in await self._servers():
             self._server = server
             session = Session(server.host, server.address, server.port, self._settings.tls)
@@ -206,26 +242,28 @@ class ZooKeeper(Coordinator):
                     )
                 elif isinstance(error, AuthFailedError):
                     reasons.append(f"ZooKeeper at {server} rejected cluster.zookeeper.user")
-                elif not isinstance(error, Exception):
+                elif isinstance(error, Exception):
+                    causes.append(_cause_of(error))
+                else:
                     raise
             else:
                 return session
         # Pick the reason deterministically, because the error is logged again whenever its text
         # changes.
-        raise CoordinatorError(min(reasons)) if reasons else self._unreachable_error()
+        raise CoordinatorError(min(reasons)) if reasons else self._unreachable_error(causes)
 
     async def _servers(self) -> list[_Server]:
         """Return the servers to try, starting after the most recently used server."""
         loop = asyncio.get_running_loop()
-        found: set[_Server] = set()
-        for each in self._settings.hosts.split(","):
-            host, _, port = each.rpartition(":")
-            host = host.strip("[]")
-            with suppress(OSError, ValueError):
-                async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                    addresses = await loop.getaddrinfo(host, int(port), type=SOCK_STREAM)
-                found.update(_Server(host, str(entry[4][0]), int(port)) for entry in addresses)
-        servers = sorted(found)
+        found = await self._resolver.resolve([host for host, _ in self._hosts], CONNECT_TIMEOUT_S)
+        servers = sorted(
+            {
+                _Server(host, ip, port)
+                for host, port in self._hosts
+                for of, ip in found
+                if of == host
+            }
+        )
         if self._server in servers:
             begin = servers.index(self._server) + 1
         else:
@@ -242,10 +280,15 @@ class ZooKeeper(Coordinator):
         if isinstance(error, TimeoutError) and self._server is not None:
             self._skip_until[self._server] = asyncio.get_running_loop().time() + SERVER_BACKOFF_S
 
-    def _unreachable_error(self) -> CoordinatorError:
+    def _unreachable_error(self, causes: list[str]) -> CoordinatorError:
+        """Describe a failure, given its cause at each server that was tried."""
+        names = [self._resolver.problem(host) for host, _ in self._hosts]
+        text = "; ".join(sorted({*causes, *names} - {""}))
+        if not causes:
+            return CoordinatorError(f"ZooKeeper has no known address: {text}")
         over_tls = " over TLS" if self._settings.tls is not None else ""
         return CoordinatorError(
-            f"ZooKeeper is not responding at {self._settings.hosts}{over_tls}: check "
+            f"ZooKeeper is not responding at {self._settings.hosts}{over_tls} ({text}): check "
             "cluster.zookeeper.hosts, and that a majority of the servers are running"
         )
 

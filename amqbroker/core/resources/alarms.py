@@ -39,6 +39,9 @@ class Alarms:
     """
 
     def __init__(self) -> None:
+        # For each setting, the validity period in Unix time of the loaded certificate that expires
+        # first (server/tls/inventory.py). An expiry is reported, but blocks no publisher.
+        self.certificate_periods: dict[str, tuple[float, float]] = {}
         self.memory_bytes: i64 = 0
         self.accounted_memory_bytes: i64 = 0
         # An estimate of the memory that the broker has freed but the allocator has not returned to

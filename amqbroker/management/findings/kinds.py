@@ -32,7 +32,11 @@ MESSAGES_LOST: Final = "messages_lost"  # A node has skipped `count` unreadable 
 RECORDS_LOST: Final = "records_lost"  # A node with unreplicated data started on a damaged journal.
 SET_ASIDE: Final = "set_aside"  # A node's directory `reason` holds data that its cluster lacks.
 PLAINTEXT: Final = "plaintext"  # A node is not encrypted, although `reason` suggests it should be.
+# For these two, `reason` is the setting, and the age is the time until or since the expiry.
+CERTIFICATE_EXPIRING: Final = "certificate_expiring"
+CERTIFICATE_EXPIRED: Final = "certificate_expired"
 CRITICAL_KINDS: Final = (
+    CERTIFICATE_EXPIRED,
     LINK_FAILED,
     DAMAGED_QUEUE,
     MESSAGES_LOST,

@@ -11,7 +11,8 @@ Each failure is logged once, and so is the recovery from it.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, final
 from uuid import uuid4
 
@@ -41,17 +42,27 @@ class Coordination:
         coordinator: Coordinator,
         name: str,
         on_read: Callable[[Register, float], None],
+        find_duplicate: Callable[[Register], Awaitable[str]] | None = None,
     ) -> None:
         """`name` is the cluster name, for log messages.
 
         `on_read` is called with each register that is read, and a time at which that register was
-        known to be current.
+        known to be current. Before the first call, `find_duplicate` may return a `join_error`.
         """
         self._runner = runner
         self._cluster = cluster
         self._coordinator = coordinator
         self._cluster_name = name
         self._on_read = on_read
+        self._find_duplicate = find_duplicate
+        self._next_coordinator: Coordinator | None = None
+        # A coordinator handles one request at a time.
+        self._lock = anyio.Lock(fast_acquire=True)
+        # Whether the last attempt has read a valid register.
+        self.has_register = False
+        # Whether ZooKeeper has the register of another cluster with the same name.
+        self.has_foreign_register = False
+        self._logged_errors: set[str] = set()
         self._wakeup = anyio.Event()
         self._last_response_at = runner.now
         self._error = ""
@@ -65,17 +76,46 @@ class Coordination:
 
     async def run(self) -> None:
         """Read and write the register as needed, until cancelled."""
-        await self._coordinator.open()
+        await self._open()
         try:
             while True:
                 if not self._has_work():
                     self._wakeup = anyio.Event()
                     await self._wakeup.wait()
-                if not await self._try_sync():
+                if not await self.refresh():
                     await anyio.sleep(RETRY_S)
         finally:
             with anyio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
                 await self._coordinator.close()
+
+    async def _open(self) -> None:
+        self._coordinator.announce(self._cluster.own_id)
+        await self._coordinator.open()
+
+    def switch_to(self, coordinator: Coordinator) -> None:
+        """Replace the coordinator before the next read, and so never between a read and a write."""
+        self._next_coordinator = coordinator
+        self._cluster.election.request_register_read()
+
+    async def refresh(self) -> bool:
+        """Synchronize with the coordinator now, and return whether it has a valid register."""
+        async with self._lock:
+            if self._next_coordinator is not None:
+                await self._coordinator.close()
+                self._coordinator, self._next_coordinator = self._next_coordinator, None
+                self.has_register = False
+                await self._open()
+            self.has_register = await self._try_sync()
+        return self.has_register
+
+    async def present_nodes(self) -> set[str]:
+        """Return the nodes that are connected to the coordinator. Raises CoordinatorError."""
+        async with self._lock:
+            return await self._coordinator.present_nodes()
+
+    def is_register_lost(self) -> bool:
+        """Return whether the coordinator answers, but with a missing or untrusted register."""
+        return self._lost_register_version is not None
 
     def wake_if_needed(self) -> None:
         """Wake `run` if the register must be read or written. Called at the end of each turn."""
@@ -113,6 +153,7 @@ class Coordination:
         try:
             is_usable = await self._sync()
         except CoordinatorError as error:
+            self._lost_register_version = None
             if self._runner.now - self._last_response_at > ERROR_GRACE_S:
                 self._report_error(str(error))
             return False
@@ -120,6 +161,7 @@ class Coordination:
         if is_usable and self._error:
             logger.info("ZooKeeper is available again")
             self._error = ""
+            self._logged_errors.clear()
         return is_usable
 
     async def _sync(self) -> bool:
@@ -128,7 +170,14 @@ class Coordination:
         election = self._cluster.election
         # Remember the known register now, because peers may report a newer one during the read.
         seen = election.register or election.saved_register
-        if not self._process_read(await self._coordinator.read(), requested_at, seen):
+        found = await self._coordinator.read()
+        if found is not None and election.register is None and self._find_duplicate is not None:
+            find_duplicate, self._find_duplicate = self._find_duplicate, None
+            with suppress(RegisterError):
+                self.join_error = await find_duplicate(decode(found.data, found.version))
+            # The register may have changed during the search.
+            return await self._sync()
+        if not self._process_read(found, requested_at, seen):
             return False
         proposal, requested_at = election.proposal, self._runner.now
         if proposal is not None:
@@ -149,6 +198,7 @@ class Coordination:
         `seen` is the register that this node knew when it sent the request.
         """
         election = self._cluster.election
+        self.has_foreign_register = False
         if found is None:
             election.on_register_missing(requested_at)
             if election.cluster_id:
@@ -172,7 +222,7 @@ class Coordination:
             return self._mark_register_lost(found.version, problem)
         if self.join_error:
             return False
-        self._lost_register_version = None
+        self._lost_register_version, self._is_renewing = None, False
         self._runner.administer(lambda _: self._on_read(register, requested_at))
         return True
 
@@ -184,18 +234,20 @@ class Coordination:
         election = self._cluster.election
         if election.cluster_id not in ("", register.cluster_id):
             if self._cluster.nodes.is_ready:
+                self.has_foreign_register = True
                 return f"the cluster '{self._cluster_name}' in ZooKeeper is not this node's cluster"
             self.join_error = (
                 "the data directory belongs to a different cluster than the current "
-                f"'{self._cluster_name}': is cluster.zookeeper.hosts correct? A joining node "
-                "must start with an empty data directory"
+                f"'{self._cluster_name}' in ZooKeeper. Keep the directory, and check cluster.name "
+                "and cluster.zookeeper.hosts. If ZooKeeper was empty, a new node may have created "
+                'that cluster: see "When a node does not start" in docs/CLUSTER.md'
             )
         elif not election.cluster_id and self._cluster.has_foreign_definitions(register):
             self.join_error = (
                 "the data directory has its own definitions, so it cannot join the cluster "
                 f"'{self._cluster_name}'. A joining node must start with an empty data "
-                "directory; use `amqbroker ctl export_definitions` and import_definitions to "
-                "transfer definitions"
+                "directory. Keep this one, which may hold messages: `amqbroker ctl migrate` moves "
+                "a single broker's data into a cluster"
             )
         is_same = seen is not None and seen.cluster_id == register.cluster_id
         if seen is not None and is_same and register.write_count < seen.write_count:
@@ -211,13 +263,13 @@ class Coordination:
         if not self._is_renewing:
             self._report_error(
                 f"{reason}. Was ZooKeeper emptied or restored, or is cluster.zookeeper.hosts "
-                "wrong? If it is the right ZooKeeper, run `amqbroker ctl renew_cluster` on the "
-                "node that stopped last, or after a restore on the one with the newest backup: "
-                "this rewrites the member list"
+                "wrong? If all nodes report this for the right ZooKeeper, run `amqbroker ctl "
+                "renew_cluster`, which compares their data and rewrites the member list"
             )
         return self._is_renewing
 
     def _report_error(self, message: str) -> None:
-        if self._error != message:
+        self._error = message
+        if message not in self._logged_errors:
+            self._logged_errors.add(message)
             logger.error("%s", message)
-            self._error = message

@@ -4,9 +4,15 @@ The connecting node sends first. Each message is the protocol prefix followed by
 Both sides prove that they know the cluster secret with an HMAC over two fresh nonces, so the secret
 is never sent and a recorded handshake cannot be replayed.
 
-    connects   amqbroker-cluster {"version", "cluster", "id", "nonce"}
-    accepts    amqbroker-cluster {"version", "cluster", "id", "nonce", "proof"}
+    connects   amqbroker-cluster {"version", "cluster", "id", "nonce", "process"}
+    accepts    amqbroker-cluster {"version", "cluster", "id", "nonce", "process", "proof", "proofs"}
     connects   amqbroker-cluster {"proof"}
+
+While the secret is being changed, a node has two. The accepting node proves each in `proofs`, and
+the connecting node answers with one that they share. `process` tells apart two processes with the
+same id. Releases before 0.6 know neither field, and get the proof of the older secret.
+
+A connection with the id `probe` is no peer. It receives one more line, and is closed (probe.py).
 """
 
 from __future__ import annotations
@@ -14,12 +20,13 @@ from __future__ import annotations
 import hashlib
 import hmac
 import json
-import secrets
+from secrets import token_hex
 from typing import Final
 
 PROTOCOL_PREFIX: Final = b"amqbroker-cluster "
 VERSION: Final = 1
 LINE_BYTES_MAX: Final = 4096
+PROBE_ID: Final = "probe"
 INITIATOR_ROLE: Final = "connects"
 ACCEPTOR_ROLE: Final = "accepts"
 
@@ -31,13 +38,17 @@ class PeerHandshakeError(ValueError):
 class PeerHandshake:
     """One side of the handshake between two nodes, without any I/O."""
 
-    def __init__(self, cluster: str, own_id: str, secret: bytes, *, connects: bool) -> None:
+    def __init__(
+        self, cluster: str, own_id: str, *secrets: bytes, connects: bool, process: str = ""
+    ) -> None:
         self.peer_id = ""
+        self.peer_process = ""
         self._cluster = cluster
         self._own_id = own_id
-        self._secret = secret
+        self._secrets = secrets
+        self._process = process
         self._is_initiator = connects
-        self._nonce = secrets.token_hex(16)
+        self._nonce = token_hex(16)
         self._peer_nonce = ""
         self._buffer = b""
         self.output = b""
@@ -65,10 +76,11 @@ class PeerHandshake:
         if not self._peer_nonce:
             self._accept_introduction(message)
             if not self._is_initiator:
-                self._send({**self._introduction(), "proof": self._proof(ACCEPTOR_ROLE)})
+                proofs = [self._proof(secret, ACCEPTOR_ROLE) for secret in self._secrets]
+                self._send({**self._introduction(), "proof": proofs[-1], "proofs": proofs})
                 return self.receive(b"") if self._buffer else False
-            self._verify_proof(message, ACCEPTOR_ROLE)
-            self._send({"proof": self._proof(INITIATOR_ROLE)})
+            shared = self._verify_proof(message, ACCEPTOR_ROLE)
+            self._send({"proof": self._proof(shared, INITIATOR_ROLE)})
         else:
             self._verify_proof(message, INITIATOR_ROLE)
         self.leftover_bytes, self._buffer = self._buffer, b""
@@ -85,6 +97,7 @@ class PeerHandshake:
             "cluster": self._cluster,
             "id": self._own_id,
             "nonce": self._nonce,
+            "process": self._process,
         }
 
     def _send(self, payload: dict[str, object]) -> None:
@@ -107,21 +120,26 @@ class PeerHandshake:
         if peer_id == self._own_id:
             raise PeerHandshakeError("it is this node itself, or has a copy of its data directory")
         self.peer_id = peer_id
+        self.peer_process = str(message.get("process", ""))
         self._peer_nonce = nonce
 
-    def _verify_proof(self, message: dict[str, object], role: str) -> None:
-        proof = message.get("proof")
-        if not isinstance(proof, str) or not hmac.compare_digest(
-            proof.encode(), self._proof(role).encode()
-        ):
-            raise PeerHandshakeError("its cluster.secret differs from this node's")
+    def _verify_proof(self, message: dict[str, object], role: str) -> bytes:
+        """Return the first of this node's secrets that the peer has proved."""
+        listed = message.get("proofs")
+        given = listed if isinstance(listed, list) else [message.get("proof")]
+        proofs = [each for each in given if isinstance(each, str) and each.isascii()]
+        for secret in self._secrets:
+            expected = self._proof(secret, role)
+            if any(hmac.compare_digest(proof, expected) for proof in proofs):
+                return secret
+        raise PeerHandshakeError("its cluster.secret differs from this node's")
 
-    def _proof(self, role: str) -> str:
+    def _proof(self, secret: bytes, role: str) -> str:
         """Return the HMAC by which the side in `role` proves that it knows the cluster secret."""
         own, peer = (self._own_id, self._nonce), (self.peer_id, self._peer_nonce)
         first, second = (own, peer) if self._is_initiator else (peer, own)
         payload = json.dumps([role, self._cluster, *first, *second]).encode()
-        return hmac.new(self._secret, payload, hashlib.sha256).hexdigest()
+        return hmac.new(secret, payload, hashlib.sha256).hexdigest()
 
 
 def _parse_message(line: bytes) -> dict[str, object]:

@@ -14,11 +14,16 @@ import asyncio
 import logging
 import socket
 import ssl
+from collections.abc import Callable
+from secrets import token_hex
 from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.transport.packing import PacketError
-from amqbroker.server.cluster.handshake import PeerHandshake, PeerHandshakeError
+from amqbroker.server.cluster.connector import connect_to, describe_failure
+from amqbroker.server.cluster.credentials import PeerCredentials
+from amqbroker.server.cluster.handshake import PROBE_ID, PeerHandshake, PeerHandshakeError
+from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.sockets.connecting import lost_if_cancelled
 
 if TYPE_CHECKING:
@@ -27,7 +32,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger("amqbroker.cluster")
 
 HANDSHAKE_TIMEOUT_S: Final = 3.0
-CONNECT_TIMEOUT_S: Final = 1.0
 RETRY_S: Final = 0.25
 # The interval between checks for missing or silent peers.
 CHECK_INTERVAL_S: Final = 0.05
@@ -35,24 +39,6 @@ CHECK_INTERVAL_S: Final = 0.05
 WRITE_BUFFER_BYTES: Final = 1 << 20
 # The number of hosts for which the last refusal reason is kept, to avoid repeated log lines.
 REFUSED_HOSTS_MAX: Final = 1_000
-
-
-class PeerCredentials:
-    """The cluster name, shared secret and TLS contexts that a node needs to connect to its
-    peers.
-    """
-
-    def __init__(
-        self,
-        cluster: str,
-        secret: bytes,
-        server_tls: ssl.SSLContext | None = None,
-        client_tls: ssl.SSLContext | None = None,
-    ) -> None:
-        self.cluster = cluster
-        self.secret = secret
-        self.server_tls = server_tls
-        self.client_tls = client_tls
 
 
 class PeerConnection(asyncio.Protocol):
@@ -63,11 +49,16 @@ class PeerConnection(asyncio.Protocol):
         self._peers = peers
         self.transport: asyncio.Transport | None = None
         self._handshake: PeerHandshake | None = PeerHandshake(
-            access.cluster, peers.cluster.own_id, access.secret, connects=connects
+            access.cluster,
+            peers.cluster.own_id,
+            *access.secrets,
+            connects=connects,
+            process=peers.process,
         )
         self._timer: asyncio.TimerHandle | None = None
         self.is_outgoing = connects
         self.peer_id = ""
+        self.process = ""
         self.address = ""
         self.last_received_at = peers.runner.now
 
@@ -124,8 +115,13 @@ class PeerConnection(asyncio.Protocol):
             self._refuse(str(error))
             return
         self.write(handshake.take_output())
-        if is_done:
+        if is_done and handshake.peer_id == PROBE_ID:
+            # The prober closes the connection, or else the handshake's timer does.
             self._handshake = None
+            self.write(self._peers.answer_probe() + b"\n")
+        elif is_done:
+            self._handshake = None
+            self.process = handshake.peer_process
             assert self._timer is not None
             self._timer.cancel()
             self._peers.handshake_completed(self, handshake.peer_id)
@@ -136,7 +132,7 @@ class PeerConnection(asyncio.Protocol):
         self._refuse(f"no handshake within {HANDSHAKE_TIMEOUT_S:.0f} s")
 
     def _refuse(self, reason: str) -> None:
-        self._peers.log_refusal(self, reason)
+        self._peers.log_refusal(self.address, reason)
         self.drop()
 
 
@@ -148,28 +144,75 @@ class Peers:
         self.runner = runner
         self.cluster = runner.node.cluster
         self.access = access
+        self.resolver = Resolver()
+        # A token that distinguishes this process from another with the same node id.
+        self.process = token_hex(8)
+        # Returns the line that a probe receives.
+        self.answer_probe: Callable[[], bytes] = bytes
         # The authenticated connections, by peer id.
         self.connections: dict[str, PeerConnection] = {}
         # All open connections, including those that are still in the handshake.
         self.open_connections: set[PeerConnection] = set()
-        self._server: asyncio.Server | None = None
+        self._listening: socket.socket | None = None
+        self._accept_tasks: set[asyncio.Task[None]] = set()
         self._connect_tasks: dict[str, asyncio.Task[None]] = {}
         self._last_refusals: dict[str, str] = {}
         self._next_check_at = 0.0
         self._is_closed = False
 
-    async def listen(self, bound: socket.socket) -> None:
-        """Start accepting connections from other nodes."""
-        self._server = await self.runner.loop.create_server(
-            lambda: PeerConnection(self, connects=False), sock=bound, ssl=self.access.server_tls
-        )
+    def listen(self, bound: socket.socket) -> None:
+        """Start accepting connections from other nodes.
+
+        An asyncio server would hide failed TLS handshakes, and keep its first certificate.
+        """
+        if self._is_closed:
+            return
+        self._listening = bound
+        bound.setblocking(False)
+        bound.listen()
+        self.runner.loop.add_reader(bound.fileno(), self._accept, bound)
+
+    def _accept(self, bound: socket.socket) -> None:
+        loop = self.runner.loop
+        try:
+            accepted, address = bound.accept()
+        except (BlockingIOError, ConnectionAbortedError):
+            return
+        except OSError as error:
+            self.log_refusal("another node", describe_failure(error))
+            loop.remove_reader(bound.fileno())
+            loop.call_later(RETRY_S, self.listen, bound)
+            return
+        task = loop.create_task(self._set_up(accepted, f"{address[0]}:{address[1]}"))
+        self._accept_tasks.add(task)
+        task.add_done_callback(self._accept_tasks.discard)
+        # A task that is cancelled before its first step has not passed the socket on.
+        task.add_done_callback(lambda _: accepted.close())
+
+    async def _set_up(self, accepted: socket.socket, address: str) -> None:
+        connection, tls = PeerConnection(self, connects=False), self.access.server_tls
+        try:
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with lost_if_cancelled(connection):
+                await self.runner.loop.connect_accepted_socket(
+                    lambda: connection,
+                    socket.socket(fileno=accepted.detach()),
+                    ssl=tls,
+                    ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S if tls else None,
+                )
+        except ssl.SSLError as error:
+            self.log_refusal(address, describe_failure(error))
+        except OSError:
+            pass  # The other side has given up, or was only checking the port.
 
     def close(self) -> None:
         """Stop listening and abort all connections."""
         self._is_closed = True
-        if self._server is not None:
-            self._server.close()
-        for task in self._connect_tasks.values():
+        if self._listening is not None:
+            self.runner.loop.remove_reader(self._listening.fileno())
+            self._listening.close()
+            self._listening = None
+        for task in (*self._connect_tasks.values(), *self._accept_tasks):
             task.cancel()
         for connection in list(self.open_connections):
             connection.drop()
@@ -197,25 +240,26 @@ class Peers:
     async def _try_connect(self, peer_id: str, address: str) -> None:
         """Try once to connect to a peer, then wait RETRY_S before another attempt is allowed."""
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await self.connect(peer_id, address)
+            await self.connect(peer_id, address)
         except ConnectionRefusedError:
             self.runner.administer(
                 lambda _: self.cluster.connection_refused(peer_id, self.runner.now)
             )
         except (OSError, ValueError):
-            # No response, or an unresolvable address. The failure detector will time the peer out.
+            # The failure detector will time the peer out, and reachability.py reports the cause.
             pass
         await asyncio.sleep(RETRY_S)
         del self._connect_tasks[peer_id]
 
     async def connect(self, peer_id: str, address: str) -> None:
         """Connect to a node. Raises OSError."""
-        host, _, port = address.rpartition(":")
-        connection = PeerConnection(self, connects=True)
+        await connect_to(self.resolver, address, self._open_connection)
+
+    async def _open_connection(self, ip: str, port: int, host: str) -> None:
+        connection, tls = PeerConnection(self, connects=True), self.access.client_tls
         with lost_if_cancelled(connection):
             await self.runner.loop.create_connection(
-                lambda: connection, host.strip("[]"), int(port), ssl=self.access.client_tls
+                lambda: connection, ip, port, ssl=tls, server_hostname=host if tls else None
             )
 
     # Methods called by PeerConnection.
@@ -224,6 +268,12 @@ class Peers:
         """Register an authenticated connection. If the peer has two connections, drop one."""
         existing = self.connections.get(peer_id)
         if existing is not None:
+            if existing.process != connection.process:
+                # If the node has merely restarted, its old connection soon times out.
+                reason = "another process with the same node.id is still connected"
+                self.log_refusal(connection.address, reason)
+                connection.drop()
+                return
             is_preferred = (self.cluster.own_id < peer_id) == existing.is_outgoing
             if is_preferred and existing.is_outgoing != connection.is_outgoing:
                 connection.drop()
@@ -235,7 +285,7 @@ class Peers:
             )
         connection.peer_id = peer_id
         self.connections[peer_id] = connection
-        self._last_refusals.pop(_host_of(connection), None)
+        self._last_refusals.pop(_host_of(connection.address), None)
         self.runner.administer(lambda _: self.cluster.connection_opened(peer_id, self.runner.now))
 
     def on_data_received(self, connection: PeerConnection, data: bytes) -> None:
@@ -245,7 +295,7 @@ class Peers:
         try:
             self.cluster.received(connection.peer_id, data, now)
         except PacketError as error:
-            self.log_refusal(connection, f"it sent a malformed packet: {error}")
+            self.log_refusal(connection.address, f"it sent a malformed packet: {error}")
             connection.drop()
         except Exception:
             logger.exception(
@@ -276,17 +326,17 @@ class Peers:
                 lambda _: self.cluster.connection_closed(peer_id, self.runner.now)
             )
 
-    def log_refusal(self, connection: PeerConnection, reason: str) -> None:
+    def log_refusal(self, address: str, reason: str) -> None:
         """Log a refused connection, unless that would repeat the last reason logged for its
         host.
         """
-        host = _host_of(connection)
+        host = _host_of(address)
         if self._last_refusals.get(host) != reason:
             if len(self._last_refusals) > REFUSED_HOSTS_MAX:
                 self._last_refusals.clear()
             self._last_refusals[host] = reason
-            logger.warning("refused a cluster connection with %s: %s", connection.address, reason)
+            logger.warning("refused a cluster connection with %s: %s", address, reason)
 
 
-def _host_of(connection: PeerConnection) -> str:
-    return connection.address.rpartition(":")[0]
+def _host_of(address: str) -> str:
+    return address.rpartition(":")[0]

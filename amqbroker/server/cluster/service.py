@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
-from typing import Final, TypeVar, final
+from typing import Final, final
 
 import anyio
 
@@ -28,24 +28,26 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.join import Identity, new_incarnation
 from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.register import Member, Register
-from amqbroker.config import Cluster, Config, NodeTls, Tls
+from amqbroker.config import Cluster, Config
 from amqbroker.config.clusters import advertised_address
 from amqbroker.core.definitions.apply_config import config_differences
 from amqbroker.core.definitions.encoding import KeyReader
 from amqbroker.core.events.audit import node_event
 from amqbroker.server.cluster.coordination import Coordination
+from amqbroker.server.cluster.credentials import PeerCredentials, load_credentials, mutual_tls
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.cluster.identity import node_id
-from amqbroker.server.cluster.peers import PeerCredentials, Peers
+from amqbroker.server.cluster.peers import Peers
+from amqbroker.server.cluster.reachability import Reachability, find_duplicate
+from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.definitions_file import check_file, import_file
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import StartConfigError, StartError, socket_error_reason
-from amqbroker.server.tls.certificates import TlsError, make_client_context, make_node_contexts
+from amqbroker.server.tls.certificates import TlsError, make_client_context
 from amqbroker.store.io.files import DataDirectory
 
 logger = logging.getLogger("amqbroker.cluster")
 
-T = TypeVar("T")
 
 # From high to low bits, a connection id holds the node number, the low 12 bits of the number of
 # this run's first journal file, and a counter.
@@ -72,7 +74,7 @@ class Environment:
         """Return the wall-clock time in seconds since the epoch."""
         return time.time()
 
-    def coordinator(self, cluster: Cluster) -> Coordinator:
+    def coordinator(self, cluster: Cluster, resolver: Resolver) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
         # Imported lazily, because a standalone node does not need the ZooKeeper client.
         from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
@@ -84,10 +86,11 @@ class Environment:
                 f"/amqbroker/{cluster.name}",
                 zookeeper.user,
                 zookeeper.password,
-                partial(make_client_context, _tls_settings(zookeeper.tls))
+                partial(make_client_context, mutual_tls(zookeeper.tls))
                 if zookeeper.tls.ca_certificates
                 else None,
-            )
+            ),
+            resolver,
         )
 
     def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
@@ -102,7 +105,10 @@ class LocalNode:
     def __init__(self, config: Config, data_dir: Path, directory: DataDirectory) -> None:
         """Check the cluster settings and bind the port. Raises StartError or DiskError."""
         cluster = config.cluster
-        self.access = _create_peer_access(cluster)
+        try:
+            self.access = load_credentials(cluster)
+        except TlsError as error:
+            raise StartConfigError(str(error)) from None
         if config.definitions.file:
             problems, _ = check_file(config)
             if problems:
@@ -113,36 +119,6 @@ class LocalNode:
         member = Member(own_id, cluster.node, address, 0)
         self.identity = Identity(member, new_incarnation(SystemRandom()))
         self.first_file_number = directory.first_file_number
-
-
-def _create_peer_access(cluster: Cluster) -> PeerCredentials:
-    secret, tls = cluster.secret.encode(), cluster.tls
-    if cluster.zookeeper.tls.ca_certificates:
-        _create_context("cluster.zookeeper.tls", make_client_context, cluster.zookeeper.tls)
-    if not tls.certificate:
-        return PeerCredentials(cluster.name, secret)
-    return PeerCredentials(
-        cluster.name, secret, *_create_context("cluster.tls", make_node_contexts, tls)
-    )
-
-
-def _create_context(key: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
-    """Create a TLS context from the settings under `key`. Raises StartConfigError."""
-    try:
-        return make(_tls_settings(tls))
-    except TlsError as error:
-        text = "; ".join(f"{key}.{name}: {problem}" for name, problem in error.problems)
-        raise StartConfigError(text) from None
-
-
-def _tls_settings(tls: NodeTls) -> Tls:
-    return Tls(
-        certificate=tls.certificate,
-        key=tls.key,
-        key_password=tls.key_password,
-        ca_certificates=tls.ca_certificates,
-        client_certificates="required",
-    )
 
 
 def _bind(cluster: Cluster) -> socket.socket:
@@ -181,34 +157,55 @@ class ClusterService:
         self._runner = runner
         self._config = config
         self._local_node = local_node
+        self._environment = environment
         self._cluster = cluster
         self._peers = environment.peers(runner, local_node.access)
         self._coordination = Coordination(
             runner,
             cluster,
-            environment.coordinator(config.cluster),
+            environment.coordinator(config.cluster, self._peers.resolver),
             config.cluster.name,
             self.apply_register,
+            partial(find_duplicate, self._peers),
         )
+        self.reachability = Reachability(self._peers, self._coordination)
         self._dispatcher = CommandDispatcher(runner, commands, gateway)
         is_encrypted = runner.node.broker.journal.format.keyring is not None
         self._encryption = EncryptionWatch(cluster.nodes, commands, is_encrypted=is_encrypted)
-        ClusterCommands(runner, commands, cluster, gateway, self._coordination, self._encryption)
+        ClusterCommands(
+            runner,
+            commands,
+            cluster,
+            gateway,
+            self._coordination,
+            self._encryption,
+            self.reachability,
+        )
         self._joined = anyio.Event()
         self._join_refusal = ""
         self._logged_members = ""
         runner.after_turn_callback = self._on_turn_end
 
     async def run(self) -> None:
-        """Accept peers, synchronize the register and watch for plaintext nodes until cancelled."""
+        """Accept peers, synchronize the register and watch the other nodes until cancelled."""
         try:
-            await self._peers.listen(self._local_node.bound_socket)
+            self._peers.listen(self._local_node.bound_socket)
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._encryption.run)
+                tasks.start_soon(self.reachability.run)
                 await self._coordination.run()
         finally:
             self._runner.after_turn_callback = None
             self._peers.close()
+
+    def reconfigure(self, cluster: Cluster, access: PeerCredentials, renewed: list[str]) -> None:
+        """Use reloaded settings for new connections. `renewed` names those whose files changed."""
+        self._peers.access = access
+        has_changed = cluster.zookeeper != self._runner.node.broker.config.cluster.zookeeper
+        if has_changed or any(path.startswith("cluster.zookeeper.") for path in renewed):
+            self._coordination.switch_to(
+                self._environment.coordinator(cluster, self._peers.resolver)
+            )
 
     async def join(self, stop: anyio.Event) -> bool:
         """Wait until the node can serve clients. Return False if `stop` is set first.
@@ -299,7 +296,7 @@ class ClusterService:
         if must_close:
             logger.error(
                 "this node is cut off from the cluster and refuses clients until it rejoins: "
-                "check the network to the other nodes and to ZooKeeper"
+                "`amqbroker ctl cluster_status` shows why it cannot reach the others or ZooKeeper"
             )
             runner.node.shut_down("cut off from the cluster", runner.now, is_stopping=False)
             runner.end_turn()

@@ -199,10 +199,6 @@ class Listeners:
         """
         return "" if self._certificates is None else self._certificates.reload(tls)
 
-    def renewed_certificates(self) -> list[str]:
-        """Return the names of the TLS settings whose files had changed at the last reload."""
-        return [] if self._certificates is None else self._certificates.renewed_settings
-
 
 def _listen(bound: socket.socket) -> None:
     try:

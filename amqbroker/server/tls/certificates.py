@@ -12,7 +12,6 @@ import re
 import ssl
 from contextlib import suppress
 from datetime import UTC, datetime
-from hashlib import sha256
 from pathlib import Path
 from typing import Final, final
 
@@ -62,9 +61,6 @@ class Certificates:
         """Load the certificate files. Raises TlsError."""
         self.tls = tls
         self.context = make_context(tls)
-        self._file_digests = _file_digests(tls)
-        # The names of the TLS settings whose files the last `reload` found changed.
-        self.renewed_settings: list[str] = []
         report_validity(tls)
 
     def reload(self, tls: Tls | None = None) -> str:
@@ -79,26 +75,9 @@ class Certificates:
             logger.error("TLS certificates not reloaded, the old ones stay in use: %s", error)
             return str(error)
         self.tls = tls
-        before, self._file_digests = self._file_digests, _file_digests(tls)
-        self.renewed_settings = [
-            path for path, found in self._file_digests.items() if found != before.get(path)
-        ]
         logger.info("TLS certificates reloaded; new connections use them")
         report_validity(self.tls)
         return ""
-
-
-def _file_digests(tls: Tls) -> dict[str, str]:
-    """Return the SHA-256 digest of each certificate or key file, by setting name."""
-    files = {"tls.certificate": tls.certificate, "tls.key": tls.key}
-    if _uses_authorities(tls):
-        files["tls.ca_certificates"] = tls.ca_certificates
-    found = {}
-    for path, file in files.items():
-        # The file was loaded a moment ago. If it has since vanished, the next reload reports it.
-        with suppress(OSError):
-            found[path] = sha256(Path(file).read_bytes()).hexdigest() if file else ""
-    return found
 
 
 def make_context(tls: Tls) -> ssl.SSLContext:
@@ -112,7 +91,7 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     if tls.complete_chains:
         context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     problems = _load_certificate(context, tls)
-    if _uses_authorities(tls):
+    if uses_authorities(tls):
         # OpenSSL also builds the broker's chain from these, if its certificate comes without one.
         problems += _load_authorities(context, tls.ca_certificates)
     if tls.client_certificates != "none":
@@ -131,7 +110,8 @@ def make_context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
-def _uses_authorities(tls: Tls) -> bool:
+def uses_authorities(tls: Tls) -> bool:
+    """Return whether a listener with these settings loads `ca_certificates`."""
     return tls.client_certificates != "none" or (tls.complete_chains and bool(tls.ca_certificates))
 
 
@@ -253,7 +233,7 @@ def report_validity(tls: Tls) -> None:
     """Log the broker certificate's expiry date, and warn about expired or future-dated ones."""
     now = datetime.now(UTC)
     files = [tls.certificate]
-    if _uses_authorities(tls):
+    if uses_authorities(tls):
         files.append(tls.ca_certificates)
     for file in files:
         for number, (since, until) in enumerate(validity_periods(_read(file)), 1):

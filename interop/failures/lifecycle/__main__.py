@@ -17,7 +17,7 @@ import warnings
 from pathlib import Path
 from typing import Final
 
-from interop.failures.lifecycle import machines
+from interop.failures.lifecycle import credentials, machines
 from interop.failures.lifecycle.cluster import Cluster
 from interop.failures.lifecycle.load import Load
 from interop.failures.record import SHOWN
@@ -25,6 +25,9 @@ from tests.support.cluster.zookeeper import is_installed
 
 STEPS: Final = (
     # On three nodes.
+    credentials.renew_certificates,
+    credentials.change_secret,
+    credentials.move_zookeeper,
     machines.grow,
     # On six nodes.
 )

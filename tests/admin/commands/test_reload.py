@@ -307,6 +307,7 @@ OTHERS: Settings = {
     "cluster.bind": "127.0.0.3:0",
     "cluster.address": "127.0.0.3:7777",
     "cluster.secret": "a secret of all nodes",
+    "cluster.previous_secret": "an earlier secret",
     "cluster.tls.certificate": "",
     "cluster.tls.key": "",
     "cluster.tls.key_password": "p",
@@ -367,8 +368,11 @@ def test_every_setting_is_reloaded_or_reported_as_needing_a_restart(tmp_path: Pa
     with started(tmp_path) as (process, file):
         before = ask(process, "environment")["result"]
         file.write_text(json.dumps(tree(given)))
-        restart = sorted(key for key in given if key in SETTINGS_NEEDING_RESTART)
-        changed = sorted(key for key in given if key not in SETTINGS_NEEDING_RESTART)
+        # A reload cannot turn a single broker into a cluster node.
+        restart = sorted(
+            k for k in given if k in SETTINGS_NEEDING_RESTART or k.startswith("cluster.")
+        )
+        changed = sorted(key for key in given if key not in restart)
         assert reload(process) == {"changed": changed, "needs_restart": restart}
         after = ask(process, "environment")["result"]
         for key in changed:

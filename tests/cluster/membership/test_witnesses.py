@@ -181,3 +181,11 @@ def test_a_node_that_has_lost_definitions_and_has_no_witness_asks_for_an_operato
     lose_definitions_on_a(cluster, "ba")
     start_in_turn(cluster, "ab")
     assert has_logged(cluster, "a", "waiting for an operator")
+
+
+@pytest.mark.parametrize(("incompatible", "expected"), [({}, TAKE_OVER), ({"b": "secret"}, WAIT)])
+def test_the_wait_for_a_running_witness_does_not_time_out(incompatible, expected):
+    found = verdict(
+        register("abc"), "a", {"a": NEW}, waited_s=61.0, incompatible_nodes=incompatible
+    )
+    assert found == expected

@@ -5,12 +5,14 @@ import gc
 import struct
 import weakref
 from contextlib import asynccontextmanager
+from queue import SimpleQueue
 
 import pytest
 
 from amqbroker.cluster.membership import zookeeper
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
+from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.tls.certificates import TlsError
 
 CLOSE = b""
@@ -187,5 +189,27 @@ def test_invalid_host_names_are_skipped():
         names = ("a..b:2181", f"{'x' * 64}:2181")
         async with serving(GOOD) as (address, _), opened(*names, address) as coordinator:
             assert await coordinator.read() == FOUND
+
+    asyncio.run(test())
+
+
+def test_a_slow_name_server_is_named_and_delays_only_the_first_session():
+    answers = SimpleQueue()
+
+    async def test():
+        async with serving([session(), CLOSE], GOOD) as (address, _):
+            settings = ZooKeeperSettings(address.replace("127.0.0.1", "zk.test"), "/amqbroker/east")
+            coordinator = ZooKeeper(settings, Resolver(lambda _: answers.get()))
+            await coordinator.open()
+            with pytest.raises(
+                CoordinatorError, match=r"zk.test cannot be resolved \(the name ser"
+            ):
+                await coordinator.read()
+            answers.put(["127.0.0.1"])
+            with pytest.raises(CoordinatorError, match="connection closed"):
+                await coordinator.read()
+            assert await coordinator.read() == FOUND
+            await coordinator.close()
+            answers.put([])
 
     asyncio.run(test())

@@ -7,7 +7,8 @@ import socket
 from types import SimpleNamespace
 
 from amqbroker.cluster.transport.packing import PacketError
-from amqbroker.server.cluster.peers import PeerCredentials, Peers
+from amqbroker.server.cluster.credentials import PeerCredentials
+from amqbroker.server.cluster.peers import Peers
 from tests.support.ports import free_port
 
 
@@ -83,12 +84,12 @@ class Node:
     def __init__(self, name, secret=b"secret"):
         self.runner = Runner(name)
         self.cluster = self.runner.cluster
-        self.peers = Peers(self.runner, PeerCredentials("east", secret))
+        self.peers = Peers(self.runner, PeerCredentials("east", (secret,)))
         self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
 
     async def listen(self):
-        await self.peers.listen(socket.create_server(("127.0.0.1", self.port)))
+        self.peers.listen(socket.create_server(("127.0.0.1", self.port)))
 
     async def run(self):
         """Send output at short intervals, in place of the runner's turns."""

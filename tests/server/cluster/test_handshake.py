@@ -80,3 +80,25 @@ def test_a_replayed_handshake_is_rejected():
     another.receive(first)
     with pytest.raises(PeerHandshakeError, match="secret"):
         another.receive(proof)
+
+
+SECRETS = [(b"old",), (b"new", b"old"), (b"new",)]
+
+
+@pytest.mark.parametrize("first", SECRETS)
+@pytest.mark.parametrize("second", SECRETS)
+def test_nodes_connect_exactly_if_they_share_a_secret(first, second):
+    connecting = PeerHandshake("c", "a", *first, connects=True)
+    accepting = PeerHandshake("c", "b", *second, connects=False)
+    if {*first} & {*second}:
+        assert talk(connecting, accepting) == [True, True]
+    else:
+        with pytest.raises(PeerHandshakeError, match="secret"):
+            talk(connecting, accepting)
+
+
+def test_an_older_release_gets_the_proof_of_the_previous_secret():
+    connecting = PeerHandshake("c", "a", b"old", connects=True)
+    accepting = PeerHandshake("c", "b", b"new", b"old", connects=False)
+    accepting.receive(connecting.take_output())
+    assert connecting.receive(accepting.take_output().replace(b'"proofs"', b'"ignored"'))

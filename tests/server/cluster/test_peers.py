@@ -7,6 +7,8 @@ import pytest
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.server.cluster import peers
+from amqbroker.server.cluster.probe import probe
+from amqbroker.server.cluster.resolver import Resolver
 from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.support.ports import free_port
 
@@ -203,5 +205,41 @@ def test_closing_a_node_drops_its_peer_connections_and_refuses_new_ones():
             await until(lambda: not second.peers.open_connections)
             await until(lambda: first.cluster.refusing == {"b"})
             assert not second.peers.connections
+
+    run(test)
+
+
+def test_a_second_process_with_the_same_id_connects_only_after_the_first_has_gone(caplog):
+    async def test():
+        async with connected() as (first, second), running("a") as (copy,):
+            copy.cluster.known = {"b": second.address}
+            await until(lambda: "the same node.id" in caplog.text)
+            assert second.cluster.connections == {"a": 1}
+            first.peers.close()
+            await until(lambda: second.cluster.connections == {"a": 2})
+
+    run(test)
+
+
+def test_a_peer_is_reached_at_its_last_address_while_its_name_does_not_resolve():
+    answers = [["127.0.0.2", "127.0.0.1"]]
+
+    def look_up(_host):
+        if not answers:
+            raise OSError("no answer")
+        return answers.pop()
+
+    async def test():
+        async with running("a") as (first,), running("b") as (second,):
+            first.peers.resolver = Resolver(look_up)
+            first.cluster.known = {"b": f"b.test:{second.port}"}
+            await until(lambda: are_connected(first, second))
+            first.peers.connections["b"].drop()
+            await until(lambda: first.cluster.connections["b"] > 1)
+            second.peers.close()
+            await until(lambda: first.peers.resolver.problem("b.test") and first.cluster.refusing)
+            assert (await probe(first.peers, f"b.test:{second.port}")).error == (
+                "connection refused, and the name b.test cannot be resolved (no answer)"
+            )
 
     run(test)

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from click.testing import CliRunner
-from kazoo.client import KazooClient
 from pamqp.commands import Exchange, Queue
 
 from amqbroker.cli.client import ControlClient
@@ -22,7 +21,7 @@ from amqbroker.exchanges.registry import EVENT_EXCHANGE
 from amqbroker.server.cluster.handshake import PeerHandshake
 from tests.support.admin.api import Api
 from tests.support.admin.rabbitmqctl import invoke
-from tests.support.cluster.processes import SECRET, Processes
+from tests.support.cluster.processes import SECRET, Processes, delete_register, run
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 from tests.support.messages import PERSISTENT
 from tests.support.polling import wait_until
@@ -54,7 +53,9 @@ def test_a_cluster_keeps_serving_after_its_controller_is_killed(cluster):
 
 def test_a_node_without_zookeeper_logs_one_error_and_waits(cluster):
     node = cluster.start("a", wait=False, zookeeper={"hosts": [f"127.0.0.1:{free_port()}"]})
-    line = node.expect_log("ZooKeeper is not responding at 127.0.0.1:.*: check cluster.zookeeper")
+    line = node.expect_log(
+        "ZooKeeper is not responding at 127.0.0.1:.*refused.: check cluster.zookeeper"
+    )
     assert node.stop() == 0
     assert [each for each in node.lines if each] == [
         line,
@@ -75,15 +76,6 @@ def test_a_node_waits_until_zookeeper_has_a_quorum(tmp_path):
             assert node.find_log("ZooKeeper is available again")
     finally:
         server.stop()
-
-
-def delete_register(cluster, zookeeper):
-    """Delete the cluster's register, as if ZooKeeper had lost its disk."""
-    client = KazooClient(zookeeper.hosts)
-    client.start()
-    client.delete(f"/amqbroker/{cluster.name}")
-    client.stop()
-    client.close()
 
 
 def test_renew_cluster_recovers_from_a_deleted_zookeeper_register(cluster, zookeeper):
@@ -194,13 +186,6 @@ def test_a_queue_whose_node_is_down_is_listed_as_down_without_counts(cluster):
 # Administration of replicated queues.
 
 QUORUM = {"x-queue-type": "quorum"}
-
-
-def run(node, *command, code=0):
-    """Run a `ctl` command on this node, and return its output."""
-    done = CliRunner().invoke(ctl, [command[0], "--data-dir", str(node.data_dir), *command[1:]])
-    assert code is None or done.exit_code == code, done.output
-    return done.output
 
 
 def leads(node, column="leads"):

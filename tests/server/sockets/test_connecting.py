@@ -56,7 +56,8 @@ def test_a_cancelled_connect_leaks_no_peer_connection(run, has_tls, tmp_path):
 
     async def test():
         first, second = Node("a"), Node("b")
-        first.peers.access.client_tls, second.peers.access.server_tls = first_tls, second_tls
+        first.peers.access = first.peers.access._replace(client_tls=first_tls)
+        second.peers.access = second.peers.access._replace(server_tls=second_tls)
         await second.listen()
         with closing(first.peers), closing(second.peers):
             for iterations in range(ITERATIONS):

@@ -16,10 +16,10 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="ne
 
 
 def scrape(url):
-    """Return the findings, and the samples that have no label except `status` or `reason`."""
+    """Return the findings, and the samples with no label but `status`, `reason` or `setting`."""
     with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
         text = answer.read().decode()
-    name = r'rabbitmq_\w+(?:\{(?:status|reason)="\w+"\})?|rabbitmq_finding_\w+\{.*\}'
+    name = r'rabbitmq_\w+(?:\{(?:status|reason|setting)="[\w.]+"\})?|rabbitmq_finding_\w+\{.*\}'
     return dict(re.findall(rf"^({name}) (\S+)$", text, re.M))
 
 

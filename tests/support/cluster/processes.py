@@ -1,8 +1,13 @@
 """Runs cluster nodes as separate processes, with a real ZooKeeper."""
 
+import json
 import re
 from itertools import count
 
+from click.testing import CliRunner
+from kazoo.client import KazooClient
+
+from amqbroker.cli.ctl.group import ctl
 from tests.support.ports import free_port
 from tests.support.process import ForkedBroker
 
@@ -43,7 +48,12 @@ class Processes:
         if name in self.nodes:
             self.nodes[name].end()
         node = ForkedBroker(
-            place, wait=False, cluster=cluster | settings, management=api, **(sections or {})
+            place,
+            wait=False,
+            config_file=self.folder / f"{name}.json",
+            cluster=cluster | settings,
+            management=api,
+            **(sections or {}),
         )
         self.nodes[name] = node
         if wait:
@@ -51,15 +61,23 @@ class Processes:
             node.await_ready()
         return node
 
-    def start_all(self, names="abc"):
+    def start_all(self, names="abc", **settings):
         """Start these nodes concurrently, and wait until all are members."""
         for name in names:
-            self.start(name, wait=False)
+            self.start(name, wait=False, **settings)
         shown = ", ".join(names)
         for name in names:
             self.nodes[name].await_ready()
             self.nodes[name].expect_log(f"nodes of the cluster: {shown};")
         return [self.nodes[name] for name in names]
+
+    def reload(self, name, code=0, **settings):
+        """Change a node's `cluster` section, and return the output of `ctl reload`."""
+        file = self.folder / f"{name}.json"
+        config = json.loads(file.read_text())
+        config["cluster"] |= settings
+        file.write_text(json.dumps(config))
+        return run(self.nodes[name], "reload", code=code)
 
     def controller(self):
         """Return the name of the controller, according to the newest log line that names one."""
@@ -77,3 +95,19 @@ class Processes:
     def __exit__(self, *_):
         for node in self.nodes.values():
             node.end()
+
+
+def run(node, *command, code=0):
+    """Run a `ctl` command on this node, and return its output."""
+    done = CliRunner().invoke(ctl, [command[0], "--data-dir", str(node.data_dir), *command[1:]])
+    assert code is None or done.exit_code == code, done.output
+    return done.output
+
+
+def delete_register(cluster, zookeeper):
+    """Delete the cluster's register, as if ZooKeeper had lost its disk."""
+    client = KazooClient(zookeeper.hosts)
+    client.start()
+    client.delete(f"/amqbroker/{cluster.name}")
+    client.stop()
+    client.close()

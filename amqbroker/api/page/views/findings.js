@@ -195,6 +195,18 @@ const KINDS = {
       "Change that password, delete the user, or add it to loopback_users.",
     ],
   },
+  certificate_expiring: {
+    describe: ({ name, reason, oldest_message_s }) => [
+      `A certificate of node ${name} expires in ${duration(oldest_message_s)}.`,
+      `Renew the file in ${reason}, and run amqbroker ctl reload.`,
+    ],
+  },
+  certificate_expired: {
+    describe: ({ name, reason }) => [
+      `A certificate of node ${name} has expired, so new connections may fail.`,
+      `Renew the file in ${reason}, and run amqbroker ctl reload.`,
+    ],
+  },
   plaintext: {
     describe: ({ name, reason }) => [
       `Node ${name} stores its data in plaintext.`,

@@ -1,0 +1,61 @@
+"""Decides whether `renew_cluster` is safe on this node, given the answers of the other nodes.
+
+A renewal makes this node's definitions those of the cluster. That loses nothing if the node is
+serving, or if no other node has newer ones.
+"""
+
+from __future__ import annotations
+
+from amqbroker.cluster.membership.register import Member, Register
+from amqbroker.server.cluster.probe import NodeReport, Probe
+
+
+def renewal_refusal(
+    own_id: str, own: NodeReport, register: Register, found: dict[Member, Probe], *, force: bool
+) -> str:
+    """Return why this node must not renew the cluster, or "". `register` is its latest copy."""
+    # A restored node starts without the listed nodes, so it cannot revert them.
+    is_restored = not register.lists_node(own_id)
+    risks = []
+    for member, answer in found.items():
+        is_foreign = answer.report is not None and answer.report.cluster_id != own.cluster_id
+        each = Probe("a node without this cluster's data has its address") if is_foreign else answer
+        if obstacle := _obstacle(member.name, own, each):
+            if not is_restored:
+                return obstacle
+            risks.append(f"node '{member.name}' of the original cluster is running")
+        elif own.is_serving:
+            continue
+        elif each.report is not None:
+            if each.report.definitions_version > own.definitions_version:
+                risks.append(f"node '{member.name}' has newer definitions")
+        elif each.is_running():
+            risks.append(f"node '{member.name}' is running an older version, and may be serving")
+        elif member.id in register.members and not is_restored:
+            risks.append(f"node '{member.name}' may have run for longer ({each.error})")
+    if force or not risks:
+        return ""
+    return (
+        f"{'; '.join(risks)}. The cluster would continue from this node's data, without any later "
+        "queues, messages and changes to users. Start all nodes, and run renew_cluster on the one "
+        "with the newest data. To accept the loss instead, use --force"
+    )
+
+
+def _obstacle(name: str, own: NodeReport, other: Probe) -> str:
+    """Return a reason against a renewal that `force` does not override, or ""."""
+    if other.is_incompatible:
+        return f"node '{name}' is running, but cannot be asked: {other.error}. Correct that first"
+    if other.report is None:
+        return ""
+    if other.report.has_register:
+        advice = "Give all nodes the same cluster.zookeeper.hosts"
+        if not own.is_serving:
+            advice = "Give this node the cluster.zookeeper.hosts of that node"
+        return (
+            f"node '{name}' is running, and its ZooKeeper has the cluster's data. {advice}, and "
+            "run `amqbroker ctl reload`. docs/CLUSTER.md describes how to move to another ZooKeeper"
+        )
+    if other.report.is_serving and not own.is_serving:
+        return f"node '{name}' is serving clients and has the current data: run renew_cluster there"
+    return ""

@@ -1,0 +1,95 @@
+"""`renew_cluster` moves a cluster to another ZooKeeper, and never reverts it unasked."""
+
+import signal
+
+import pytest
+
+from amqbroker.cluster.membership.register import Member, Register
+from amqbroker.server.cluster.probe import NodeReport, Probe
+from amqbroker.server.cluster.renewal import renewal_refusal
+from tests.support.cluster.processes import delete_register, run
+from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+
+needs_zookeeper = pytest.mark.skipif(not is_installed(), reason="zookeeper is not installed")
+
+MISSING = "does not exist in ZooKeeper"
+
+
+def answer(number=5, *, serves=False, has_register=False, cluster="east"):
+    return Probe(report=NodeReport(cluster, serves, has_register, (1, number), {}))
+
+
+@pytest.mark.parametrize(
+    ("other", "if_waiting", "if_serving", "if_restored"),
+    [
+        (answer(), "yes", "yes", "yes"),
+        (answer(6), "force", "yes", "force"),
+        (answer(serves=True), "no", "yes", "force"),
+        (answer(has_register=True), "no", "no", "force"),
+        (answer(6, has_register=True, cluster="west"), "force", "yes", "yes"),
+        (answer(0, cluster=""), "force", "yes", "yes"),
+        (Probe("another secret", is_incompatible=True), "no", "no", "force"),
+        (Probe("connection timed out"), "force", "yes", "yes"),
+        (Probe(node_id="b"), "force", "yes", "force"),
+    ],
+)
+def test_the_other_nodes_decide_whether_a_renewal_is_allowed(
+    other, if_waiting, if_serving, if_restored
+):
+    members = {name: Member(name, name, f"{name}:1", 1) for name in "ab"}
+    register = Register(1, "east", 1, "a", 1, members, 3)
+
+    def verdict(own_id, own):
+        arguments = (own_id, own.report, register, {members["b"]: other})
+        if renewal_refusal(*arguments, force=True):
+            return "no"
+        return "force" if renewal_refusal(*arguments, force=False) else "yes"
+
+    assert verdict("a", answer()) == if_waiting
+    assert verdict("a", answer(serves=True)) == if_serving
+    assert verdict("restored", answer()) == if_restored
+
+
+@pytest.fixture
+def new_zookeeper(tmp_path):
+    server = RealZooKeeper(tmp_path / "new")
+    server.start_all()
+    yield {"hosts": [server.hosts]}
+    server.stop()
+
+
+@needs_zookeeper
+def test_a_cluster_moves_to_another_zookeeper_despite_mistakes(new_zookeeper, cluster):
+    a, b, _ = (cluster.start(name) for name in "abc")
+    channel = b.channel()
+    c = cluster.start("c", zookeeper=new_zookeeper, wait=False)
+    c.expect_log(MISSING)
+    channel.declare_queue("late", durable=True)
+    assert "its ZooKeeper has the cluster's data" in run(c, "renew_cluster", "--force", code=69)
+    cluster.reload("a", zookeeper=new_zookeeper)
+    assert "node 'b' is running" in run(a, "renew_cluster", code=69)
+    cluster.reload("b", zookeeper=new_zookeeper)
+    run(a, "renew_cluster")
+    c.await_ready()
+    assert "nothing to renew" in run(c, "renew_cluster", code=69)
+    a.stop(signal.SIGKILL)
+    channel.declare_queue("after a failover", durable=True)
+    assert c.channel().queue_exists("late")
+
+
+@needs_zookeeper
+def test_after_an_outage_only_the_newest_node_renews_without_force(cluster, zookeeper):
+    a, b = cluster.start_all("ab")
+    b.stop()
+    a.channel().declare_queue("late", durable=True)
+    a.stop()
+    delete_register(cluster, zookeeper)
+    b = cluster.start("b", wait=False)
+    b.expect_log(MISSING)
+    assert "node 'a' may have run for longer" in run(b, "renew_cluster", code=69)
+    a = cluster.start("a", wait=False)
+    a.expect_log(MISSING)
+    assert "node 'a' has newer definitions" in run(b, "renew_cluster", code=69)
+    run(a, "renew_cluster")
+    b.await_ready()
+    assert b.channel().queue_exists("late")
