@@ -12,6 +12,7 @@ from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER
 from amqbroker.cli.migration.record import PARAMETERS
 from amqbroker.cli.migration.shovels import PREFIXES
 from amqbroker.config.hashes import check_hash
+from amqbroker.exchanges.registry import FEDERATION_UPSTREAM
 
 
 def select_definitions(document: Item, vhost: str) -> Item:
@@ -71,6 +72,25 @@ def without(definitions: Item, queues: Set[QueueKey], exchanges: Set[QueueKey]) 
         "queues": [item for item in definitions["queues"] if key_of(item) not in queues],
         "exchanges": [item for item in definitions["exchanges"] if key_of(item) not in exchanges],
         "bindings": list(filter(is_kept, definitions.get("bindings", []))),
+    }
+
+
+def sparing_links(definitions: Item, existing: Item) -> Item:
+    """Leave out the definitions that would disturb the federation links that RabbitMQ runs.
+
+    Setting even an equal policy restarts a link, which may delete its upstream queue. A link that
+    has such a queue also manages the exchange in front of it, named `QUEUE A` or `QUEUE B`.
+    """
+    queues = set(map(key_of, existing["queues"]))
+    inner = [
+        key_of(item) for item in definitions["exchanges"] if item["type"] == FEDERATION_UPSTREAM
+    ]
+    managed = {key for key in inner if (key.vhost, key.name[:-2]) in queues}
+    return without(definitions, set(), managed) | {
+        section: [
+            item for item in definitions.get(section, []) if item not in existing.get(section, [])
+        ]
+        for section in ("policies", "parameters")
     }
 
 

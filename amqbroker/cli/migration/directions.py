@@ -11,7 +11,13 @@ from urllib.parse import SplitResult, quote, unquote
 from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration import local
-from amqbroker.cli.migration.definitions import has_unusable_hash, topology_of, with_names, without
+from amqbroker.cli.migration.definitions import (
+    has_unusable_hash,
+    sparing_links,
+    topology_of,
+    with_names,
+    without,
+)
 from amqbroker.cli.migration.link_values import (
     UPSTREAM,
     describe,
@@ -260,6 +266,7 @@ class Rollback:
         return adapted
 
     def _import(self, document: Item) -> None:
+        document = sparing_links(document, self._rabbitmq.definitions())
         try:
             self._rabbitmq.send("POST", "definitions", document)
         except BrokerError as error:

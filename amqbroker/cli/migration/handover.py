@@ -1,10 +1,11 @@
 """Decides when each link starts at the destination, and when it stops at the source.
 
-    a link that reads         starts                      stops
-    an exchange of its broker  with the first run          never
-    a stream of its broker     with the first run          never
-    a queue of its broker      with --follow               with --move-links
-    another broker             with --move-links           with --move-links
+    a link that reads           starts               stops
+    an exchange of its broker   with the first run   never
+    a stream of its broker      with the first run   never
+    a queue of its broker       with --follow        with --move-links
+    only for federated queues   with --follow        with --move-links
+    anything else               with --move-links    with --move-links
 
 A link of the first two kinds is *doubled*: each broker forwards the messages that are published to
 it. Nothing is forwarded twice, because moved messages bypass their exchange, and the copied
@@ -21,8 +22,13 @@ from typing import final
 
 from amqbroker.cli.client import EXIT_SOFTWARE, BrokerError
 from amqbroker.cli.migration import link_values, local
-from amqbroker.cli.migration.link_values import describe, local_source, local_stream
-from amqbroker.cli.migration.links import Links, federates_own_exchange, needs_protection
+from amqbroker.cli.migration.link_values import UPSTREAM, describe, local_source, local_stream
+from amqbroker.cli.migration.links import (
+    Links,
+    federates_exchange,
+    federates_own_exchange,
+    needs_protection,
+)
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues
 from amqbroker.cli.migration.record import Record
@@ -45,6 +51,13 @@ def link_warnings(links: list[Item], queues: Queues) -> list[str]:
             text = "stays at the source until --move-links moves it"
         lines.append(f"{describe(link)} {text}")
     return lines
+
+
+def _starts_early(link: Item) -> bool:
+    """Return whether a link's copy takes no message that the source's consumers wait for."""
+    if link["component"] == UPSTREAM:
+        return not federates_exchange(link)
+    return local_source(link, "queue") is not None
 
 
 @final
@@ -79,8 +92,7 @@ class Handover:
             f"{describe(link)} still runs at the source: use --move-links" for link in others
         ]
         if follow:
-            early = [link for link in others if local_source(link, "queue")]
-            started = self._try_each(self._start, early)
+            started = self._try_each(self._start, filter(_starts_early, others))
             self._early_consumers.update(local_source(link, "queue") for link in started)
 
     def without_early_consumers(self, destination: Queues) -> Queues:

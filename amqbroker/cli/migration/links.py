@@ -46,10 +46,14 @@ _BRIDGE_SUFFIX: Final = " (bridge)"
 _BRIDGE: Final = {"resource-cleanup-mode": "default", "queue-suffix": _BRIDGE_SUFFIX}
 
 
+def federates_exchange(link: Item) -> bool:
+    """Return whether a link that this broker knows is the upstream of an exchange."""
+    return link["component"] == UPSTREAM and bool(_exchange_links(link))
+
+
 def federates_own_exchange(link: Item) -> bool:
-    """Return whether an imported upstream connects exchanges of the same broker."""
-    is_local = link["component"] == UPSTREAM and not _is_remote(value_of(link))
-    return is_local and bool(_exchange_links(link))
+    """Return whether an upstream connects exchanges of the same broker."""
+    return not _is_remote(value_of(link)) and federates_exchange(link)
 
 
 def needs_protection(link: Item) -> bool:
@@ -112,7 +116,7 @@ class Links:
             for item in self._rabbitmq.parameters()
             if _address(item) == _address(link)
         ]
-        if link["component"] == UPSTREAM and _exchange_links(link):
+        if federates_exchange(link):
             self._pass_on_cluster_name()
         # Setting a parameter restarts its link, which deletes the queue of an exchange shovel.
         if existing != [link["value"]]:
@@ -135,7 +139,7 @@ class Links:
 
     def take_over(self, link: Item) -> None:
         """Start the copy of a link here, and delete the original once the copy is known to work."""
-        if link["component"] == UPSTREAM and _exchange_links(link):
+        if federates_exchange(link):
             # Two links would replace each other's bindings, so a probe tests the connection.
             if not self._force:
                 self._probe_upstream_queues(link, "", must_drain=False)
@@ -170,7 +174,7 @@ class Links:
 
     def give_back(self, link: Item) -> None:
         """Create a link in RabbitMQ, and pause it here once that copy is known to work."""
-        if link["component"] == UPSTREAM and _exchange_links(link):
+        if federates_exchange(link):
             self._note_moving(link, True)
             self._pass_on_cluster_name()
             with self._bridge(link):

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import final
 
-from amqbroker.cli.migration.queues import Item, key_of
+from amqbroker.cli.migration.queues import Item, QueueKey, key_of
 from amqbroker.queues.rules.policies import ALL, Policies, Policy, effective_definition
 from amqbroker.queues.types import type_named
 
@@ -38,6 +38,10 @@ class PolicyTable:
         # RabbitMQ names the policy of most queues, which settles a tie between priorities.
         policy = policies.by_name.get(queue.get("policy", "")) or policies.for_queue(name, kind)
         return effective_definition(policy, self._operator_policies[vhost].for_queue(name, kind))
+
+    def exchange_definition(self, key: QueueKey) -> Mapping[str, object]:
+        """Return the definition of an exchange's policy."""
+        return effective_definition(self._policies[key.vhost].for_exchange(key.name), None)
 
 
 def _by_vhost(items: list[Item]) -> defaultdict[str, Policies]:

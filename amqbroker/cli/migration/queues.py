@@ -73,10 +73,6 @@ class QueueState:
         return self.is_exclusive or self.is_auto_delete
 
     @property
-    def is_federated(self) -> bool:
-        return any(key.startswith("federation-upstream") for key in self.policy)
-
-    @property
     def rejects_overflow(self) -> bool:
         return set(self._values("overflow")) == {"reject-publish"}
 

@@ -95,6 +95,11 @@ class Survey:
         plan = self.plan
         links = running_links(plan.definitions)
         subscribers = subscriber_queues(plan.source_queues, plan.routes, links)
+        queues = plan.source_queues.values()
+        is_urgent = any(
+            q.needs_consumer and q.may_have_consumers and not q.is_temporary for q in queues
+        )
+        late = plan.late_federated_queues() if is_urgent else []
         for key, queue in sorted(plan.source_queues.items()):
             if key in subscribers:
                 text = "it is temporary, so it misses the messages published to the other broker"
@@ -107,6 +112,12 @@ class Survey:
             elif queue.arguments.get(INTERNAL_PURPOSE) == "federation":
                 text = "its federation link reads an exchange in only one broker at a time"
                 yield Risk("queue", key, WITH_CLIENTS, text)
+            elif key in late:
+                text = (
+                    "it shares its upstream with an exchange, and the restart that moves the "
+                    "upstream would leave queues with a TTL or a length limit unread"
+                )
+                yield Risk("queue", key, WITH_FOLLOW, text)
             elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
                 text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
                 yield Risk("queue", key, WITH_FOLLOW, text)

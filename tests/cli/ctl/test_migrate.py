@@ -594,3 +594,19 @@ def test_an_unusable_password_hash_does_not_stop_a_dry_run(running, source, monk
     assert migrate(running, source)[0].exit_code == 65
     assert migrate(running, source, "--force")[0].exit_code == 0
     assert invoke(running, "authenticate_user", "ann", "").exit_code != 0
+
+
+def test_a_switched_consumer_gets_federated_messages(running, source, channel, monkeypatch):
+    def act():
+        with connect(running) as connection:
+            publish(running, "", "other", "m")
+            assert next(connection.channel().consume("q", auto_ack=True))[2] == b"m"
+        raise KeyboardInterrupt
+
+    for name in ("q", "other"):
+        fill(channel, name, 0)
+    value = json.dumps({"uri": "amqp://", "queue": "other"})
+    invoke(source, "set_parameter", "federation-upstream", "site", value)
+    invoke(source, "set_policy", "q", "^q$", '{"federation-upstream": "site"}')
+    on_poll(monkeypatch, act)
+    assert migrate(running, source, "--follow")[0].exit_code == 0

@@ -1,6 +1,11 @@
 """Which definitions a migration copies."""
 
-from amqbroker.cli.migration.definitions import select_definitions, with_actual_queues, with_names
+from amqbroker.cli.migration.definitions import (
+    select_definitions,
+    sparing_links,
+    with_actual_queues,
+    with_names,
+)
 from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 
@@ -35,3 +40,13 @@ def test_errors_name_the_queue_instead_of_its_index():
         "queue 'jobs' in vhost '/', arguments: bad",
         "queue 'jobs' in vhost '/': worse",
     ]
+
+
+def test_a_rollback_does_not_disturb_running_federation_links():
+    old, new = ({"vhost": "/", "name": name} for name in ("old", "new"))
+    inner = [
+        each | {"name": f"{each['name']} A", "type": "x-federation-upstream"} for each in (old, new)
+    ]
+    document = {"queues": [old, new], "exchanges": inner, "policies": [old, new]}
+    sent = sparing_links(document, {"queues": [old], "policies": [old]})
+    assert (sent["policies"], sent["exchanges"]) == ([new], inner[1:])

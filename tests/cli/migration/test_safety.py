@@ -109,3 +109,18 @@ def test_an_offline_object_needs_stopped_clients(estate):
 )
 def test_an_unsupported_object_refuses_every_run(estate):
     assert refused_runs(**estate) == [True, True, True]
+
+
+@pytest.mark.parametrize(
+    ("definition", "other", "is_refused"),
+    [
+        ({"federation-upstream": "site"}, EXPIRING, True),
+        ({"federation-upstream-set": "all"}, EXPIRING, True),
+        ({"federation-upstream": "elsewhere"}, EXPIRING, False),
+        ({"federation-upstream": "site"}, QueueState(), False),
+    ],
+)
+def test_follow_is_refused_if_it_needs_a_restart_that_loses_messages(definition, other, is_refused):
+    queues = {"q": QueueState(consumers=1, policy={"federation-upstream": "site"}), "other": other}
+    policy = {"vhost": "/", "pattern": "^e$", "definition": definition}
+    assert refused_runs(queues, exchanges=[DIRECT], policies=[policy]) == [is_refused, False, False]
