@@ -55,6 +55,8 @@ WITNESS_RELEASE: Final = 5
 PREFETCH_CREDIT_RELEASE: Final = 6
 # Knows the settlement CONSUMER_LEFT (sessions/remote/remote_sessions.py).
 LEFT_CONSUMERS_RELEASE: Final = 6
+# Has zones, and limits the rate at which it copies a moving replica (cluster/rebalance.py).
+REPLICA_MOVES_RELEASE: Final = 6
 # Stores and replicates the state of queues (queues/stored_state.py).
 STORED_STATE_RELEASE: Final = 6
 # The claim of a named stream consumer lists its unsettled offsets.

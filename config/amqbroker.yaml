@@ -302,8 +302,13 @@ cluster:
   name: ""
   # A unique name for this node. It need not match the host name.
   node: ""
+  # This node's availability zone or rack. The replicas of a queue are placed in different zones. Set it on all nodes or on none.
+  zone: ""
   # Number of replicas of a durable classic queue, unless a policy sets ha-mode. Quorum queues have three by default.
   copies: 1
+  # Maximum rate at which this node copies replicas that move to other nodes. Replicas that a queue lacks are copied at full speed.
+  # A reload applies it at once.
+  rebalance_bytes_per_second: 33554432
   # After an outage of three or more nodes, how long a node waits for a second one that was in sync before it continues with its
   # own data, which a faulty disk may have left out of date. 0 waits without limit, until `amqbroker ctl take_over`.
   witness_timeout_s: 60

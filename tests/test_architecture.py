@@ -60,7 +60,7 @@ IO_LAYER = len(LAYERS) - 1
 CLUSTER_LAYERS = (
     *("pace", "transport", "membership", "definitions", "replication", "clients"),
     *("handover_state", "new_leader", "claims", "early_claims", "failover", "handover"),
-    *("departure", "cluster", "gateway", "broker", "join"),
+    *("rebalance", "departure", "cluster", "gateway", "broker", "join"),
 )
 
 # Permitted imports from a higher layer, for type annotations only: the broker keeps lists of its

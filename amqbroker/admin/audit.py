@@ -27,7 +27,7 @@ UNRECORDED: Final = frozenset(
         *("environment", "health", "peek", "ping", "queue_ledger", "queue_samples", "start_app"),
         *("status", "lease_messages", "publish", "settle_messages", "copy_history"),
         *("count_messages", "search_delay_queue", "search_messages", "search_queue"),
-        *("resume_move", "take_from_delay_queue"),
+        *("resume_move", "take_from_delay_queue", "plan_rebalance", "rebalance_status"),
     )
 )
 # The commands that applications run often.

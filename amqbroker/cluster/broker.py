@@ -277,13 +277,14 @@ class BrokerHost(ClusterHost):
 
     def bootstrap_cluster(self) -> None:
         bootstrap_cluster(self._broker, self.gateway.node_id)
-        self.gateway.leader_counts.invalidate()
+        self.gateway.node_loads.invalidate()
 
     def became_controller(self, epoch: int) -> None:
         """Take over placement decisions, and start a range of queue ids unique to this epoch."""
         self._broker.next_queue_id = epoch << QUEUE_ID_EPOCH_SHIFT
         self.gateway.placements.became_controller()
         self.gateway.handovers.became_controller()
+        self.gateway.rebalancer.forget_moves()
 
     def prepare_connection(self, member_id: str) -> bool:
         return self.gateway.prepare_connection(member_id)

@@ -23,11 +23,12 @@ from amqbroker.cluster.handover import Handovers
 from amqbroker.cluster.membership.slow_disks import SlowDisks
 from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
+from amqbroker.cluster.rebalance import Rebalancer
 from amqbroker.cluster.replication.horizon_reports import on_horizon_report, report_revoked_seal
 from amqbroker.cluster.replication.leader import QueueLeaders
-from amqbroker.cluster.replication.leader_counts import LeaderCounts
 from amqbroker.cluster.replication.lost_writes import LostWrites
 from amqbroker.cluster.replication.mirror import MirroredQueues
+from amqbroker.cluster.replication.node_loads import NodeLoads
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
@@ -76,12 +77,12 @@ class ClusterGateway(ClusterApi):
         self.incarnation = nodes.election.incarnation
         self.statuses = StatusExchange(broker, nodes)
         self.slow_disks = SlowDisks(broker, nodes)
-        self.leader_counts = LeaderCounts(broker)
+        self.node_loads = NodeLoads(broker)
         self.lost_writes = LostWrites(broker, nodes, recovered.sequence)
         self.replica_states = ReplicaStates(nodes)
         self.repairs = Repairs(broker, nodes, cluster.commits.log, self.replica_states)
         self.placements = Placements(
-            broker, nodes, cluster.commits, self.statuses, self.leader_counts, self.replica_states
+            broker, nodes, cluster.commits, self.statuses, self.node_loads, self.replica_states
         )
         self.publish_numbers = PublishNumbers(
             broker.journal, recovered.numbers, source_id(nodes.own_id, self.incarnation)
@@ -117,8 +118,9 @@ class ClusterGateway(ClusterApi):
             self.claims,
         )
         self.handovers = Handovers(
-            broker, nodes, self.queue_leaders, self.placements, self.leader_counts, self.failover
+            broker, nodes, self.queue_leaders, self.placements, self.node_loads, self.failover
         )
+        self.rebalancer = Rebalancer(broker, nodes, self.placements, self.handovers)
         self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)
         self._answered_publishes = AnsweredPublishes(broker, nodes)
         self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
@@ -206,6 +208,7 @@ class ClusterGateway(ClusterApi):
             protocol.DEDUPLICATION_IDS: self.mirrored_queues.on_deduplication_ids,
             protocol.WITHDRAWN: self.mirrored_queues.on_withdrawn,
             protocol.HANDOVER_STATE: self.new_leader.handover_states.on_handover_state,
+            protocol.ZONE: self.placements.on_zone,
             protocol.RESIGN: self.handovers.on_resign,
             protocol.RESIGNED: self.handovers.on_resigned,
         }
@@ -300,13 +303,13 @@ class ClusterGateway(ClusterApi):
             is_stale = from_snapshot and self.awaits_first_snapshot
             if is_stale or (queue.owner != 0 and queue.owner not in self._broker.clients):
                 self.deletions.request(queue)
-        self.leader_counts.leader_changed("", queue.leader)
+        self.node_loads.count(queue, 1)
         self.failover.queue_created(queue)
 
     def queue_deleted(self, queue: Queue) -> None:
         """Remove a deleted queue from all cluster components."""
         self._broker.queues_by_id.pop(queue.id, None)
-        self.leader_counts.leader_changed(queue.leader, "")
+        self.node_loads.count(queue, -1)
         self.commit_checks.has_deletions = True
         self.forwarding.forget(queue)
         self.placements.forget(queue)
@@ -328,10 +331,10 @@ class ClusterGateway(ClusterApi):
             # The previous controller's decision may be uncommitted, so it must be proposed again.
             self.placements.propose_again(queue, placement)
         else:
-            before = queue.leader
+            self.node_loads.count(queue, -1)
             self.failover.apply_placement(queue, leader, placement)
             self.placements.forget_applied_decision(queue)
-            self.leader_counts.leader_changed(before, queue.leader)
+            self.node_loads.count(queue, 1)
 
     def rules_changed(self, queue: Queue) -> None:
         """Re-evaluate a queue's replication after a policy change."""
@@ -558,6 +561,7 @@ class ClusterGateway(ClusterApi):
         self._reports.tick(now)
         self._replaced_node_reports.tick()
         self.placements.tick(now)
+        self.rebalancer.tick()
         self.broadcast_status()
 
     def broadcast_status(self) -> None:
@@ -660,6 +664,7 @@ class ClusterGateway(ClusterApi):
     def connection_established(self, node: str) -> None:
         """Resend status, claims and unacknowledged publishes after a connection is established."""
         connection = self.nodes.connections[node]
+        self.placements.zones.connection_established(node)
         self.statuses.send_to(connection)
         self.replica_states.send_to(connection)
         self.slow_disks.send_to(connection)

@@ -27,7 +27,7 @@ from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import DELIVERIES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
-from amqbroker.cluster.replication.leader_counts import LeaderCounts
+from amqbroker.cluster.replication.node_loads import Counts, NodeLoads
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
@@ -42,6 +42,8 @@ from amqbroker.sessions.consume.consumer import ChannelConsumer
 RESEND_INTERVAL_S: Final = 0.5
 # The number of handovers that a rebalance keeps in progress, as a multiple of a turn's budget.
 HANDOVER_WINDOW_TURNS: Final = 4
+# Planning visits the queues at most this often. One leader's move can make room for another's.
+PLANNING_PASSES_MAX: Final = 3
 # Draining dead letters times out after this long without progress. The timeout allows for
 # concurrent handovers of the target queues.
 DEAD_LETTER_WAIT_S: Final = 10.0
@@ -124,14 +126,14 @@ class Handovers:
         nodes: Nodes,
         led: QueueLeaders,
         placements: Placements,
-        loads: LeaderCounts,
+        loads: NodeLoads,
         failover: Failover,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
         self._queue_leaders = led
         self._placements = placements
-        self._leader_counts = loads
+        self._node_loads = loads
         self._failover = failover
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
@@ -171,33 +173,48 @@ class Handovers:
 
         With `only_draining`, add the moves off all draining nodes to the current plan, and no more.
         """
-        loads = dict.fromkeys(self._nodes.members(), 0)
-        candidates = [node for node in loads if self._placements.may_lead(node)]
-        for queue in self._broker.queues_by_id.values():
-            placement = self._placements.latest_placement(queue)
-            if placement is not None and placement.leader in loads:
-                loads[placement.leader] += 1
-        sources = list(loads)
+        leaders = self.plan_leaders({}, only_draining)
+        self.start_plan({**self._planned_leaders, **leaders} if only_draining else dict(leaders))
+        return len(leaders)
+
+    def plan_leaders(self, goals: dict[int, list[str]], only_draining: bool) -> dict[int, str]:
+        """Return the new leaders by queue id. `goals` has the future replicas of moving queues."""
+        members = self._nodes.members()
+        candidates = [node for node in members if self._placements.may_lead(node)]
+        sources = members
         if only_draining:
-            sources = [node for node in loads if self._placements.is_draining(node)]
-        else:
-            self._planned_leaders = {}
-        count = 0
-        for queue_id, queue in self._broker.queues_by_id.items():
-            placement = self._placements.latest_placement(queue)
-            if placement is None or placement.leader not in sources:
-                continue
-            leader, best = placement.leader, ""
-            for node in candidates:
-                if node in placement.in_sync and (not best or loads[node] < loads[best]):
-                    best = node
-            if best and (leader not in candidates or loads[leader] - loads[best] > 1):
-                loads[leader] -= 1
-                loads[best] += 1
-                self._planned_leaders[queue_id] = best
-                count += 1
+            sources = [node for node in members if self._placements.is_draining(node)]
+        counts = Counts()
+        queues: list[tuple[Queue, Placement]] = []
+        for queue in self._broker.queues_by_id.values():
+            latest = self._placements.latest_placement(queue)
+            if latest is not None:
+                counts.add(queue, latest.leader, 1)
+                if latest.leader in sources:
+                    queues.append((queue, latest))
+        leaders: dict[int, str] = {}
+        for _ in range(1 if only_draining else PLANNING_PASSES_MAX):
+            has_improved = False
+            for queue, placement in queues:
+                leader = leaders.pop(queue.id, placement.leader)
+                replicas = goals.get(queue.id, placement.in_sync)
+                best = _better_leader(leader, replicas, candidates, counts.like(queue))
+                if best != leader:
+                    counts.move(queue, leader, best)
+                    has_improved = True
+                if best != placement.leader:
+                    leaders[queue.id] = best
+            if not has_improved:
+                break
+        return leaders
+
+    def start_plan(self, leaders: dict[int, str]) -> None:
+        """Replace the handovers that have not begun with these, given by queue id."""
+        self._planned_leaders = leaders
         self._start_planned_moves()
-        return count
+
+    def is_in_progress(self, queue: Queue) -> bool:
+        return queue.id in self._handovers
 
     def _start_planned_moves(self) -> None:
         pace = self._nodes.pace
@@ -275,7 +292,7 @@ class Handovers:
             is_draining = self._placements.is_draining
             eligible = [each for each in eligible if not is_draining(each)] or staying
         if successor not in eligible:
-            loads = self._leader_counts.counts_for(self._nodes.members())
+            loads = self._node_loads.snapshot().leaders.like(queue)
             successor = self._placements.next_leader(eligible, node, loads)
         return self._placements.record_decision(
             queue,
@@ -407,3 +424,17 @@ class Handovers:
         packer.number(queue_id)
         packer.number(version)
         self._nodes.send(self._nodes.controller(), protocol.RESIGNED, packer)
+
+
+def _better_leader(
+    leader: str, replicas: list[str], candidates: list[str], loads: dict[str, int]
+) -> str:
+    """Return the candidate with a replica that leads the fewest queues, or `leader` if it may stay
+    and a handover would not make the loads more even.
+    """
+    best = ""
+    for node in candidates:
+        if node in replicas and (not best or loads.get(node, 0) < loads.get(best, 0)):
+            best = node
+    may_stay = leader in candidates and leader in replicas
+    return leader if not best or (may_stay and loads[leader] - loads.get(best, 0) <= 1) else best

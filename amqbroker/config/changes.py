@@ -27,6 +27,7 @@ _CLUSTER_SETTINGS: Final = tuple(path for path, _ in _iter_settings(Cluster(), "
 _RELOADABLE: Final = (
     "cluster.secret",
     "cluster.previous_secret",
+    "cluster.rebalance_bytes_per_second",
     "cluster.tls.",
     "cluster.zookeeper.",
 )

@@ -75,7 +75,13 @@ def test_no_event_contains_a_secret(running):
 
 
 def test_the_declared_commands_exist(running):
-    known = {*threads_of(running)[0].environment.commands.names(), "endangered_queues", "start_app"}
+    known = {
+        *threads_of(running)[0].environment.commands.names(),
+        "endangered_queues",
+        "plan_rebalance",
+        "rebalance_status",
+        "start_app",
+    }
     assert known >= audit.UNRECORDED | audit.ROUTINE
 
 

@@ -29,6 +29,8 @@ The main kinds of run:
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
                   faults of one node's disk (bad_disks/); change-on-last-node, reverted-candidate,
                   last-node-erased, survivor-erased and replaced-witness are scripted
+    moving-replicas, moving-features, moving-streams, calm-moves
+                  other kinds, on more nodes, while replicas keep moving (moving_replicas.py)
     paced         one of several other kinds, on nodes that process one queue per turn (paced.py)
     fan-outs      like messages, with publishes and dead letters that reach one queue per turn
 
@@ -59,6 +61,7 @@ from tests.sim import (
     members,
     messages,
     mixed,
+    moving_replicas,
     operators,
     paced,
     returning_clients,
@@ -88,6 +91,7 @@ RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
 RUNS |= slow_disk_runs.KINDS
 RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
+RUNS |= moving_replicas.KINDS
 RUNS["paced"] = paced.play
 RUNS["fan-outs"] = fan_outs.play
 

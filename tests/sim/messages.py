@@ -337,7 +337,7 @@ class Run:
         parts=(),
     ):
         self.seed = seed
-        self.cluster = SlowCluster(seed, "abcd"[: 2 + seed % 3])
+        self.cluster = SlowCluster(seed, self.node_names())
         self.published, self.confirmed, self.acked, self.seen = {}, set(), set(), set()
         # Whether q0 dead-letters to q1, and how often each message was rejected.
         self.has_graves, self.rejected = has_graves, Counter()
@@ -381,6 +381,9 @@ class Run:
         self.clients = [Client(self, name) for name in "uvwx"]
         for part in self.parts:
             self.clients += part.clients()
+
+    def node_names(self):
+        return "abcd"[: 2 + self.seed % 3]
 
     def declare(self, has_delays, has_limits, parts):
         """Declare the queues and exchanges of the run and its parts, before faults begin."""
@@ -605,21 +608,26 @@ class Run:
 
 
 def check_loads(broker):
-    """Check the cached leader counts and under-replicated queues against a full scan."""
-    leaders = [queue.leader for queue in broker.queues_by_id.values()]
-    known = broker.cluster.leader_counts.counts_for(list(broker.cluster.nodes.members()))
-    assert known == {node: leaders.count(node) for node in known}
+    """Check the cached loads and under-replicated queues against a full scan."""
+    queues, known = broker.queues_by_id.values(), broker.cluster.node_loads.snapshot()
+    leaders = Counter(queue.leader for queue in queues)
+    replicas = Counter(
+        node for each in queues if each.placement for node in each.placement.replicas
+    )
+    for node in broker.cluster.nodes.members():
+        assert known.leaders.total(node) == leaders[node]
+        assert known.replicas.total(node) == replicas[node]
     led = broker.cluster.queue_leaders
     lacking = [number for number, each in led.queues.items() if not each.is_fully_replicated()]
     assert sorted(led.under_replicated_queues) == sorted(lacking)
 
 
-def hand_over(seed):
+def hand_over(seed, run_type=Run):
     """Run constant leader changes on a slow network, without failures. Return the confirm count.
 
     Each message must arrive exactly once. Some seeds use asynchronous replication.
     """
-    run = Run(seed, has_handovers=True)
+    run = run_type(seed, has_handovers=True)
     run.is_calm = True
     run.cluster.speed = lambda what: 0.7
     run.faults = [run.drain, run.rebalance, run.lead_again, run.stall_link, run.change_pace]

@@ -8,6 +8,7 @@ from typing import Annotated, Final, final
 
 import anyio
 
+from amqbroker.admin.commands.rebalance import RebalanceCommands
 from amqbroker.admin.registry import FAILED, Commands, On, Result, Since
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
@@ -15,6 +16,7 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.coordinator import CoordinatorError
 from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.replication.critical_queues import (
+    count_leaderless,
     is_unreplicated,
     queues_depending_on_node,
     queues_needing_peers,
@@ -65,7 +67,7 @@ class ClusterCommands:
         commands.add(On.CONTROLLER, self.apply_configuration)
         commands.add(On.CONTROLLER, self.forget_cluster_node)
         commands.add(On.NAMED_NODE, self.endangered_queues)
-        commands.add(On.CONTROLLER, self.rebalance)
+        RebalanceCommands(runner, commands, gateway)
         commands.add(On.CONTROLLER, self.let_lead)
         commands.add(On.NAMED_NODE, self.renew_cluster)
         commands.add(On.NAMED_NODE, self.take_over)
@@ -96,6 +98,8 @@ class ClusterCommands:
         register = self._cluster.election.register
         replaced = self._cluster.election.replaced_nodes()
         plaintext = self._encryption.plaintext_nodes()
+        leaderless = count_leaderless(self._runner.node.broker, self._gateway.nodes)
+        loads = self._gateway.node_loads.snapshot()
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
             status = self._gateway.statuses.status_of(member.id)
@@ -108,7 +112,9 @@ class ClusterCommands:
                     "controller": register is not None and member.id == register.controller,
                     "draining": status.is_draining,
                     "leads": status.leader_count,
-                    "lacking": status.under_replicated_count,
+                    "lacking": status.under_replicated_count + leaderless.get(member.id, 0),
+                    "replicas": loads.replicas.total(member.id),
+                    "zone": self._gateway.placements.zones.zone_of(member.id),
                     "memory_alarm": status.memory_is_low,
                     "disk_alarm": status.disk_is_low,
                     "disk_hangs": status.disk_hangs,
@@ -154,14 +160,6 @@ class ClusterCommands:
                 for queue in queues
             ],
         }
-
-    async def rebalance(self, only_draining: Annotated[bool, Since(5)] = False) -> Result:
-        """Spread the leaders of replicated queues evenly over the nodes that are not draining.
-
-        With `only_draining`, move only the leaders on draining nodes.
-        """
-        handovers = self._gateway.handovers
-        return {"moved": self._runner.administer(lambda _: handovers.rebalance(only_draining))}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
         """Make a node the leader of the replicated queues that have no running in-sync replica."""

@@ -2,7 +2,8 @@
 
 A node is live unless it needs a restart. It is ready when it should receive clients. A node that
 has just started is not ready until its replicas have caught up, which keeps a rolling upgrade from
-stopping the only node that has a queue's messages.
+stopping the only node that has a queue's messages. A node that starts without replicas may be the
+replacement for a machine, so it waits until all queues have their replicas, on whichever nodes.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Final, final
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import On, Result
 from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.replication.critical_queues import awaits_replica
 from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.node import Node
 from amqbroker.server.sockets.listeners import Listeners
@@ -30,6 +32,7 @@ class HealthCommands:
         # Stays True once the replicas have caught up, so that a replica that falls behind later
         # does not take the node out of the load balancer.
         self._has_caught_up = False
+        self._started_empty = _holds_no_replica(node)
         admin.commands.add(On.NAMED_NODE, self.health)
 
     async def health(self) -> Result:
@@ -58,5 +61,17 @@ class HealthCommands:
         if behind:
             # Omit the queue names, because health probes are unauthenticated.
             return f"the node is catching up: {len(behind):,} of its replicas are not in sync"
+        if self._started_empty:
+            nodes, queues = broker.cluster.nodes, broker.queues_by_id.values()
+            if count := sum(awaits_replica(broker, nodes, queue) for queue in queues):
+                return f"the node is new, and {count:,} of the cluster's queues lack a replica"
         self._has_caught_up = True
         return ""
+
+
+def _holds_no_replica(node: Node) -> bool:
+    gateway = node.broker.cluster
+    return gateway is not None and not any(
+        queue.placement is not None and gateway.node_id in queue.placement.in_sync
+        for queue in node.broker.queues_by_id.values()
+    )

@@ -17,8 +17,12 @@ from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
-from amqbroker.cluster.replication.critical_queues import queues_depending_on_node
-from amqbroker.management.errors import ManagementError
+from amqbroker.cluster.replication.critical_queues import (
+    awaits_replica,
+    queues_depending_on_node,
+    queues_with_last_replica_here,
+)
+from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.releases import ONLY_DRAINING_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import Listeners, StartError
@@ -76,7 +80,10 @@ class MaintenanceCommands:
         return {}
 
     async def drain(self) -> Result:
-        """Refuse new connections, hand queue leadership over, and close all client connections."""
+        """Refuse new connections, hand queue leadership over, and close all client connections.
+
+        Fail afterwards if the node has the last replica of a replicated queue.
+        """
         await self.suspend_listeners()
         set_draining(self._runner, self._admin, is_draining=True)
         await self._wait_for_replicas()
@@ -90,7 +97,18 @@ class MaintenanceCommands:
         await wait_for_cleanup(self._runner)
         result: Result = {"connections": len(open_ids)}
         gateway = broker.cluster
-        if isinstance(gateway, ClusterGateway) and (count := len(gateway.queue_leaders.queues)):
+        if not isinstance(gateway, ClusterGateway):
+            return result
+        if last := queues_with_last_replica_here(broker, gateway.nodes):
+            text = (
+                f"the node is drained, but has the last in-sync replica of {len(last)} replicated "
+                "queues. They are unavailable while it is stopped, and lost without its data "
+                "directory. Unless you are stopping the whole cluster, start another node and "
+                "drain again, or run `amqbroker ctl revive`"
+            )
+            logger.warning(text)
+            raise ManagementError(REFUSED, text)
+        if count := len(gateway.queue_leaders.queues):
             warning = (
                 f"no other node could take over {count} of this node's replicated queues: "
                 "`amqbroker ctl cluster_status` shows which nodes are down or draining"
@@ -123,17 +141,16 @@ class MaintenanceCommands:
         )
 
     def _count_queues_catching_up(self) -> int:
-        """Count the queues that depend on this node while a running replica is still catching
-        up.
+        """Count the queues that depend on this node while another running node is catching up, or
+        will replace an absent one.
         """
         broker = self._runner.node.broker
         if not isinstance(broker.cluster, ClusterGateway):
             return 0
         nodes = broker.cluster.nodes
         return sum(
-            any(nodes.is_up(node) and node not in placement.in_sync for node in placement.replicas)
+            awaits_replica(broker, nodes, queue)
             for queue in queues_depending_on_node(broker, nodes, can_change=True)
-            if (placement := queue.placement) is not None
         )
 
     async def revive(self) -> Result:

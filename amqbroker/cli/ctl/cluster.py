@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import time
 from typing import Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, request
+from amqbroker.cli.client import EXIT_TIMEOUT, EXIT_UNAVAILABLE, request, request_rows, timeout_or
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.critical_queues import CLASSIC, QUORUM, find_critical_queues, is_only_node
 from amqbroker.cli.ctl.command import ctl_command
-from amqbroker.cli.output import print_info, print_rows, wants_json, wants_table
+from amqbroker.cli.output import print_info, print_rows, print_warnings, wants_json, wants_table
 
 MEMBER_COLUMNS: Final = (
     *("name", "address", "running", "controller", "draining", "leads", "lacking", "alarms"),
+    *("replicas", "zone"),
 )
+PROGRESS_INTERVAL_S: Final = 0.5
 
 
 @ctl_command()
@@ -22,8 +25,11 @@ def cluster_status() -> None:
     """Show the state of each cluster node.
 
     `leads` is the number of queues that the node leads, and `lacking` is how many of those are
-    under-replicated. In `alarms`, `replaced` marks the former disk of a node that has returned with
-    another data directory, and `plaintext` an unencrypted node among encrypted ones.
+    under-replicated. A queue without a leader is `lacking` on the node that led it last. `replicas`
+    counts the replicated queues that are assigned to the node.
+
+    In `alarms`, `replaced` marks the former disk of a node that has returned with another data
+    directory, and `plaintext` an unencrypted node among encrypted ones.
     """
     status = request("cluster_status")
     members = status["members"]
@@ -36,7 +42,8 @@ def cluster_status() -> None:
         alarms += ["disk slow"] if member.get("disk_slow") else []
         alarms += ["replaced"] if member.get("replaced") else []
         alarms += ["plaintext"] if member.get("plaintext") else []
-        rows.append([*(member[name] for name in MEMBER_COLUMNS[:-1]), ", ".join(alarms)])
+        member["alarms"] = ", ".join(alarms)
+        rows.append([member.get(name) for name in MEMBER_COLUMNS])
     if not status["node"] and wants_table():
         draining = ", and is draining" if status["state"] == "draining" else ""
         print_info(f"this broker is not in a cluster{draining}")
@@ -84,9 +91,65 @@ def renew_cluster(force: bool) -> None:
 
 
 @ctl_command()
-def rebalance() -> None:
-    """Spread queue leaders evenly across the nodes."""
-    print_info(f"queue leaders to be moved: {request('rebalance')['moved']}")
+@click.option("--dry-run", is_flag=True, help="List the changes without making them.")
+@click.option("--leaders-only", is_flag=True, help="Move no replicas.")
+@click.option("--no-wait", is_flag=True, help="Return while the replicas are still moving.")
+@click.option("--cancel", is_flag=True, help="Stop the rebalance that is in progress.")
+def rebalance(dry_run: bool, leaders_only: bool, no_wait: bool, cancel: bool) -> None:
+    """Spread leaders and replicas evenly across the nodes.
+
+    A replica is removed only once its replacement is in sync. The command shows the progress, also
+    of a rebalance that was already running, and Ctrl-C cancels it. Exits with 69 if some of the
+    planned replicas were not moved.
+    """
+    if cancel and (dry_run or leaders_only):
+        raise click.UsageError("--cancel cannot be combined with --dry-run or --leaders-only")
+    if cancel:
+        _cancel_rebalance()
+        return
+    if dry_run:
+        print_rows(*request_rows("plan_rebalance", leaders_only=leaders_only))
+        return
+    # Brokers before 0.6.0 take no such argument, and report only `moved`.
+    result = request("rebalance", leaders_only=True) if leaders_only else request("rebalance")
+    print_info(f"queue leaders to be moved: {result['moved']}")
+    if result.get("skipped"):
+        print_warnings([f"queues skipped, because a replica is not in sync: {result['skipped']}"])
+    if result.get("remaining"):
+        print_info(f"queues whose replicas are to be moved: {result['remaining']}")
+        try:
+            if not no_wait:
+                _await_rebalance(result["queues"])
+        except KeyboardInterrupt:
+            _cancel_rebalance()
+            raise
+
+
+def _await_rebalance(total: object) -> None:
+    deadline = time.monotonic() + timeout_or(float("inf"))
+    done: object = 0
+    while done != total:
+        if time.monotonic() > deadline:
+            fail(EXIT_TIMEOUT, "timed out; the rebalance continues")
+        time.sleep(PROGRESS_INTERVAL_S)
+        status = request("rebalance_status")
+        if status["queues"] == total and status["done"] != done:
+            done = status["done"]
+            print_info(f"moved {done} of {total}")
+        elif not status["remaining"]:
+            fail(
+                EXIT_UNAVAILABLE,
+                "the rebalance ended early: it was cancelled, or a node failed, began to drain or "
+                "ran low on disk space. Check `amqbroker ctl cluster_status`, and run it again",
+            )
+
+
+def _cancel_rebalance() -> None:
+    status = request("cancel_rebalance")
+    if status["remaining"]:
+        print_info(f"rebalance cancelled after {status['done']} of {status['queues']} queues")
+    else:
+        print_info("no rebalance is moving replicas")
 
 
 @ctl_command()

@@ -304,7 +304,7 @@ def _forwarding_command(
 
 
 def _rebalance(_call: Call, kind: str) -> Rows:
-    """Rebalance the leaders of all replicated queues. The queue type in `kind` is ignored."""
+    """Rebalance all replicated queues. The queue type in `kind` is ignored."""
     members: Any = request("cluster_status")["members"]
     if members:
         request("rebalance")
@@ -388,7 +388,7 @@ NODE_COMMANDS: Final = (
     ),
     Command(
         "rebalance",
-        "Spread queue leaders evenly across the nodes.",
+        "Spread leaders and replicas evenly across the nodes.",
         "Rebalancing leaders of {kind} queues ...",
         _rebalance,
         click.Argument(["kind"], type=click.Choice(["all", "classic", "quorum", "stream"])),

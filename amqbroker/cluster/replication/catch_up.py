@@ -4,7 +4,7 @@ New changes are replicated to the mirror immediately. The catch-up adds the olde
 order, from memory or from segments. The catch-up buffers nothing: it skips messages that are
 settled in the meantime, and reads paged-out messages from their segments. At most a few MiB are in
 flight to one node. A long queue therefore needs no extra memory on either node, and most CPU time
-remains available for clients.
+remains available for clients. Copies for replicas that merely move also share a rate limit.
 """
 
 from __future__ import annotations
@@ -45,6 +45,8 @@ IN_FLIGHT_BYTES_MAX: Final = 4 * 1024 * 1024
 STEP_BYTES_MAX: Final = 256 * 1024
 # The maximum number of message indexes that one catch-up examines per turn.
 STEP_INDEXES_MAX: Final = 4096
+# The rate limit for moving replicas saves up its allowance for at most this long.
+BURST_S: Final = 0.2
 
 
 class CatchUpTarget:
@@ -59,6 +61,10 @@ class CatchUpTarget:
 
     def is_following(self) -> bool:
         """Return whether the mirror is still following this leader."""
+        raise NotImplementedError
+
+    def is_surplus(self) -> bool:
+        """Return whether the queue has all its configured replicas in sync without this mirror."""
         raise NotImplementedError
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
@@ -476,6 +482,15 @@ class CatchUps:
         # not stored yet.
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
         self._in_flight_bytes: dict[str, int] = {}
+        # The bytes that may be sent to surplus mirrors. A large step makes it negative.
+        self._allowance = 0
+        self._refilled_at = 0.0
+
+    def refill(self, now: float, bytes_per_second: int) -> None:
+        """Add the allowance for the time since the last call."""
+        earned = int((now - self._refilled_at) * bytes_per_second)
+        self._allowance = min(self._allowance + earned, int(BURST_S * bytes_per_second))
+        self._refilled_at = now
 
     def begin(self, mirror: CatchUpTarget, missing: list[MissingMessages]) -> None:
         """Start sending a mirror its missing messages and delivery counts."""
@@ -529,6 +544,8 @@ class CatchUps:
                 size = each.step()
                 if size > 0:
                     self.record_sent(each.mirror.node, position, size)
+                    if each.mirror.is_surplus():
+                        self._allowance -= int(size)
             if each.may_end(position):
                 each.end()
                 ended.append(each)
@@ -547,7 +564,7 @@ class CatchUps:
     def _has_capacity(self, mirror: CatchUpTarget) -> bool:
         connection = mirror.connection
         in_flight = self._in_flight.get(mirror.node)
-        if connection.is_socket_full:
+        if connection.is_socket_full or (self._allowance < 0 and mirror.is_surplus()):
             return False
         if in_flight is None:
             return True

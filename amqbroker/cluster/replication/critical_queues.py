@@ -1,9 +1,9 @@
-"""Finds the queues that would be affected if this node stopped, or if all other nodes stopped."""
+"""Finds the queues that lack replicas, or would if this node or all other nodes stopped."""
 
 from __future__ import annotations
 
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.policies import required_in_sync
+from amqbroker.cluster.replication.policies import configured_replicas, required_in_sync
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 
@@ -35,6 +35,53 @@ def queues_depending_on_node(broker: Broker, nodes: Nodes, *, can_change: bool) 
             if not can_change or len(remaining) < required_in_sync(queue):
                 found.append(queue)
     return found
+
+
+def queues_with_last_replica_here(broker: Broker, nodes: Nodes) -> list[Queue]:
+    """Return the replicated queues that are in sync on this node, and on no other running node."""
+    return [
+        queue
+        for queue in broker.queues_by_id.values()
+        if not is_unreplicated(queue) and _running_in_sync(nodes, queue) == [nodes.own_id]
+    ]
+
+
+def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
+    """Return whether a replicated queue has fewer in-sync replicas than the running nodes could
+    give it. The missing ones need not be assigned yet.
+    """
+    spec, placement = configured_replicas(broker, queue), queue.placement
+    if spec is None or placement is None or spec.count == 1:
+        return False
+    in_sync = _running_in_sync(nodes, queue)
+    if spec.count > 0 and len(in_sync) >= spec.count:
+        return False
+    return any(
+        node not in in_sync and (not spec.names or nodes.matches_any_name(node, spec.names))
+        for node in [nodes.own_id, *nodes.connections]
+        if nodes.is_up(node)
+    )
+
+
+def _running_in_sync(nodes: Nodes, queue: Queue) -> list[str]:
+    placement = queue.placement
+    return [] if placement is None else [node for node in placement.in_sync if nodes.is_up(node)]
+
+
+def count_leaderless(broker: Broker, nodes: Nodes) -> dict[str, int]:
+    """Count the durable queues that no running node leads, by their last leader. If the cluster
+    has forgotten that node, they count for this one.
+    """
+    incarnations = {node: nodes.incarnation_of(node) for node in nodes.members()}
+    counts: dict[str, int] = {}
+    for queue in broker.queues_by_id.values():
+        leader, placement = queue.leader, queue.placement
+        running = incarnations.get(leader, 0)
+        has_restarted = placement is not None and placement.incarnation != running
+        if queue.durable and (running == 0 or has_restarted):
+            node = leader if leader in incarnations or nodes.may_rejoin(leader) else nodes.own_id
+            counts[node] = counts.get(node, 0) + 1
+    return counts
 
 
 def queues_needing_peers(broker: Broker, node: str) -> list[Queue]:

@@ -40,6 +40,7 @@ from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.recent_origins import PublishOrigins, RecentOrigins
+from amqbroker.cluster.replication.spread import movable_count
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -103,6 +104,9 @@ class Mirror(CatchUpTarget):
 
     def is_following(self) -> bool:
         return self._queue_leader.mirrors.get(self.node) is self
+
+    def is_surplus(self) -> bool:
+        return self._queue_leader.is_whole_without(self.node)
 
     def origin_of(self, line: Line, index: i64) -> tuple[int, int]:
         return self._queue_leader.publish_origins.find(line.id, index)
@@ -576,6 +580,13 @@ class QueueLeader(Replicator):
 
     # Bringing mirrors into sync.
 
+    def is_whole_without(self, node: str) -> bool:
+        """Return whether the configured number of replicas is in sync, and `node` is not."""
+        in_sync = self.placement.in_sync
+        return node not in in_sync and 0 < self._led_queues.replica_count(self.queue) <= len(
+            in_sync
+        )
+
     def is_fully_replicated(self) -> bool:
         """Return whether all assigned replicas have been sent all messages and are recorded as in
         sync, and none is about to leave.
@@ -836,6 +847,9 @@ class QueueLeaders:
         for connection in self.nodes.lost_connections:
             limit = connection.limit_to_stored(limit)
         return limit
+
+    def replica_count(self, queue: Queue) -> int:
+        return movable_count(self._broker, queue)
 
     def position(self) -> i64:
         """Return this turn's journal position."""

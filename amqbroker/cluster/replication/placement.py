@@ -8,6 +8,10 @@ A placement lists as many nodes as the queue's configured replica count, if the 
 enough. Absent nodes fill the slots that no running node can take. As a result, the default of
 `min-in-sync` and the reports of missing replicas do not depend on the length of an outage.
 
+A new replica goes to the zone that has the fewest of the queue's replicas, and there to the node
+that holds the fewest replicas. Replicas beyond the configured count are dropped from the end of the
+list, once all others are in sync. cluster/rebalance.py moves replicas by this rule.
+
 A queue that has ever been replicated keeps a placement, even with a single replica, because its
 term numbers must keep increasing.
 """
@@ -25,7 +29,8 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.membership.status import StatusExchange
 from amqbroker.cluster.membership.witnesses import WITNESS_NODES_MIN
-from amqbroker.cluster.replication.leader_counts import LeaderCounts
+from amqbroker.cluster.membership.zones import Zones
+from amqbroker.cluster.replication.node_loads import Loads, NodeLoads
 from amqbroker.cluster.replication.policies import (
     ReplicaSpec,
     configured_replicas,
@@ -62,7 +67,7 @@ class Placements:
         nodes: Nodes,
         commits: CommitProtocol,
         statuses: StatusExchange,
-        loads: LeaderCounts,
+        loads: NodeLoads,
         states: ReplicaStates,
     ) -> None:
         self._broker = broker
@@ -70,8 +75,11 @@ class Placements:
         self._commits = commits
         self.window = ChangeWindow(commits, nodes.pace)
         self._statuses = statuses
-        self._leader_counts = loads
+        self.loads = loads
         self._states = states
+        self.zones = Zones(nodes, broker.config.cluster.zone)
+        # The backlog of queues that have two replicas in one zone, by id (cluster/rebalance.py).
+        self.crowded_queues: dict[int, Queue] = {}
         self.succession = Succession(broker, nodes, states)
         # Placements that are decided but not applied yet, by queue id.
         self._decided_placements: dict[int, Placement] = {}
@@ -92,6 +100,11 @@ class Placements:
     def nodes_changed(self) -> None:
         """Schedule all queues for re-evaluation, because a node joined, left or restarted."""
         self._must_check_all_queues = True
+
+    def on_zone(self, node: str, unpacker: Unpacker) -> None:
+        """Record the zone of a peer that has connected."""
+        if self.zones.update(node, unpacker.text()):
+            self.nodes_changed()
 
     def rules_changed(self, queue: Queue) -> None:
         """Schedule a queue for re-evaluation, because its policies changed."""
@@ -146,6 +159,7 @@ class Placements:
         self._settings.pop(queue.id, None)
         self._queues_to_check.pop(queue.id, None)
         self._due_queues.pop(queue.id, None)
+        self.crowded_queues.pop(queue.id, None)
         self._in_sync_proposals.pop(queue.id, None)
         self.succession.forget(queue.id)
 
@@ -204,7 +218,7 @@ class Placements:
         self.succession.refresh()
         members = self._nodes.members()
         replacements = Replacements(self._nodes)
-        loads = self._leader_counts.counts_for(members)
+        loads = self.loads.snapshot()
         changes: list[Change] = []
         for queue in [self._due_queues.pop(queue_id) for queue_id in batch]:
             if queue.deleted or not queue.durable:
@@ -215,6 +229,9 @@ class Placements:
             placement = self._next_placement(queue, members, loads, self._broker.now)
             if placement is not None:
                 changes.append(self.record_decision(queue, placement))
+            latest = self.latest_placement(queue)
+            if latest is not None and self.zones.is_crowded(latest.replicas):
+                self.crowded_queues[queue.id] = queue
         self.window.propose(changes)
 
     def first_leader(self, queue: Queue, client_node: str) -> str:
@@ -228,7 +245,10 @@ class Placements:
             ] or eligible
         return (
             first_leader(
-                queue, client_node, eligible, lambda: self._leader_counts.counts_for(members)
+                queue,
+                client_node,
+                eligible,
+                lambda: self.loads.snapshot().leaders.like(queue),
             )
             if eligible
             else client_node
@@ -248,9 +268,7 @@ class Placements:
         if not queue.durable or spec is None or self._nodes.incarnation_of(leader) == 0:
             return None
         members = self._nodes.members()
-        nodes = self._choose_replicas(
-            spec, leader, [leader], members, self._leader_counts.counts_for(members)
-        )
+        nodes = self._choose_replicas(queue, spec, leader, [leader], members, self.loads.snapshot())
         nodes = self._fill_with_absent(spec, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
         in_sync = [node for node in nodes if self._nodes.incarnation_of(node) != 0]
@@ -469,12 +487,19 @@ class Placements:
         """Return whether a node is reachable and not being drained."""
         return self._nodes.incarnation_of(node) != 0 and not self.is_draining(node)
 
+    def may_receive(self, node: str) -> bool:
+        """Return whether a node is fit to take more replicas."""
+        return self._nodes.is_member(node) and self.may_lead(node) and not self.is_low_on_disk(node)
+
+    def is_low_on_disk(self, node: str) -> bool:
+        return self._statuses.status_of(node).disk_is_low
+
     def is_draining(self, node: str) -> bool:
         """Return whether a node has reported that it is being drained."""
         return self._statuses.status_of(node).is_draining
 
     def _next_placement(
-        self, queue: Queue, members: list[str], loads: dict[str, int], now: float
+        self, queue: Queue, members: list[str], loads: Loads, now: float
     ) -> Placement | None:
         """Return a queue's next placement, or None if no change is needed or possible."""
         spec = configured_replicas(self._broker, queue)
@@ -485,7 +510,7 @@ class Placements:
                 return None
             # The queue is becoming replicated. Its current host remains the leader, and the new
             # mirrors catch up from that node.
-            nodes = self._choose_replicas(spec, queue.leader, [queue.leader], members, loads)
+            nodes = self._choose_replicas(queue, spec, queue.leader, [queue.leader], members, loads)
             leader = queue.leader
             return Placement(
                 1,
@@ -504,7 +529,7 @@ class Placements:
             for node in elected.in_sync
             if node == elected.leader or (node in members and not self._is_damaged(node, queue))
         ]
-        nodes = self._next_replicas(spec, elected, in_sync, members, loads, now)
+        nodes = self._next_replicas(queue, spec, elected, in_sync, members, loads, now)
         in_sync = [node for node in in_sync if node in nodes]
         changed = elected.next_version(in_sync, nodes)
         changed.version = placement.version + 1
@@ -522,7 +547,7 @@ class Placements:
         return changed
 
     def _elect(
-        self, queue: Queue, placement: Placement, members: list[str], loads: dict[str, int]
+        self, queue: Queue, placement: Placement, members: list[str], loads: Loads
     ) -> Placement | None:
         """Return `placement` if its leader stays, a version with a new leader, or None if the queue
         has no leader and must wait.
@@ -536,7 +561,7 @@ class Placements:
         running = [node for node in successors.nodes if node not in self._nodes.stopping]
         if not running:
             return None
-        leader = self.next_leader(running, placement.leader, loads)
+        leader = self.next_leader(running, placement.leader, loads.leaders.like(queue))
         incarnation = self._nodes.incarnation_of(leader)
         if successors.is_forced:
             ends = self.succession.confirmed_ends(queue, leader)
@@ -564,11 +589,12 @@ class Placements:
 
     def _next_replicas(
         self,
+        queue: Queue,
         spec: ReplicaSpec,
         placement: Placement,
         in_sync: list[str],
         members: list[str],
-        loads: dict[str, int],
+        loads: Loads,
         now: float,
     ) -> list[str]:
         """Return the nodes that should have replicas once only `in_sync` are in sync."""
@@ -578,10 +604,10 @@ class Placements:
             if self._is_present(node, members, now)
             or self._is_named_and_may_rejoin(node, spec.names)
         ]
-        nodes = self._choose_replicas(spec, placement.leader, present, members, loads)
+        nodes = self._choose_replicas(queue, spec, placement.leader, present, members, loads)
         nodes = self._fill_with_absent(spec, nodes, placement.replicas)
         is_protected = len(nodes) >= WITNESS_NODES_MIN
-        if not all(node in placement.in_sync for node in nodes):
+        if not all(node in in_sync for node in nodes):
             # Keep the old in-sync replicas until the new replicas have caught up.
             nodes += [each for each in placement.in_sync if each in present and each not in nodes]
         if is_protected and len(in_sync) == 1:
@@ -623,11 +649,12 @@ class Placements:
 
     def _choose_replicas(
         self,
+        queue: Queue,
         spec: ReplicaSpec,
         leader: str,
         present: list[str],
         members: list[str],
-        loads: dict[str, int],
+        loads: Loads,
     ) -> list[str]:
         """Return the nodes that should have replicas, leader first.
 
@@ -641,9 +668,25 @@ class Placements:
         kept = [leader, *[node for node in present if node != leader and node in members]]
         kept += [node for node in present if node not in kept]
         free = [node for node in members if node not in kept]
-        free.sort(key=lambda node: (loads.get(node, 0), node))
-        nodes = [*kept, *free]
-        return nodes[: spec.count] if spec.count > 0 else nodes
+        count = spec.count or len(kept) + len(free)
+        while free and len(kept) < count:
+            chosen = min([self._rank(queue, node, kept, loads) for node in free])[-1]
+            free.remove(chosen)
+            kept.append(chosen)
+            loads.replicas.add(queue, chosen, 1)
+        return kept[:count]
+
+    def _rank(
+        self, queue: Queue, node: str, replicas: list[str], loads: Loads
+    ) -> tuple[int, bool, int, int, str]:
+        """Return the sort key of a candidate for a queue's next replica. The lowest wins."""
+        return (
+            self.zones.count_neighbours(node, replicas),
+            self.is_low_on_disk(node),
+            loads.replicas.like(queue).get(node, 0),
+            loads.leaders.like(queue).get(node, 0),
+            node,
+        )
 
     def _fill_with_absent(
         self, spec: ReplicaSpec, chosen: list[str], before: list[str]

@@ -48,6 +48,8 @@ class LeaderUpkeep:
 
     def tick(self) -> None:
         """Continue synchronizing the mirrors of under-replicated queues."""
+        rate = self._broker.config.cluster.rebalance_bytes_per_second
+        self._leaders.catch_ups.refill(self._broker.now, rate)
         for queue_id, led in self._leaders.under_replicated_queues.items():
             if not led.awaits_connection:
                 self._to_tick[queue_id] = None

@@ -200,6 +200,10 @@ CHECKPOINT: Final = 60
 # a new leader, or nothing if the sender's seal is revoked.
 QUEUE_STATE: Final = 59
 
+# Tells a peer the sender's zone (membership/zones.py). Field: zone. Not sent to releases before
+# 0.6.
+ZONE: Final = 90
+
 # Leadership handover, between the controller and a leader (handover.py).
 
 # Asks a queue's leader to resign. Fields: queue id, placement version.

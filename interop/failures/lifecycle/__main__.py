@@ -30,6 +30,10 @@ STEPS: Final = (
     credentials.move_zookeeper,
     machines.grow,
     # On six nodes.
+    machines.rebalance,
+    machines.lose_zone,
+    machines.replace_machines,
+    machines.shrink,
 )
 ROW: Final = "{:<22}{:>10}{:>11}{:>8}{:>14}"
 

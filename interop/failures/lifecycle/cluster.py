@@ -85,6 +85,7 @@ class Cluster:
         machine = self.machines[name]
         own = {
             "node": name,
+            "zone": machine.zone,
             "bind": f"127.0.0.1:{machine.peer_port}",
             "tls": {
                 "certificate": str(self.folder / f"{name}.pem"),

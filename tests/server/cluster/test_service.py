@@ -239,6 +239,63 @@ def test_a_stopping_leader_waits_until_a_frozen_controller_is_replaced(cluster):
     assert other.channel().get_bodies("q0") == []
 
 
+def test_a_rebalance_of_replicas_can_be_previewed_cancelled_and_watched(cluster):
+    first = cluster.start("a", rebalance_bytes_per_second="64KiB", zone="east")
+    for name in "bc":
+        cluster.start(name, rebalance_bytes_per_second="64KiB")
+    first.expect_log("nodes of the cluster: a, b, c;")
+    ch = declared(first, 2)
+    for number in range(16):
+        ch.publish(bytes(500_000), key=f"q{number % 2}")
+    ch.expect_confirms(18, first=3)
+    added = cluster.start("d", zone="west")
+    first.expect_log("nodes of the cluster: a, b, c, d;")
+    assert leads(first, "zone") == {"a": "east", "b": "", "c": "", "d": "west"}
+    assert json.loads(run(added, "rebalance", "--dry-run", "--json"))[0]["add"] == ["d"]
+    run(added, "rebalance", "--leaders-only")
+    assert run(added, "rebalance", "--cancel") == "no rebalance is moving replicas\n"
+    assert "replicas are to be moved: 1" in run(added, "rebalance", "--no-wait")
+    assert "the rebalance continues" in run(added, "rebalance", "--timeout", "2", code=75)
+    assert run(added, "rebalance", "--cancel") == "rebalance cancelled after 0 of 1 queues\n"
+    wait_until(lambda: leads(first, "replicas")["d"] == 0, "the copy is dropped")
+    for name in ("q0", "q1"):
+        run(first, "purge_queue", name)
+    assert run(added, "rebalance").endswith("moved 1 of 1\n")
+    assert sorted(leads(first, "replicas").values()) == [1, 1, 2, 2]
+
+
+def test_a_new_node_and_a_drain_wait_until_a_stopped_node_is_replaced(cluster):
+    first, second, third = cluster.start_all("abc")
+    declared(first, 1)
+    assert first.stop() == 0
+    added = cluster.start("d")
+    assert "1 of the cluster's queues lack a replica" in run(added, "check_ready", code=69)
+    with ThreadPoolExecutor(1) as pool, ControlClient(second.data_dir, 15) as control:
+        drain = pool.submit(control.ask, "drain", {})
+        second.expect_log("the drain is waiting")
+        run(third, "forget_cluster_node", "a")
+        assert "result" in drain.result()
+    run(added, "check_ready")
+
+
+def test_the_last_replica_fails_a_drain(cluster):
+    first, second = cluster.start_all("ab")
+    declared(first, 1)
+    assert second.stop() == 0
+    assert "last in-sync replica of 1 replicated queues" in run(first, "drain", code=69)
+
+
+def test_a_queue_without_a_running_replica_is_lacking(cluster):
+    first, *_ = cluster.start_all("ab")
+    declared(first, 1, **{"x-quorum-initial-group-size": 2})
+    added = cluster.start("c")
+    for name, left in (("b", "a, c"), ("a", "c")):
+        cluster.nodes[name].kill()
+        added.expect_log(f"nodes of the cluster: {left};")
+    assert leads(added, "lacking") == {"a": 1, "b": 0, "c": 0}
+    run(added, "check_ready", code=69)
+
+
 def test_rebalance_spreads_leaders_and_drain_moves_them_away(cluster):
     first, second, third = cluster.start_all("abc")
     ch = declared(first, 6)

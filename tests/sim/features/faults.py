@@ -62,6 +62,7 @@ class Faults:
             len(node.node.cluster.connections) == len(nodes) - 1
             and not node.node.broker.cluster.is_cut_off()
             and not node.node.broker.cluster.queue_leaders.under_replicated_queues
+            and not node.node.broker.cluster.rebalancer.planned
             for node in nodes
         )
 

@@ -139,10 +139,12 @@ class Cluster(SlowCluster):
 class Run:
     """One simulated run, determined by its kind and seed."""
 
+    cluster_type = Cluster
+
     def __init__(self, name, kind, seed, *, is_encrypted=False):
         self.kind = kind
         names = "abcd" if seed % 4 == 3 else "abc"
-        self.cluster = cluster = Cluster(seed, names, is_encrypted=is_encrypted)
+        self.cluster = cluster = self.cluster_type(seed, names, is_encrypted=is_encrypted)
         self.random = cluster.random
         self.random.seed(f"{name} {seed}")
         cluster.is_busy = False
@@ -308,9 +310,9 @@ class Run:
         peer.close()
 
 
-def play(name, seed):
+def play(name, seed, run_type=Run):
     """Play a whole run, and return the number of confirmed messages."""
-    run = Run(name, KINDS[name], seed)
+    run = run_type(name, KINDS[name], seed)
     try:
         run.play()
     finally:

@@ -105,9 +105,9 @@ class Run(runs.Run):
             check_loads(node.node.broker)
 
 
-def play(name, seed):
+def play(name, seed, run_type=Run):
     """Play a whole run, and return the number of confirmed messages."""
-    run = Run(name, KINDS[name], seed, is_encrypted=seed % 3 == 1)
+    run = run_type(name, KINDS[name], seed, is_encrypted=seed % 3 == 1)
     run.play()
     records = (record for history in run.work_queues for record in history.records.values())
     return sum(record.is_confirmed for record in records)

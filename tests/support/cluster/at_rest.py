@@ -10,6 +10,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from amqbroker.cluster.clients.outgoing import PendingPublish, PublishBuffer
 from amqbroker.cluster.handover import Handover, Resignation
 from amqbroker.cluster.new_leader import RemoteClaim, Settlement, Takeover
+from amqbroker.cluster.rebalance import Move
 from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
@@ -30,6 +31,7 @@ UNDER_WAY = (
     Claim,
     Takeover,
     Handover,
+    Move,
     Resignation,
     CatchUp,
     DiscardBatch,

@@ -21,7 +21,8 @@ def in_sync(cluster, node="a", name="q"):
 
 def bodies(cluster, node, name="q"):
     """Return the message bodies in a node's replica of a queue, in index order."""
-    found = queue(cluster, node, name).line.log.observer.entries
+    replica = queue(cluster, node, name).line.log.observer
+    found = {} if replica is None else replica.entries
     return [found[index].message.body for index in sorted(found)]
 
 

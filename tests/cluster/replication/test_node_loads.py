@@ -13,8 +13,8 @@ def check_loads(cluster):
     for node in cluster.up():
         queues = node.node.broker.queues_by_id.values()
         counted = Counter(queue.leader for queue in queues)
-        loads = node.node.broker.cluster.leader_counts.counts_for(list("abc"))
-        assert loads == {name: counted[name] for name in "abc"}
+        loads = node.node.broker.cluster.node_loads.snapshot().leaders
+        assert [loads.total(name) for name in "abc"] == [counted[name] for name in "abc"]
 
 
 def test_leader_counts_follow_declarations_deletions_and_failovers():

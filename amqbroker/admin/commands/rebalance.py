@@ -1,0 +1,91 @@
+"""Commands that start, watch and cancel a rebalance (cluster/rebalance.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Annotated, final
+
+from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows, Since
+from amqbroker.cluster.gateway import ClusterGateway
+from amqbroker.cluster.replication.spread import ReplicaPlan
+from amqbroker.management.errors import ManagementError
+from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import collect
+
+
+@final
+class RebalanceCommands:
+    """The commands, all of which run on the controller."""
+
+    def __init__(self, runner: Runner, commands: Commands, gateway: ClusterGateway) -> None:
+        self._runner = runner
+        self._gateway = gateway
+        commands.add(On.CONTROLLER, self.rebalance)
+        commands.add(On.CONTROLLER, self.plan_rebalance, since=6)
+        commands.add(On.CONTROLLER, self.rebalance_status, since=6)
+        commands.add(On.CONTROLLER, self.cancel_rebalance, since=6)
+
+    async def rebalance(
+        self,
+        only_draining: Annotated[bool, Since(5)] = False,
+        leaders_only: Annotated[bool, Since(6)] = False,
+    ) -> Result:
+        """Spread leaders and replicas evenly over the nodes that are not draining. A rebalance
+        that is still moving replicas continues instead.
+
+        With `only_draining`, move only the leaders on draining nodes.
+        """
+        handovers, rebalancer = self._gateway.handovers, self._gateway.rebalancer
+        if only_draining or leaders_only:
+            return {"moved": self._runner.administer(lambda _: handovers.rebalance(only_draining))}
+        plan = await self._plan_replicas()
+        if rebalancer.planned:
+            return {"moved": 0, "skipped": 0} | await self.rebalance_status()
+        leaders = handovers.plan_leaders(plan.goals, False)
+        self._runner.administer(lambda _: rebalancer.start(plan.goals, leaders))
+        counts: Result = {"moved": len(leaders), "skipped": plan.skipped_count}
+        return counts | await self.rebalance_status()
+
+    async def _plan_replicas(self) -> ReplicaPlan:
+        plan = self._gateway.rebalancer.new_plan()
+        await collect(plan.compute())
+        if not self._gateway.is_controller():
+            raise ManagementError(FAILED, "the controller has changed: run the command again")
+        return plan
+
+    async def plan_rebalance(self, leaders_only: bool = False) -> Rows:
+        """List the queues that a rebalance would change."""
+        goals = {} if leaders_only else (await self._plan_replicas()).goals
+        leaders = self._gateway.handovers.plan_leaders(goals, False)
+        columns = ["vhost", "name", "remove", "add", "leader", "new_leader"]
+        return Rows(columns, self._plan_rows(goals, leaders))
+
+    def _plan_rows(
+        self, goals: dict[int, list[str]], leaders: dict[int, str]
+    ) -> Iterator[list[object]]:
+        name_of = self._gateway.name_of
+        for queue_id in sorted({*goals, *leaders}):
+            queue = self._runner.node.broker.queues_by_id.get(queue_id)
+            if queue is not None and queue.vhost is not None and queue.placement is not None:
+                before = set(queue.placement.replicas)
+                after = set(goals.get(queue_id, before))
+                yield [
+                    *(queue.vhost.name, queue.name),
+                    *(sorted(map(name_of, before - after)), sorted(map(name_of, after - before))),
+                    *(name_of(queue.leader), name_of(leaders.get(queue_id, queue.leader))),
+                ]
+
+    async def rebalance_status(self) -> Result:
+        """Count the queues whose replicas this controller's last rebalance was to move."""
+        rebalancer = self._gateway.rebalancer
+        return {
+            "queues": rebalancer.total_count,
+            "done": rebalancer.done_count,
+            "remaining": len(rebalancer.planned),
+        }
+
+    async def cancel_rebalance(self) -> Result:
+        """Stop a rebalance, and return its status from just before."""
+        status = await self.rebalance_status()
+        self._runner.administer(lambda _: self._gateway.rebalancer.cancel())
+        return status

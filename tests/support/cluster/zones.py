@@ -1,0 +1,27 @@
+"""In-memory clusters whose nodes name their zones."""
+
+from msgspec.structs import replace
+
+from amqbroker.config.model import Cluster
+from tests.support.cluster.memory import ClusterNode
+
+# The lowest rate that can be configured for moving replicas.
+BYTES_PER_SECOND = 65_536
+ZONES = dict(zip("abcdef", ("east", "east", "west", "west", "north", "north"), strict=True))
+
+
+class ZonedNode(ClusterNode):
+    """A node that takes its zone from its cluster's `zones`, and copies moving replicas slowly."""
+
+    def _config(self):
+        zone = self.cluster.zones.get(self.name, "")
+        section = Cluster(zone=zone, rebalance_bytes_per_second=BYTES_PER_SECOND)
+        return replace(super()._config(), cluster=section)
+
+
+def start_rebalance(gateway):
+    """Start a rebalance on the controller as the command does, and return its plan."""
+    plan = gateway.rebalancer.new_plan()
+    list(plan.compute())
+    gateway.rebalancer.start(plan.goals, gateway.handovers.plan_leaders(plan.goals, False))
+    return plan
