@@ -1,0 +1,1 @@
+"""The parts of cloud.py: simulated production conditions, a client, and workloads."""

@@ -1,0 +1,211 @@
+"""Starts amqbroker or RabbitMQ on simulated disks and a simulated network."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import mmap
+import os
+import random
+import secrets
+import signal
+import socket
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from _broker import Installed
+
+from production.client import PASSWORD, USER
+
+HOST = "127.0.0.1"
+
+
+def compile_c(name: str, target: Path, *flags: str) -> Path:
+    command = ["cc", "-O1", "-U_FORTIFY_SOURCE", "-pthread", *flags, "-o", target]
+    subprocess.run([*command, Path(__file__).with_name(name)], check=True)
+    return target
+
+
+def unused_ports() -> Iterator[int]:
+    """Yield free ports below the range that the kernel uses for outgoing connections."""
+    for port in range(random.randrange(10_000, 30_000), 32_000):
+        with suppress(OSError):
+            socket.create_server((HOST, port)).close()
+            yield port
+
+
+PORTS = unused_ports()
+
+
+def await_port(port: int, process: subprocess.Popen, log: Path) -> None:
+    deadline = time.monotonic() + 400
+    while process.poll() is None and time.monotonic() < deadline:
+        with socket.socket() as probe:
+            if probe.connect_ex((HOST, port)) == 0:
+                return
+        time.sleep(0.1)
+    raise RuntimeError(f"{process.args[0]} does not start:\n{log.read_text()[-2000:]}")
+
+
+class Node:
+    """One broker process, and the settings and counters of its simulated disk."""
+
+    def __init__(self, directory: Path) -> None:
+        directory.mkdir()
+        self.name, self.directory, self.pid = directory.name, directory, 0
+        self.port, self.peer_port = next(PORTS), next(PORTS)
+        with (directory / "state").open("w+b") as file:
+            file.truncate(mmap.PAGESIZE)
+            self._state = memoryview(mmap.mmap(file.fileno(), 0)).cast("l")
+
+    def set_sync_ms(self, least: float, most: float) -> None:
+        self._state[0], self._state[1] = int(least * 1000), int(most * 1000)
+
+    def divert(self, index: int, peer_port: int, relay_port: int) -> None:
+        self._state[4 + index], self._state[7 + index] = peer_port, relay_port
+
+    def sync_count(self) -> int:
+        return self._state[2]
+
+    def written_bytes(self) -> int:
+        return self._state[3]
+
+
+class Deployment:
+    """One or three nodes of a broker. Closing `stack` ends all their processes."""
+
+    def __init__(self, stack: ExitStack, size: int, round_trip_ms: float) -> None:
+        self._stack = stack
+        self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud")))
+        self.nodes = [Node(self.directory / name) for name in "abc"[:size]]
+        self.pids: list[int] = []
+        self._shim = compile_c("shim.c", self.directory / "shim.so", "-shared", "-fPIC")
+        if size > 1 and round_trip_ms:
+            relay = compile_c("relay.c", self.directory / "relay")
+            for index, peer in enumerate(self.nodes):
+                port = next(PORTS)
+                self._start("relay", [relay, port, peer.peer_port, int(round_trip_ms * 500)], port)
+                for node in self.nodes:
+                    node.divert(index, peer.peer_port, port)
+
+    def _start(self, name: str, command: list, port: int, **environment: object) -> int:
+        """Start a process, wait until it listens, and return its id."""
+        log = self.directory / f"{name}.log"
+        with log.open("ab") as output:
+            process = subprocess.Popen(
+                [str(word) for word in command],
+                env=os.environ | {key: str(value) for key, value in environment.items()},
+                cwd=self.directory,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+
+        @self._stack.callback
+        def end() -> None:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+            process.wait()
+
+        await_port(port, process, log)
+        return process.pid
+
+    def _start_node(self, node: Node, command: list, **environment: object) -> int:
+        shim = {"LD_PRELOAD": self._shim, "CLOUD_STATE": node.directory / "state"}
+        return self._start(node.name, command, node.port, **environment | shim)
+
+    def start_amqbroker(self, build: Installed) -> None:
+        cluster = {"name": "cloud", "secret": secrets.token_hex(16)}
+        if len(self.nodes) > 1:
+            cluster["zookeeper"] = {"hosts": [self._start_zookeeper()]}
+        for node in self.nodes:
+            settings = {
+                "listeners": [f"{HOST}:{node.port}"],
+                "data_dir": str(node.directory / "data"),
+                "first_start": {"user": USER, "password": PASSWORD},
+                "management": {"listeners": [], "metrics_listeners": []},
+            }
+            if len(self.nodes) > 1:
+                own = {"node": node.name, "bind": f"{HOST}:{node.peer_port}"}
+                settings["cluster"] = cluster | own
+            config = node.directory / "config.yaml"
+            config.write_text(json.dumps(settings))
+            command = [build.python, "-m", "amqbroker", "--config", config]
+            node.pid = self._start_node(node, command, **build.environment)
+            self.pids.append(node.pid)
+
+    def _start_zookeeper(self) -> str:
+        port, config = next(PORTS), self.directory / "zoo.cfg"
+        config.write_text(
+            f"dataDir={self.directory}/zookeeper\nclientPortAddress={HOST}\nclientPort={port}\n"
+            "tickTime=1000\nadmin.enableServer=false\nforceSync=no\n"
+        )
+        java = ["java", "-Xmx96m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"]
+        server = ["-cp", "/usr/share/java/*", "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
+        self.pids.append(self._start("zookeeper", [*java, *server, config], port))
+        return f"{HOST}:{port}"
+
+    def start_rabbitmq(self, prefix: Path) -> None:
+        programs, epmd_port = prefix.resolve() / "bin", next(PORTS)
+        self._start("epmd", [programs / "epmd", "-address", HOST, "-port", epmd_port], epmd_port)
+        (self.directory / "plugins").write_text("[].")
+        members = ""
+        for number, node in enumerate(self.nodes, 1):
+            members += f"cluster_formation.classic_config.nodes.{number} = {node.name}@localhost\n"
+            (node.directory / "rabbitmq.conf").write_text(
+                f"listeners.tcp.1 = {HOST}:{node.port}\ndistribution.listener.interface = {HOST}\n"
+                f"default_user = {USER}\ndefault_pass = {PASSWORD}\nlog.file.level = warning\n"
+                f"cluster_formation.peer_discovery_backend = classic_config\n{members}"
+            )
+            self._start_node(
+                node,
+                [programs / "rabbitmq-server"],
+                HOME=self.directory,
+                PATH=f"{programs}:{os.environ['PATH']}",
+                ERL_EPMD_ADDRESS=HOST,
+                ERL_EPMD_PORT=epmd_port,
+                ERL_CRASH_DUMP_SECONDS=0,
+                RABBITMQ_NODENAME=f"{node.name}@localhost",
+                RABBITMQ_DIST_PORT=node.peer_port,
+                RABBITMQ_CONFIG_FILE=node.directory / "rabbitmq.conf",
+                RABBITMQ_ENABLED_PLUGINS_FILE=self.directory / "plugins",
+                RABBITMQ_MNESIA_BASE=node.directory / "data",
+                RABBITMQ_LOG_BASE=node.directory / "log",
+                RABBITMQ_PID_FILE=node.directory / "pid",
+            )
+            node.pid = int((node.directory / "pid").read_text())
+            self.pids.append(node.pid)
+
+    def cpu_seconds(self) -> float:
+        # These are the clock ids that clock_getcpuclockid(3) returns. /proc rounds to 10 ms.
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids)
+
+    def starved_seconds(self) -> float:
+        """Return how long the threads of the nodes and of this process have waited for a CPU."""
+        total = 0
+        for pid in (os.getpid(), *(node.pid for node in self.nodes)):
+            for path in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+                with suppress(OSError):
+                    total += int(path.read_text().split()[1])
+        return total / 1e9
+
+
+@contextmanager
+def deployed(
+    broker: Installed | Path, size: int, options: argparse.Namespace
+) -> Iterator[Deployment]:
+    """Start a build of amqbroker, or the RabbitMQ that is installed at a prefix."""
+    with ExitStack() as stack:
+        deployment = Deployment(stack, size, options.round_trip_ms * options.slow_motion)
+        if isinstance(broker, Installed):
+            deployment.start_amqbroker(broker)
+        else:
+            deployment.start_rabbitmq(broker)
+        # A node listens slightly before it is a full member.
+        time.sleep(size)
+        yield deployment
