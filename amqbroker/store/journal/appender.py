@@ -21,6 +21,8 @@ from amqbroker.store.journal.batch import SMALL_BATCH_BYTES, Batch
 
 # Number of consecutive small batches after which zero padding is appended to the journal file.
 BATCHES_BEFORE_PADDING: Final = 2
+# The same number once a file's padding has been discarded. Mixed traffic would discard most of it.
+BATCHES_BEFORE_NEW_PADDING: Final = 512
 PADDING_BYTES: Final = 64 * 1024
 
 
@@ -35,6 +37,7 @@ class JournalAppender:
         # Sequence number of the last block written.
         self._sequence: i64 = -1
         self._small_batch_count: i64 = 0
+        self._small_batches_min: i64 = BATCHES_BEFORE_PADDING
 
     def write(self, batch: Batch) -> i64:
         """Write the batch's blocks, sync them if required, and return their size in bytes."""
@@ -42,12 +45,14 @@ class JournalAppender:
         if size > 0:
             if not self._is_small(batch, size):
                 self._small_batch_count = 0
+                if self._padding_bytes > 0:
+                    self._small_batches_min = BATCHES_BEFORE_NEW_PADDING
                 self.truncate_padding()
                 self._file.write(batch.chunks)
             elif size <= self._padding_bytes:
                 self._file.write(batch.chunks)
                 self._padding_bytes -= size
-            elif self._small_batch_count < BATCHES_BEFORE_PADDING:
+            elif self._small_batch_count < self._small_batches_min:
                 self._small_batch_count += 1
                 self._file.write(batch.chunks)
             else:

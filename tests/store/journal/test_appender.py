@@ -4,7 +4,11 @@ import pytest
 
 from amqbroker.errors import DiskError, DiskFullError
 from amqbroker.store.format.records import journal_name
-from amqbroker.store.journal.appender import BATCHES_BEFORE_PADDING, PADDING_BYTES
+from amqbroker.store.journal.appender import (
+    BATCHES_BEFORE_NEW_PADDING,
+    BATCHES_BEFORE_PADDING,
+    PADDING_BYTES,
+)
 from amqbroker.store.journal.batch import SMALL_BATCH_BYTES
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store, bodies, take
@@ -34,6 +38,18 @@ def test_small_batches_overwrite_the_padding() -> None:
     store.commit()
     assert len(disk.content(NAME)) < size
     assert disk.content(NAME)[-1:] == b"\0"
+
+
+def test_discarded_padding_returns_only_after_a_long_run_of_small_batches() -> None:
+    disk = FakeDisk()
+    store, _ = store_with_padding(disk)
+    for body in [bytes(SMALL_BATCH_BYTES), *[b"small"] * BATCHES_BEFORE_NEW_PADDING]:
+        store.publish(body, 1)
+        store.commit()
+    assert disk.content(NAME).endswith(b"small")
+    store.publish(b"small", 1)
+    store.commit()
+    assert disk.content(NAME).endswith(bytes(PADDING_BYTES))
 
 
 def test_padding_left_by_a_kill_is_truncated_and_not_reported_as_damage() -> None:
