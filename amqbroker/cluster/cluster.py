@@ -53,7 +53,7 @@ HELD_BYTES_MAX: Final = 1024 * 1024
 # Assembling a larger packet, such as a snapshot of the definitions, takes a turn of its own.
 LARGE_PACKET_BYTES: Final = 2 * 1024 * 1024
 # After messages were replicated, settlements wait this long to share a packet with the next ones.
-SETTLEMENT_DELAY_S: Final = 0.005
+SETTLEMENT_DELAY_S: Final = 0.010
 # The membership message types whose values are greater than DELETE_REQUEST. `Cluster` handles these
 # types and all types below DELETE_REQUEST.
 MEMBERSHIP_KINDS: Final = (
@@ -330,10 +330,11 @@ class Cluster:
         return True
 
     def _process_packet(self, connection: PeerLink, packet: Packet, now: float) -> None:
-        is_awaited = False
+        is_awaited = awaits_storage = False
         only_replicates = True
         for index, (kind, body) in enumerate(packet.messages):
             is_awaited = is_awaited or kind in protocol.NEEDS_PROMPT_ACK
+            awaits_storage = awaits_storage or kind in protocol.NEEDS_STORED_ACK
             only_replicates = only_replicates and kind in (protocol.APPEND_RUN, protocol.SETTLED)
             is_done = True
             if kind == protocol.COMMITTED and connection.handshake_done:
@@ -355,7 +356,11 @@ class Cluster:
         if packet.messages:
             position = self._journal.barrier_position()
             connection.record_processed(
-                packet, position, is_awaited=is_awaited, only_replicates=only_replicates
+                packet,
+                position,
+                is_awaited=is_awaited,
+                awaits_storage=awaits_storage,
+                only_replicates=only_replicates,
             )
 
     def _postpone_rest(self, connection: PeerLink, packet: Packet, index: int) -> None:

@@ -77,8 +77,9 @@ class PeerLink:
         # and replicated.
         self.pending_acks: deque[tuple[int, int]] = deque()
         self.ack_due = False
-        # The latest peer position that needs a prompt acknowledgement.
+        # The latest peer position that needs a prompt acknowledgement when done, and when stored.
         self._awaited_position: i64 = 0
+        self._awaited_stored_position: i64 = 0
         # The number of bytes received since this node last sent a packet.
         self._unacked_bytes: i64 = 0
         # The size of the deferred messages at the start of the buffered packet.
@@ -159,18 +160,27 @@ class PeerLink:
         return self.bytes_in_flight() > IN_FLIGHT_BYTES_MAX
 
     def record_processed(
-        self, packet: Packet, own_position: i64, *, is_awaited: bool, only_replicates: bool = False
+        self,
+        packet: Packet,
+        own_position: i64,
+        *,
+        is_awaited: bool,
+        awaits_storage: bool = True,
+        only_replicates: bool = False,
     ) -> None:
         """Record that this node processed a peer's packet at local journal position `own_position`.
 
-        If `is_awaited`, the packet is acknowledged as soon as `own_position` is on disk.
-        `only_replicates` means that the packet contains nothing but queue changes.
+        If `is_awaited`, the packet is acknowledged as soon as `own_position` is replicated, and
+        with `awaits_storage` also as soon as it is on the local disk. `only_replicates` means that
+        the packet contains nothing but queue changes.
         """
         self.seen_position = packet.position
         self.pending_acks.append((int(packet.position), int(own_position)))
         self._unacked_bytes += packet.size
         if is_awaited:
             self._awaited_position = packet.position
+            if awaits_storage:
+                self._awaited_stored_position = packet.position
         limit = UNACKED_REPLICATED_BYTES_MAX if only_replicates else UNACKED_BYTES_MAX
         if self._unacked_bytes > limit:
             self.ack_due = True
@@ -190,7 +200,7 @@ class PeerLink:
             if ours > stored:
                 break
             if theirs > self.stored_position:
-                self.ack_due = self.ack_due or self.stored_position < self._awaited_position
+                self.ack_due = self.ack_due or self.stored_position < self._awaited_stored_position
                 self.stored_position = theirs
 
     def take_packet(self, position: i64, now: float) -> bytes:

@@ -223,9 +223,9 @@ CONNECTION_LOST: Final = 66
 
 # Message types whose senders wait for an acknowledgement. For all other types, the acknowledgement
 # can be deferred to the next packet (transport/peer_link.py).
-NEEDS_PROMPT_ACK: Final = frozenset(
-    (PUBLISH, PUBLISH_BY_CLIENT, APPEND, APPEND_RUN, STORAGE_ACK_REQUEST, DELETE_REQUEST, SETTLE)
-)
+NEEDS_STORED_ACK: Final = frozenset((APPEND, APPEND_RUN, STORAGE_ACK_REQUEST))
+# The senders of the additional types wait only until the effects are replicated too.
+NEEDS_PROMPT_ACK: Final = NEEDS_STORED_ACK | {PUBLISH, PUBLISH_BY_CLIENT, DELETE_REQUEST, SETTLE}
 
 # The message types that a peer may send for thousands of queues or clients at once. Each counts as
 # a step of the turn's budget (pace.py).

@@ -51,6 +51,15 @@ def test_acks_report_the_seen_stored_and_done_positions():
     assert (packet.seen_position, packet.stored_position, packet.done_position) == (12, 12, 12)
 
 
+def test_a_forwarded_publish_is_acknowledged_only_when_it_is_replicated():
+    connection = PeerLink("b", 0.0)
+    connection.record_processed(Packet(10, 0, 0, 0), 1, is_awaited=True, awaits_storage=False)
+    connection.advance_acks(1, 0)
+    assert not connection.ack_due
+    connection.advance_acks(1, 1)
+    assert connection.ack_due
+
+
 def test_an_ack_that_the_peer_is_not_waiting_for_is_piggybacked_on_the_next_packet():
     connection = PeerLink("b", 0.0)
     record_processed(connection, 10, 1, is_awaited=False)
