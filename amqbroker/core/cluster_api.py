@@ -5,12 +5,14 @@ A standalone broker has None in place of a `ClusterApi`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
 from amqbroker.queues.context import Forwarder
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.runtime.scheduler import Signal
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -61,6 +63,11 @@ class Publisher:
     def on_accepted(self, sequence: i64) -> None:
         """Report that a deferred publish has been stored on all required nodes."""
         raise NotImplementedError
+
+    def on_paused(self, signal: Signal, is_resumed: Callable[[], bool]) -> None:
+        """Report that the latest publish waits for a round trip, because its queue has refused an
+        earlier one. `signal` is notified when the result of `is_resumed` may have changed.
+        """
 
     def on_id_held(self, sequence: i64) -> None:
         """Report that a moved message is about to be refused, because its queue has the same

@@ -43,6 +43,7 @@ from amqbroker.sessions.remote.shared_prefetch import SharedPrefetch
 from amqbroker.sessions.teardown import LEFT_QUEUE_COST, RequeueJob
 from amqbroker.sessions.transactions.buffer import Transaction
 from amqbroker.sessions.waits import Wait
+from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
@@ -208,6 +209,29 @@ class Channel(Holder):
         if self.client.broker.journal.broken:
             raise journal_failed_error()
         self.suspend(Wait(position, self.client.encode(self.number, frame), is_commit=is_commit))
+
+    def reply_to_change(self, position: i64, frame: Frame, nowait: bool) -> None:
+        """Answer a command that has changed definitions at `position`.
+
+        No-wait commands can share one commit. The next reply or confirm must follow that commit.
+        """
+        if not nowait:
+            self.reply_when_durable(position, frame)
+        elif self.confirms is not None:
+            self.wait_until_replicated(position)
+        elif self.client.broker.cluster is not None:
+            self.effects_position = max(self.effects_position, position)
+
+    def await_no_wait_changes(self, frame: Frame) -> bool:
+        """Suspend the channel if `frame` could be answered before earlier no-wait commands have
+        been committed. Return whether it is suspended.
+        """
+        if self.effects_position == 0 or self.confirms is not None:
+            return False
+        if isinstance(frame, m.ConfirmSelect) or not getattr(frame, "nowait", False):
+            self.wait_until_replicated(self.effects_position)
+            self.effects_position = 0
+        return self.wait is not None
 
     def wait_until_replicated(self, position: i64) -> None:
         """Defer later commands until the journal is durable up to `position` across the cluster.

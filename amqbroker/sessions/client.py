@@ -512,7 +512,9 @@ class Client(TimerTarget):
             self._send_after_close(channel, m.ChannelCloseOk())
             return
         handler = HANDLERS.get(type(frame))
-        if handler is not None:
+        if channel.await_no_wait_changes(frame):
+            channel.defer(command)
+        elif handler is not None:
             handler(channel, frame)
         elif not isinstance(frame, m.ChannelCloseOk):
             raise command_invalid("unimplemented method")

@@ -24,6 +24,7 @@ omitted because it is that of the previous PUBLISH.
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from typing import Final, final
 
 from librt.strings import read_i64_be, write_i64_be
@@ -42,6 +43,7 @@ from amqbroker.message import MOVED, Message
 from amqbroker.queues.limits.admission import RESENT
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
+from amqbroker.runtime.scheduler import Signal
 
 # The flags of PUBLISH, which also include those of queues/limits/admission.py.
 PERSISTENT: Final = 1
@@ -167,6 +169,7 @@ class PublishBuffer:
         # Maps the id of each queue that refused a publish to the local journal position at the
         # refusal. Sending resumes once the leader has processed that position.
         self._refusal_positions: dict[int, int] = {}
+        self._resumed = Signal()
         # By queue id, the first and last number of the publishes that were last refused together.
         self._last_refused: dict[int, tuple[int, int]] = {}
         # The last message sent on the connection. A repeat of this message is sent as just the
@@ -203,8 +206,14 @@ class PublishBuffer:
         elif publish.sent_position == UNSENT:
             self._held_back_queues[publish.queue.id] = True
             self.detach(publish)
+            if publish.publisher is not None and publish.queue.id in self._refusal_positions:
+                is_resumed = partial(self._is_resumed, publish.queue)
+                publish.publisher.on_paused(self._resumed, is_resumed)
         if self._first_attached_position == 0 and not publish.is_detached:
             self._first_attached_position = publish.position
+
+    def _is_resumed(self, queue: Queue) -> bool:
+        return queue.id not in self._refusal_positions
 
     def _insert(self, publish: PendingPublish) -> None:
         """Insert a publish by its number, ahead of any traces that its admission has published."""
@@ -225,6 +234,7 @@ class PublishBuffer:
         self._last_message = None
         self._started_queues = {}
         self._refusal_positions = {}
+        self._resumed.notify()
         for publish in self.publishes:
             if publish.sent_position != UNSENT:
                 # The queue may have refused and dead-lettered it, which no publish number records.
@@ -339,8 +349,8 @@ class PublishBuffer:
         """Handle the refusal of a publish, and return the publishes that are newly refused.
 
         The leader also refuses the ordinary publishes behind it. If there are no others, the next
-        publish can be sent at once, so that its channel's later commands do not overtake it.
-        Otherwise sending to the queue pauses until the leader has answered them all.
+        publish can be sent at once. Otherwise sending to the queue pauses until the leader has
+        answered them all.
         """
         first, last = self._last_refused.get(queue_id, (0, 0))
         if first <= number <= last:
@@ -393,6 +403,7 @@ class PublishBuffer:
             if refusal_position > connection.peer_seen_position:
                 continue
             del self._refusal_positions[queue_id]
+            self._resumed.notify()
             self._held_back_queues.pop(queue_id, None)
             self._started_queues.pop(queue_id, None)
             for publish in self.publishes_to(queue_id):
@@ -441,6 +452,7 @@ class PublishBuffer:
             if publish.queue.id in queues:
                 self._started_queues.pop(publish.queue.id, None)
                 self._refusal_positions.pop(publish.queue.id, None)
+                self._resumed.notify()
                 self.bytes -= publish.message.cost
                 if publish.is_detached:
                     self._detached_count -= 1

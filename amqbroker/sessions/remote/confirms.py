@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.errors import partial_commit_error
+from amqbroker.runtime.scheduler import Continuation, Signal
+from amqbroker.sessions.waits import Wait
 
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
@@ -33,6 +37,16 @@ class ChannelPublisher(Publisher):
         if self._channel.confirms is not None:
             self._channel.confirms.release(sequence)
             self._channel.confirms_changed()
+
+    def on_paused(self, signal: Signal, is_resumed: Callable[[], bool]) -> None:
+        """Suspend the channel, so that its next commands cannot overtake the publish."""
+        channel = self._channel
+        # A commit, like an administrative command, waits for its publishes anyway.
+        if channel.wait is None and channel.transaction is None and channel.client.id != 0:
+            wait = Wait(is_for_messages=True)
+            channel.suspend(wait)
+            phase = channel.client.broker.scheduler.commands
+            Continuation(phase, signal, is_resumed, partial(channel.resume, wait)).wait_for(signal)
 
     def on_refused(self, sequence: i64) -> None:
         """Nack a rejected publish. If the publish is part of a transaction, fail the commit."""

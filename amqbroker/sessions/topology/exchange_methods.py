@@ -50,7 +50,7 @@ def declare(channel: Channel, frame: Frame) -> None:
     vhost = channel.vhost
     if method.passive:
         wait_if_being_deleted(channel, vhost.exchange(name))
-        _reply(channel, method.nowait, m.ExchangeDeclareOk(), 0)
+        channel.reply_to_change(0, m.ExchangeDeclareOk(), method.nowait)
         return
     permissions.check(channel.client, permissions.CONFIGURE, permissions.EXCHANGE, name)
     arguments: Table = dict(method.arguments or {})
@@ -80,7 +80,7 @@ def declare(channel: Channel, frame: Frame) -> None:
             position,
             delay_queues.create_shared_delay_queues(channel.client.broker, vhost, exchange),
         )
-        _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
+        channel.reply_to_change(position, m.ExchangeDeclareOk(), method.nowait)
         return
     wait_if_being_deleted(channel, existing)
     # Check the type first, so that an unknown type is not reported as a mismatch.
@@ -97,7 +97,7 @@ def declare(channel: Channel, frame: Frame) -> None:
         require_controller(channel.client.broker.cluster)
     position = make_partitions(channel.client.broker, vhost, existing)
     position = max(position, vhost.last_change_position(exchange_key(vhost.name, name)))
-    _reply(channel, method.nowait, m.ExchangeDeclareOk(), position)
+    channel.reply_to_change(position, m.ExchangeDeclareOk(), method.nowait)
 
 
 def _check_alternate(channel: Channel, name: str, arguments: Table) -> None:
@@ -135,7 +135,7 @@ def delete(channel: Channel, frame: Frame) -> None:
         exchange = vhost.exchanges.get(name)
     if exchange is None:
         position = vhost.last_change_position(exchange_key(vhost.name, name))
-        _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
+        channel.reply_to_change(position, m.ExchangeDeleteOk(), method.nowait)
         return
     if method.if_unused and is_exchange_in_use(vhost, exchange):
         raise precondition_failed(f"{exchange_resource(name, vhost.name)} in use")
@@ -151,7 +151,7 @@ def delete(channel: Channel, frame: Frame) -> None:
     try:
         position = delete_exchange(client.broker, vhost, exchange)
         events.exchange_changed(channel, "delete_exchange", exchange, {})
-        _reply(channel, method.nowait, m.ExchangeDeleteOk(), position)
+        channel.reply_to_change(position, m.ExchangeDeleteOk(), method.nowait)
     finally:
         client.cancel_notifier.flush()
 
@@ -174,7 +174,7 @@ def bind(channel: Channel, frame: Frame) -> None:
         events.exchange_changed(
             channel, "bind", target, {"source": source, "routing_key": binding.key}
         )
-    _reply(channel, method.nowait, m.ExchangeBindOk(), position)
+    channel.reply_to_change(position, m.ExchangeBindOk(), method.nowait)
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
@@ -196,7 +196,7 @@ def unbind(channel: Channel, frame: Frame) -> None:
         if exists and target is not None:
             details: dict[str, object] = {"source": source, "routing_key": binding.key}
             events.exchange_changed(channel, "unbind", target, details)
-    _reply(channel, method.nowait, m.ExchangeUnbindOk(), position)
+    channel.reply_to_change(position, m.ExchangeUnbindOk(), method.nowait)
 
 
 def _check_binding(channel: Channel, source: str, destination: str, key: str) -> tuple[str, str]:
@@ -217,8 +217,3 @@ def check_not_default(name: str) -> None:
     """Raise 403 for the default exchange."""
     if name == DEFAULT_EXCHANGE:
         raise access_refused("operation not permitted on the default exchange")
-
-
-def _reply(channel: Channel, nowait: bool, frame: Frame, position: int) -> None:
-    if not nowait:
-        channel.reply_when_durable(position, frame)

@@ -196,9 +196,9 @@ def _check_equivalent(
 def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int) -> None:
     channel.last_queue = queue.name
     channel.client.broker.mark_queue_used(channel.vhost, queue)
-    if not nowait:
-        frame = m.QueueDeclareOk(queue.name, int(queue.unclaimed_count()), len(queue.consumers.all))
-        channel.reply_when_durable(position, frame)
+    count = 0 if nowait else int(queue.unclaimed_count())
+    frame = m.QueueDeclareOk(queue.name, count, len(queue.consumers.all))
+    channel.reply_to_change(position, frame, nowait)
 
 
 def _declare_reply_queue(channel: Channel, name: str, nowait: bool) -> None:
@@ -237,8 +237,7 @@ def bind(channel: Channel, frame: Frame) -> None:
     position = vhost.bind(exchange, binding)
     if is_new:
         events.queue_changed(channel, "bind", queue, {"source": source, "routing_key": key})
-    if not method.nowait:
-        channel.reply_when_durable(position, m.QueueBindOk())
+    channel.reply_to_change(position, m.QueueBindOk(), method.nowait)
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
@@ -332,9 +331,8 @@ def delete(channel: Channel, frame: Frame) -> None:
     if queue is None:
         # This node may not have learned of the queue yet, so let the controller decide.
         require_controller(channel.client.broker.cluster)
-        if not method.nowait:
-            position = vhost.last_change_position(queue_key(vhost.name, name))
-            channel.reply_when_durable(position, m.QueueDeleteOk(0))
+        position = vhost.last_change_position(queue_key(vhost.name, name))
+        channel.reply_to_change(position, m.QueueDeleteOk(0), method.nowait)
         return
     permissions.check_owner(channel.client, queue, vhost.name)
     require_leader(queue)

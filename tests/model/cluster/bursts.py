@@ -356,8 +356,6 @@ def play(run):
             commands = _draw_commands(run, burst.channel, is_first=burst is bursts[0])
             if commands[-1] in ANSWERED and run.chance(0.3):
                 commands.insert(run.random.randrange(len(commands)), get_from_another_queue)
-            if queue.rules.buries_refused and queue.leader != burst.channel.node:
-                commands = _with_one_publish(commands)
             for place, command in enumerate(commands, 1):
                 burst.is_last = place == len(commands)
                 burst.effects.append(command(burst))
@@ -372,14 +370,6 @@ def play(run):
     run.wires = {channel: run.wires[channel] for channel in run.model.channels}
     if (new := run.model.queues.get(queue.name)) and not new.is_bound:
         _bind(run, new)
-
-
-def _with_one_publish(commands):
-    """Drop all but the last command that may publish ("Nacks in flight" in differences.py)."""
-    places = [
-        i for i, each in enumerate(commands) if each in (*UNANSWERED, publish_through_binding)
-    ]
-    return [each for i, each in enumerate(commands) if i not in places[:-1]]
 
 
 def _collect_replies(run, channel):

@@ -12,7 +12,7 @@ from tests.model.view import Shown
 DIFFERENCES = (
     "Order across nodes",  # _next_deliveries, _pass_on
     "Credit in flight",  # hides_waiting, lacks_credit, shares.py
-    "Nacks in flight",  # publish, bursts.play
+    "Nacks in flight",  # publish
     "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from pamqp.commands import Basic, Channel, Connection, Queue
+from pamqp.commands import Basic, Channel, Connection, Exchange, Queue
 
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from tests.support.cluster.access import broker, channel, queue
@@ -140,3 +140,19 @@ def test_a_remote_timeout_closes_the_channel_of_a_client_without_cancel_support(
     ch.expect_delivery()
     cluster.advance(1.5)
     ch.expect_channel_close(406)
+
+
+NO_WAIT_CHANGES = [
+    Queue.Declare(queue="new", nowait=True),
+    Queue.Bind(queue="q", exchange="amq.fanout", nowait=True),
+    Exchange.Declare(exchange="new", nowait=True),
+]
+
+
+@pytest.mark.parametrize("change", NO_WAIT_CHANGES, ids=lambda each: each.name)
+@pytest.mark.parametrize("ending", [*CLOSES, "recover"])
+def test_a_reply_follows_the_commit_of_an_earlier_no_wait_change(cluster, change, ending):
+    ch = channel(cluster, "a")
+    cluster.late = {("a", "c")}
+    ch.send(change)
+    expect_delayed_reply(cluster, ch, *ENDINGS[ending])
