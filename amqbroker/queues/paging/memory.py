@@ -355,8 +355,8 @@ class Memory:
         for line in self.next_batch_lines:
             if line.queue.stream is None:
                 line.write_tail()
-            else:
-                line.queue.stream.direct_writes.finish_batch()
+            if line.log is not None and line.log.observer is not None:
+                line.log.observer.finish_batch()
         while self.spilling_lines and budget > 0 and writes > 0 and count > 0:
             line = self.spilling_lines[0]
             extra: i64 = NOTHING_TO_SPILL

@@ -32,6 +32,7 @@ from amqbroker.message import (
 from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
+from amqbroker.queues.replication.direct_writes import DirectWrites, write_mirrored
 from amqbroker.queues.replication.horizon import Horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import REMOTE_LEADER
@@ -51,6 +52,7 @@ class Replica(LogObserver):
     """One node's replica of a line."""
 
     __slots__ = (
+        "_direct_writes",
         "caught_up_to",
         "entries",
         "journal_bytes",
@@ -77,6 +79,7 @@ class Replica(LogObserver):
         self.truncated_from_index: i64 = NO_INDEX
         # The index at which this leader's messages ended when its term began.
         self.previous_term_end: i64 = NO_INDEX
+        self._direct_writes = DirectWrites()
         # Set only on the leader.
         self.replicator: Replicator | None = None
 
@@ -105,6 +108,11 @@ class Replica(LogObserver):
         if self.replicator is not None:
             self.replicator.requeued(self.line, cast("QueueEntry", entry))
 
+    def finish_batch(self) -> None:
+        log = self.line.log
+        if log is not None and log.pending_count() > 0 and log.backlog.open_segment() is not None:
+            self._write_directly()
+
     # Applying the leader's changes on a mirror.
 
     def put(self, message: Message, index: i64, expires_at: i64, deliveries: i64) -> i64:
@@ -120,8 +128,8 @@ class Replica(LogObserver):
         line.next_index = max(line.next_index, index + 1)
         line.memory.hold(message)
         position = log.append(entry)
-        if line.queue.stream is not None:
-            line.queue.stream.direct_writes.message_added(log, message)
+        if self._direct_writes.add(line, log, message):
+            self._write_directly()
         limit = line.memory.replica_journal_bytes_max
         if self.journal_bytes > limit:
             self.move_to_segments(limit // JOURNAL_KEEP_DIVISOR)
@@ -239,9 +247,15 @@ class Replica(LogObserver):
 
     # Paging.
 
+    def _write_directly(self) -> None:
+        # A mirror that is catching up receives two ranges in turn, and would start a segment for
+        # each piece.
+        if self.missing_until == 0 and sole_owner(self.line) is self:
+            self.move_to_segments(0, is_direct=True)
+
     def move_to_segments(self, keep_bytes: i64, is_direct: bool = False) -> None:
         """Move the oldest messages from the journal to segments with the next batch, until about
-        `keep_bytes` remain in the journal. `is_direct` marks a stream's direct write.
+        `keep_bytes` remain in the journal. `is_direct` marks a direct write.
         """
         line = self.line
         log = line.log
@@ -292,7 +306,9 @@ class Replica(LogObserver):
                 start += 1
                 continue
             run = line.segment_run(entries, start, [])
-            if line.queue.stream is None:
+            if line.queue.stream is None and is_direct:
+                holes = write_mirrored(line, log, run)
+            elif line.queue.stream is None:
                 holes = log.backlog.insert_unacked(memory.writer, run)
             else:
                 if keep_bytes > 0:

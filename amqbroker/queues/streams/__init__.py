@@ -8,7 +8,6 @@ list, and delegates everything else to `Queue.stream`.
     stream.py         appending, visibility, and the interface for the rest of the broker
     stamps.py         the headers that hold a message's offset and arrival time
     storage.py        finds messages by offset or time
-    direct_writes.py  writes the messages of a busy stream directly to a segment
     recent.py         keeps the newest of those messages in memory
     reader.py         reads messages in order, from memory or from segments
     buffers.py        limits the memory of all readers of a node

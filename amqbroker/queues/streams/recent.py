@@ -1,6 +1,6 @@
 """Keeps the newest messages of a busy stream in memory for the consumers that follow its end.
 
-A direct write (direct_writes.py) moves messages to a segment before they are committed, so every
+A direct write moves messages to a segment before they are committed, so every
 consumer would have to read them back. This cache holds them until those consumers have passed them.
 It is only a copy: a consumer that misses a message here reads the segment.
 """

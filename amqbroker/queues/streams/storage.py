@@ -17,10 +17,10 @@ from mypy_extensions import i64
 from amqbroker.message import Entry
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
+from amqbroker.queues.replication.direct_writes import BUSY_MS, extensible_segment
 from amqbroker.queues.replication.replica import Replica, attach
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.statistics.reasons import Reason
-from amqbroker.queues.streams.direct_writes import BUSY_MS
 from amqbroker.queues.streams.recent import RecentMessages
 from amqbroker.queues.streams.stamps import offset_of, time_of
 from amqbroker.store.journal.journal import Journal
@@ -29,8 +29,6 @@ from amqbroker.store.ranges import difference
 from amqbroker.store.segments.segment import Segment
 
 NO_OFFSET: Final = -1
-# Direct writes extend a segment until it reaches half of a replica's size limit in the journal.
-SEGMENT_SIZE_DIVISOR: Final = 2
 
 
 @final
@@ -92,9 +90,10 @@ class Storage:
         """
         writer, backlog = self.line.memory.writer, log.backlog
         newest_ms = time_of(entries[-1].message)
-        segment = backlog.open_segment() if is_direct else None
+        segment = extensible_segment(self.line, log, entries) if is_direct else None
         if segment is not None and self._can_extend(segment, entries[0]):
-            backlog.extend_stream_segment(writer, entries, newest_ms)
+            segment.newest_ms = newest_ms
+            backlog.extend_open_segment(writer, entries)
         else:
             backlog.insert_unacked(writer, entries, offset_of(entries[0].message), newest_ms)
             if is_direct:
@@ -105,11 +104,8 @@ class Storage:
 
     def _can_extend(self, segment: Segment, entry: Entry) -> bool:
         return (
-            entry.index == segment.last + 1
-            and offset_of(entry.message) == offset_in(segment, entry.index)
+            offset_of(entry.message) == offset_in(segment, entry.index)
             and 0 <= time_of(entry.message) - segment.newest_ms <= BUSY_MS
-            and segment.settled.total == 0
-            and segment.size < self.line.memory.replica_journal_bytes_max // SEGMENT_SIZE_DIVISOR
         )
 
     def remove(self, first_index: i64, last_index: i64) -> None:

@@ -27,7 +27,6 @@ from amqbroker.queues.statistics.ledger import record
 from amqbroker.queues.streams import retention
 from amqbroker.queues.streams.checkpoint import NAMES_MAX, UNKNOWN_POSITION, Bookmark, Checkpoint
 from amqbroker.queues.streams.cursors import MESSAGES_PER_TURN, Cursors
-from amqbroker.queues.streams.direct_writes import DirectWrites
 from amqbroker.queues.streams.peek import Peek
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
@@ -102,7 +101,6 @@ class Stream(Job):
         super().__init__(queue.context.scheduler.background)
         self._queue = queue
         self.storage = Storage(queue.line)
-        self.direct_writes = DirectWrites(self.storage)
         self.checkpoint = Checkpoint(self.storage)
         self.cursors = Cursors(self.storage, self.checkpoint)
         # The offset of the next message, and the earliest arrival time that it may have. Both are

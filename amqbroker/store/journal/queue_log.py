@@ -54,6 +54,10 @@ class LogObserver:
         """Handle an entry that was requeued after a delivery."""
         raise NotImplementedError
 
+    def finish_batch(self) -> None:
+        """Handle the last chance to add to the log's segment data in the next batch."""
+        raise NotImplementedError
+
     def has_any(self, first: i64, last: i64) -> bool:
         """Return whether the journal holds a message with an index from `first` to `last`."""
         raise NotImplementedError

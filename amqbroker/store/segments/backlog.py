@@ -333,16 +333,13 @@ class Backlog:
         return segment
 
     def keep_open(self, index: i64) -> None:
-        """Let `extend_stream_segment` append to the segment that was just created for `index`."""
+        """Let `extend_open_segment` append to the segment that was just created for `index`."""
         self._open_segment = self.segment_of(index)
 
-    def extend_stream_segment(
-        self, writer: SegmentWriter, entries: list[Entry], newest_ms: i64
-    ) -> None:
+    def extend_open_segment(self, writer: SegmentWriter, entries: list[Entry]) -> None:
         """Append entries to the open segment, whose indexes and offsets they must continue."""
         segment = self._open_segment
         assert segment is not None, self.queue_id
-        segment.newest_ms = newest_ms
         self._write_as_read(writer, segment, entries, [])
 
     def _write_as_read(

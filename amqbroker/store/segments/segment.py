@@ -249,8 +249,8 @@ class Segment:
         """
         # A stream keeps no seek points, which would take 2.5 MB of memory for each GB on disk.
         if self.first_offset < 0:
-            self._seek_indexes = writer.block_first_indexes
-            self._seek_offsets = [offset + FILE_HEADER_BYTES for offset in writer.block_offsets]
+            self._seek_indexes.extend(writer.block_first_indexes)
+            self._seek_offsets.extend([self.offset + each for each in writer.block_offsets])
         self.durable_read_count += writer.durable_count
         self.next_read_index = self.last + 1
         self.offset = self.size

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, TERM_BITS
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replica import Replica
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
@@ -24,7 +25,8 @@ QUORUM = {"x-queue-type": "quorum"}
 class Mirror:
     """A node with a replica of `q`, and the expected bodies and delivery counts by index."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, writes_directly=False) -> None:
+        self.writes_directly = writes_directly
         self.node = PagingNode()
         self.node.channel().declare_queue("q", durable=True, arguments=QUORUM)
         self.expected: dict[int, tuple[bytes, int]] = {}
@@ -35,6 +37,7 @@ class Mirror:
         queue = self.node.queue("q")
         self.memory = core(self.node.node).memory
         self.memory.replica_journal_bytes_max = 1000
+        self.memory.eager_spill_bytes = 0 if self.writes_directly else 10_000
         self.line = queue.line
         self.line.stores_transient = True
         self.copy = Replica(self.line)
@@ -48,7 +51,10 @@ class Mirror:
     def put(self, index: int, *, deliveries: int = 0) -> None:
         """Replicate a message from the leader."""
         body = b"%d" % index
+        queue = self.line.queue
+        role, queue.role = queue.role, REMOTE_LEADER
         self.copy.put(make_message(body), index, 0, deliveries)
+        queue.role = role
         self.expected[index] = (body, deliveries)
 
     def drop(self, first: int, last: int) -> None:
@@ -121,11 +127,11 @@ STEPS = st.lists(
 )
 
 
-@given(STEPS, st.lists(st.integers(0, 60), unique=True, max_size=5))
+@given(STEPS, st.lists(st.integers(0, 60), unique=True, max_size=5), st.booleans())
 def test_a_promoted_mirror_delivers_exactly_the_replicated_messages(
-    steps: list[tuple[str, int, int]], held: list[int]
+    steps: list[tuple[str, int, int]], held: list[int], writes_directly: bool
 ) -> None:
-    mirror = Mirror()
+    mirror = Mirror(writes_directly=writes_directly)
     index = 0
     for step, place, more in steps:
         if step == "put":
@@ -152,6 +158,27 @@ def test_a_promoted_mirror_delivers_exactly_the_replicated_messages(
     assert mirror.messages() == expected + [(body, 0) for body in new]
     mirror.restart()
     assert mirror.indexes() == []
+
+
+def test_a_mirror_bypasses_the_journal_until_consumers_reach_its_newest_segment() -> None:
+    mirror = Mirror(writes_directly=True)
+    mirror.put(0)
+    mirror.copy.move_to_segments(0)
+    for index in (1, 2, 3):
+        mirror.node.advance(0.1)
+        mirror.put(index)
+        assert mirror.copy.entries == {}
+    assert [(each.first, each.last) for each in mirror.line.log.backlog.segments] == [
+        (0, 0),
+        (1, 3),
+    ]
+    mirror.drop(0, 1)
+    mirror.node.advance(0.1)
+    mirror.put(4)
+    assert list(mirror.copy.entries) == [4]
+    mirror.restart()
+    mirror.lead([])
+    assert mirror.messages() == [(b"2", 0), (b"3", 0), (b"4", 0)]
 
 
 def test_catch_up_messages_are_ordered_before_live_ones_that_arrived_earlier() -> None:
