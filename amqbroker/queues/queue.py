@@ -637,7 +637,7 @@ class Queue:
                 limit = 0
         sent: i64 = 0
         may_deliver = False
-        while sent < limit:
+        while sent < limit and (pruner is None or not self._yields_prefetch()):
             if pruner is not None and (pruner.is_overdue or not is_head_live(self, wall_ms)):
                 drops += drop_expired(self, drops_max - drops, False)
                 if pruner.is_overdue or (self.skipped is not None and self._awaits_token()):
@@ -731,6 +731,18 @@ class Queue:
         if self.line.ready.count == 0 and self.skipped is None:
             return self.consumers.can_any_take()
         return self.consumers.next_consumer() is not None
+
+    def _yields_prefetch(self) -> bool:
+        """Return whether the queue has no token, and so must not claim a share of a channel's
+        prefetch limit. If so, set a timer for the next token.
+        """
+        limit, consumers = self.rate_limit, self.consumers
+        if limit is None or not consumers.shares_prefetch or limit.tokens(WHOLE_QUEUE) > 0:
+            return False
+        if self.ready_count() == 0 or consumers.available_credit(1) > 0:
+            return False
+        limit.wait(WHOLE_QUEUE)
+        return True
 
     def _awaits_token(self) -> bool:
         """Return whether a consumer is throttled, and if so set a timer for the next token.

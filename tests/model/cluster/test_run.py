@@ -17,14 +17,14 @@ from tests.model.machine import play
 GUARANTEES = Path(__file__).parents[3] / "docs/internals/GUARANTEES.md"
 
 
-@pytest.mark.parametrize("seed", [*range(12), 3329])
+@pytest.mark.parametrize("seed", [*range(12), 3329, 3393])
 @pytest.mark.essential
 def test_a_cluster_matches_the_reference_model(seed):
     outcome = play(seed, cluster=True)
     assert not outcome.finding, str(outcome)
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [*range(4), 5248])
 def test_planned_operations_match_the_reference_model(seed):
     outcome = play(seed, maintenance=True)
     assert not outcome.finding, str(outcome)
