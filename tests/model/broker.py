@@ -46,6 +46,7 @@ class Broker:
     """The model of one virtual host."""
 
     is_cluster = False
+    is_paced = False  # whether this step has minimal budgets
 
     def __init__(self, *, pages):
         self.pages = pages  # whether the node keeps its messages on disk
@@ -475,8 +476,13 @@ class Broker:
         return True
 
     def _may_overtake(self, letter, earlier):
-        """Return whether a rejection may precede an overflow, which can wait for a disk read."""
+        """Return whether a rejection may precede an overflow, which can wait for a disk read.
+
+        If a requeue takes several turns, a message can also overflow before a more urgent one.
+        """
         reasons = [each.content.death[1] for each in (letter, earlier)]
+        if self.is_paced and letter.message.place[:2] != earlier.message.place[:2]:
+            return reasons == ["maxlen", "maxlen"]
         return self.pages and reasons == ["rejected", "maxlen"]
 
     def _check_attempts(self, letter, shown):

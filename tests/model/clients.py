@@ -67,7 +67,9 @@ def _sometimes_paced(step):
         sizes = {broker.budget: broker.budget.size for broker in run.node.brokers()}
         for budget in sizes:
             budget.size = SHARE_COUNT
+        run.model.is_paced = True
         step(run)
+        run.model.is_paced = False
         for budget, size in sizes.items():
             budget.size = size
             budget.renew()

@@ -132,6 +132,7 @@ class Queue:
     owner: int | None = None  # the connection to which it is exclusive
     rules: Rules | None = None
     leader: str = ""  # its node, in a cluster
+    has_horizon: bool = False  # a delivery may have to wait for a sync
     is_bound: bool = True
     paused: bool = False
     deleted: bool = False

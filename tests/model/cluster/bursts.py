@@ -55,6 +55,14 @@ class Burst:
             return len(self.run.confirms.get(self.channel, [])) == self.publish_count
         return len(answers) >= self.reply_count or Channel.Close in map(type, answers)
 
+    def has_urgent_error(self):
+        """Return whether an error may have preceded its effects (see differences.py)."""
+        if Channel.Close not in map(type, self.run.answers.get(self.channel, [])):
+            return False
+        used = (*self.channel.held(), *self.channel.consumers.values())
+        queues = [self.template, *(each.queue for each in used)]
+        return any(each.rules.single_consumer or each.rules.has_groups for each in queues)
+
     def reply(self, view, kind):
         """Take the channel's next reply, which must be of this kind."""
         found = next((each for each in view.replies if each[0] is self.channel), None)
@@ -363,6 +371,8 @@ def play(run):
                     run.node.network.turn()
             run.node.network.run_until(burst.is_answered)
             assert burst.is_answered(), f"{burst.channel} waits for a reply"
+            if burst.has_urgent_error():
+                run.node.network.run_until(lambda: False)
     run.hear()
     for burst in bursts:
         _collect_replies(run, burst.channel)

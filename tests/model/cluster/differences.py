@@ -16,6 +16,7 @@ DIFFERENCES = (
     "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse
+    "Urgent errors",  # bursts.play
 )
 
 
@@ -80,7 +81,8 @@ class ClusterBroker(Broker):
             return False
         if queue.is_claimed():
             return True
-        assert self.pages or not (needs_credit and queue.next()), f"{queue.name} skips a consumer"
+        awaits_disk = self.pages or queue.has_horizon  # as on one broker
+        assert awaits_disk or not (needs_credit and queue.next()), f"{queue.name} skips a consumer"
         return False
 
     def uncommitted(self, queue):
@@ -91,7 +93,8 @@ class ClusterBroker(Broker):
 
     def drops_late(self, queue):
         """Return whether the overflow of a requeue waits for a disk read, as it may on one node."""
-        return self.pages and not queue.takers() and self.order.deviates()
+        needs_credit = all(each.channel.limit for each in queue.takers())
+        return self.pages and needs_credit and self.order.deviates()
 
     def _must_wait(self, letter, target):
         is_behind = any(each.route() == (letter.source.leader, target) for each in self.letters)

@@ -54,6 +54,9 @@ class ClusterRun(Run):
             view.check_figures(queue)
         self.shares.check(self.model)
         self._check_clients()
+        for name, queue in self.model.queues.items():
+            horizons = [line.horizon for line in self.node.network.queue(name).lines()]
+            queue.has_horizon = any(each and each._is_set() for each in horizons)
 
 
 def declare_all(run):

@@ -139,9 +139,12 @@ class Streams(Part):
     # Checks at the end.
 
     def healed(self):
+        # A sole member that crashes before its first write looks as if it had lost writes.
+        lines = [line for node in self.cluster.nodes.values() for line in node.log_lines]
+        was_replaced = any("stopped last lacks definitions" in line for line in lines)
         for history in self.histories.values():
-            if self.cluster.was_emptied:
-                # An operator has renewed the cluster (operators.py).
+            # An emptied ZooKeeper means that an operator has renewed the cluster (operators.py).
+            if self.cluster.was_emptied or was_replaced:
                 history.forced(may_lose=False)
             self._publish_last(history)
         while any(consumer.catch_up() for consumer in self.consumers):
