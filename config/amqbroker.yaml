@@ -332,7 +332,7 @@ cluster:
     # All servers, each as host:port. The default port is 2181.
     hosts: []
     # A ZooKeeper user dedicated to this cluster. If empty, any ZooKeeper client can read and change the cluster's data. To add
-    # a user to a running cluster, set it on every node and reload them.
+    # a user to a running cluster, set it on every node and do a rolling restart.
     user: ""
     password: ""
     # TLS to ZooKeeper, with the same keys as cluster.tls. It is enabled by setting ca_certificates, and trusts only those CAs.
