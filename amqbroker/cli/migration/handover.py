@@ -140,6 +140,7 @@ class Handover:
             except BrokerError as error:
                 if moves:
                     raise
+                print_warnings([f"{error.plain_explanation}; repair it before you switch clients"])
                 self._report.doubts.append(
                     f"{error.plain_explanation}; deleting this upstream or stopping RabbitMQ would "
                     "lose federated messages"

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, final
 from librt.strings import BytesWriter
 
 from amqbroker import __version__
-from amqbroker.errors import REPLY_SUCCESS
+from amqbroker.errors import INTERNAL_ERROR, NOT_FOUND, REPLY_SUCCESS
 from amqbroker.text.redaction import HIDDEN
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import Peer
@@ -101,6 +101,10 @@ class LinkConnection:
         self.payload_size_max = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         # The networks to which a socket may connect; None if the link may use any.
         self.allowed_networks: tuple[str, ...] | None = None
+        # The kinds and names of the objects for whose absence the server has closed a connection
+        # (`Peer.can_quote`). The next connection repeats the script without asking for them.
+        self.missing: set[tuple[str, str]] = set()
+        self.has_found_missing = False
         self.is_consuming = False
         # Whether the connection has ever consumed. Deliveries are accepted from then on, because
         # some arrive after basic.cancel-ok.
@@ -298,6 +302,14 @@ class LinkConnection:
         return usual.reply_text if code == usual.code else f"it refused the login with code {code}"
 
     def _on_closed_by_server(self, error: RefusedError) -> None:
+        kind, name, is_passive = _declaration(self._request)
+        if error.code == INTERNAL_ERROR and is_passive and not self.peer.can_quote(name):
+            self.missing.add((kind, name))
+            self.has_found_missing = True
+            self._send(0, m.ConnectionCloseOk())
+            self.state = CLOSED
+            self.abort()
+            return
         if self._script is not None:
             with suppress(RefusedError, StopIteration):
                 self._script.throw(error)
@@ -376,9 +388,16 @@ class LinkConnection:
             while getattr(request, "nowait", False):
                 self._send_request(request)
                 request = next(script)
+            kind, name, is_passive = _declaration(request)
+            if is_passive and (kind, name) in self.missing:
+                text = f"NOT_FOUND - {kind} '{name}' is missing or unavailable"
+                self._resume_script(RefusedError(NOT_FOUND, text))
+                return
+            self.missing.discard((kind, name))
             self._send_request(request)
             self._request = request
         except StopIteration:
+            self.missing.clear()
             self._script = None
         except RefusedError as error:
             self.fail(str(error) or "it closed the channel")
@@ -394,6 +413,15 @@ class LinkConnection:
 
     def _send(self, channel: int, frame: Frame) -> None:
         self.outbox.write_reply(m.encode_method(channel, frame))
+
+
+def _declaration(request: Frame | None) -> tuple[str, str, bool]:
+    """Return the kind and the name of the object that a method declares, and its passive flag."""
+    if isinstance(request, m.QueueDeclare):
+        return "queue", request.queue, request.passive
+    if isinstance(request, m.ExchangeDeclare):
+        return "exchange", request.exchange, request.passive
+    return "", "", False
 
 
 def _channel_for(request: Frame) -> int:

@@ -68,6 +68,7 @@ class End:
         self._failures_in_round = 0
         self._connected_at = 0.0
         self._is_reconnecting = False
+        self._missing: set[tuple[str, str]] = set()
 
     def connect(self) -> None:
         """Start connecting to the next URI."""
@@ -85,6 +86,7 @@ class End:
             broker.buffer_pool,
             self._wake,
         )
+        connection.missing, self._missing = self._missing, set()
         try:
             if uri.is_local:
                 target = self._spec.queue if self._spec.keeps_address else ""
@@ -139,6 +141,9 @@ class End:
         if connection.error:
             role = "source" if self._is_source else "destination"
             self.error = f"{role} {self.uri}: {connection.error}"
+        if connection.has_found_missing:
+            self._missing = connection.missing
+            self.reconnect()
         self._schedule_retry()
         self.connection = self._local = None
         self.is_ready = False

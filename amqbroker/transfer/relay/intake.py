@@ -231,6 +231,9 @@ class Intake:
         consumer: it is a classic queue, which has no delivery limit.
         """
         assert self.subscription is not None
+        if not self._source.can_quote(self.subscription.queue):
+            self._survives_cancel = False
+            return
         try:
             yield m.QueueDeclare(queue=self.subscription.queue, durable=True)
             self._survives_cancel = True
@@ -261,13 +264,8 @@ class Intake:
     def _rest_after(self) -> int:
         if self._spec.rest_after is not None:
             return self._spec.rest_after
-        properties = self._source.properties
-        is_old = (properties.get("product"), str(properties.get("version"))[:2]) == (
-            "RabbitMQ",
-            "3.",
-        )
-        is_migration = is_old and self.is_fragile and self._spec.destination.keeps_address
-        return MIGRATION_REST_AFTER if is_migration and not self._source.supports_link_ids else 0
+        is_migration = self.is_fragile and self._spec.destination.keeps_address
+        return MIGRATION_REST_AFTER if is_migration and self._source.is_rabbitmq_3 else 0
 
     def _rest_ends_at(self) -> float:
         since = self._resting_since

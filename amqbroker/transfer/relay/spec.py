@@ -125,6 +125,19 @@ class Peer(Struct, frozen=True):
         """Whether the peer requeues a link's messages in order, without counting an attempt."""
         return self.has_capability(ORDERED_LINKS_CAPABILITY)
 
+    @property
+    def is_rabbitmq_3(self) -> bool:
+        is_rabbitmq = self.properties.get("product") == "RabbitMQ" and not self.supports_link_ids
+        return is_rabbitmq and str(self.properties.get("version")).startswith("3.")
+
+    def can_quote(self, name: str) -> bool:
+        """Return whether the peer can name a queue or an exchange in an error.
+
+        For a character beyond Latin-1, RabbitMQ 3 closes the connection with INTERNAL_ERROR
+        instead.
+        """
+        return not self.is_rabbitmq_3 or all(ord(each) <= 0xFF for each in name + self.uri.vhost)
+
     def has_capability(self, name: str) -> bool:
         """Return whether the peer announces a protocol extension."""
         capabilities = self.properties.get("capabilities")

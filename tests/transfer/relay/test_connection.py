@@ -3,7 +3,7 @@
 import pytest
 
 from amqbroker.transfer.relay.connection import LinkConnection
-from amqbroker.transfer.relay.scripts import check_queue
+from amqbroker.transfer.relay.scripts import check_queue, ensure_queue
 from amqbroker.transfer.relay.uris import parse_uri
 from amqbroker.transfer.relay.window import Window
 from amqbroker.wire import methods as m
@@ -86,3 +86,20 @@ def test_a_close_reason_after_login_is_reported_unchanged():
     text = "access to queue 's3cret' refused"
     closed = encode_method(0, m.ConnectionClose(530, text, 0, 0))
     assert connection_that_received(OPENED + closed).error == text
+
+
+@pytest.mark.parametrize(
+    ("version", "name", "is_missing"),
+    [("3.13.7", "注文", True), ("3.13.7", "aufträge", False), ("4.2.5", "注文", False)],
+)
+def test_rabbitmq_3_reports_some_missing_queues_as_an_internal_error(version, name, is_missing):
+    start = m.ConnectionStart(0, 9, {"product": "RabbitMQ", "version": version}, "PLAIN", "en_US")
+    opened = OPENED.replace(START, encode_method(0, start))
+    first, second = connection_that_received(opened), connection_that_received(opened)
+    first.run(ensure_queue(name, {}))
+    first.on_data(encode_method(0, m.ConnectionClose(541, "INTERNAL_ERROR", 0, 0)))
+    assert (first.has_found_missing, first.error == "") == (is_missing, is_missing)
+    second.missing = first.missing
+    second.run(ensure_queue(name, {}))
+    expected = m.QueueDeclare(queue=name, passive=not is_missing, durable=is_missing)
+    assert b"".join(second.take_output()).endswith(encode_method(1, expected))
