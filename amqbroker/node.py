@@ -17,7 +17,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.auth.certificates import TlsPeer
-from amqbroker.auth.logins import PasswordCheck
+from amqbroker.auth.logins import VERIFIED_CHECKS_MAX, PasswordCheck
 from amqbroker.auth.sasl import MECHANISMS, offered_mechanisms
 from amqbroker.auth.users import UserStore
 from amqbroker.cluster.cluster import Cluster
@@ -33,7 +33,7 @@ from amqbroker.core.recovery.verification import VerificationRead, Verifier
 from amqbroker.core.resources import full_disk
 from amqbroker.core.resources.compaction import Compaction
 from amqbroker.core.resources.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
-from amqbroker.core.resources.page_out import page_out_scheduled, page_out_unacked, reduce_memory
+from amqbroker.core.resources.page_out import page_out_long_waits, page_out_unacked, reduce_memory
 from amqbroker.core.topology.deletions import finish_deletions
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
@@ -53,6 +53,7 @@ from amqbroker.sessions import connection_methods
 from amqbroker.sessions.client import CLOSING, DONE, Client
 from amqbroker.sessions.flow import read_ahead
 from amqbroker.sessions.flow.blocking import AlarmNotifier
+from amqbroker.sessions.flow.large_bodies import LargeBodies
 from amqbroker.sessions.remote import barriers
 from amqbroker.store.journal.journal import RELIEF_POSITION, Batch, Journal
 from amqbroker.store.recovery.replay import Recovered
@@ -140,6 +141,7 @@ class Node:
         """Create a node. `clock` returns Unix time, and `identity` is given only in a cluster."""
         users = UserStore([], config.loopback_users)
         self._broker = Broker(config, make_offer(config), users, journal, random)
+        self.large_bodies = LargeBodies()
         self._broker.now = now
         self._broker.context.wall_clock.start(clock, now)
         self._journal = journal
@@ -183,7 +185,9 @@ class Node:
     def client_connected(self, connection_id: int, peer: PeerInfo, now: float) -> None:
         """Register a newly accepted connection."""
         self._broker.now = now
-        client = Client(self._broker, connection_id, str(peer), peer.host, now, peer.tls)
+        client = Client(
+            self._broker, connection_id, str(peer), peer.host, now, peer.tls, self.large_bodies
+        )
         client.login.load_balancer = peer.load_balancer
         if peer.mechanisms:
             client.set_mechanisms(
@@ -779,8 +783,8 @@ class Node:
             memory.write_spills()
         if memory.is_evicting_unacked:
             page_out_unacked(self._broker)
-        elif memory.lines_with_schedules:
-            page_out_scheduled(self._broker)
+        elif memory.lines_with_long_waits:
+            page_out_long_waits(self._broker)
 
     def take_reads(self) -> list[FileRead]:
         """Take the pending reads. Report each result with `messages_read`."""
@@ -800,6 +804,11 @@ class Node:
         checks: list[PasswordCheck] = []
         while len(checks) < count and (check := pending.take_hash()) is not None:
             if self._is_awaited(check):
+                credentials = self._broker.clients[check.connection_id].login.pending
+                if credentials is not None:
+                    self._broker.authenticators.consult_cache(credentials, check)
+                if check.is_verified and len(checks) < VERIFIED_CHECKS_MAX:
+                    count += 1
                 checks.append(check)
         while (check := pending.take_request()) is not None:
             if self._is_awaited(check):

@@ -5,7 +5,7 @@ has four steps. AMQP, the HTTP API and `authenticate_user` all follow them:
 
 1. `cached_user` returns the user at once if these credentials were verified before.
 2. Otherwise `create_check` describes the slow work as a `PasswordCheck`.
-3. The I/O layer runs the check (server/auth/checks.py).
+3. The I/O layer runs the check (server/auth/checks.py), after `consult_cache` if it had to wait.
 4. If the check passed, `complete` returns the user.
 
 Each login goes to exactly one back end. There is no fallback after a refusal, because it would send
@@ -182,6 +182,16 @@ class Authenticators:
             elif self.accepts_tokens():
                 check.refusal = "no such user, and the password is not a JSON Web Token"
         return check
+
+    def consult_cache(self, credentials: Credentials, check: PasswordCheck) -> None:
+        """Spare a check its hash if the password was verified since the check was created.
+
+        A login that its host rules out gains nothing, or timing would reveal a correct password.
+        """
+        users, name = self._login_users, credentials.user
+        if check.source == INTERNAL and check.stored_hash is not None:
+            may_connect = users.may_connect_from(name, credentials.host)
+            check.is_verified = may_connect and users.matches_cached_password(name, check.password)
 
     def complete(self, credentials: Credentials, check: PasswordCheck) -> User | None:
         """Finish a login whose password check passed. Return the user, or None to refuse."""

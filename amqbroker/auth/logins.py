@@ -20,6 +20,8 @@ from amqbroker.auth.users import INTERNAL, User
 IPV6_PREFIX_BITS: Final = 64
 # The maximum number of concurrent login requests of one external back end.
 REQUESTS_MAX: Final = 64
+# This many checks that need no hash may start in a turn, in addition to those that need a thread.
+VERIFIED_CHECKS_MAX: Final = 64
 
 
 @final
@@ -45,6 +47,8 @@ class PasswordCheck:
         self.password = password
         self.request = request
         self.user: User | None = None
+        # Whether another login has verified the same password while this check was waiting.
+        self.is_verified = False
         # The reason to log if the login is refused.
         self.refusal = "invalid credentials"
         # The name of the back end that created this check.

@@ -313,11 +313,12 @@ class Failover:
                 self._take_over(queue, placement, True)
 
     def _held_entries(self, queue: Queue) -> list[QueueEntry]:
-        """Return the queue's messages that are neither ready nor settled."""
+        """Return the queue's messages that are neither ready, settled nor packed."""
         found = [
             entry
             for holder in leader_changes.holders_of(self._broker, queue)
-            for entry in holder.held_entries()
+            for entries in holder.held_slices()
+            for entry in entries
             if entry.line.queue is queue
         ]
         found.extend(

@@ -513,6 +513,15 @@ class VirtualHost(QueueHost):
         ordinary, operator = self.policies, self.operator_policies
         return bool(ordinary.fitting_partly(queue_type) or operator.fitting_partly(queue_type))
 
+    def ignored_keys(self, name: str, queue_type: QueueType) -> list[str]:
+        return [
+            key
+            for policies in (self.policies, self.operator_policies)
+            for policy in policies.fitting_partly(queue_type)
+            if policies.would_win(policy, name, queue_type)
+            for key in policy.definition
+        ]
+
     def update_alternate_exchanges(self) -> None:
         """Recompute the alternate exchanges after a policy change."""
         sets_alternates = self.policies.sets_alternate_exchange()

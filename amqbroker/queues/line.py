@@ -697,6 +697,8 @@ class Line:
             if entry.state == VOLATILE:
                 backlog.adjust_unacked_transient(entry.index, 1)
             self.memory.unload(entry)
+            if self.queue.groups is not None:
+                self.queue.groups.paged_out(entry)
         return True
 
     def page_out_unacked(self, entries: list[Entry], bounds: list[int], bytes_max: i64) -> i64:

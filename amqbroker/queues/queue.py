@@ -78,6 +78,10 @@ class QueueHost:
         """Return whether queues of a type may ignore a policy of which they could use a part."""
         return False
 
+    def ignored_keys(self, name: str, queue_type: QueueType) -> list[str]:
+        """Return the keys of the policies that a queue ignores only for an unsupported key."""
+        return []
+
 
 @final
 class Queue:
@@ -251,9 +255,9 @@ class Queue:
         if self.retries is not None:
             self.retries.backoff_changed(self.rules.backoff, rules.backoff)
         trust_earlier_ttls(self, rules)
+        if rules.schedule_header and rules.schedule_header != self.rules.schedule_header:
+            self.ensure_schedule().doubt_deadlines()
         self.rules = rules
-        if rules.schedule_header:
-            self.ensure_schedule()
         if rules.has_strict_priorities:
             self._ensure_priority_lines()
         self.groups = groups_for(self, self.groups)

@@ -7,7 +7,7 @@ wherever the entry is, and an entry costs only one pointer.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, final
+from typing import Final
 
 from mypy_extensions import i64
 
@@ -33,7 +33,6 @@ def precedes(entry: QueueEntry, line_id: i64, index: i64) -> bool:
     return rank_of(entry.queue_id) > rank_of(line_id)
 
 
-@final
 class SortedEntries:
     """A sorted collection of entries. An entry's sort key must not change while it is in the
     collection.

@@ -46,7 +46,8 @@ class Holder:
     def held_slices(self) -> Iterator[list[QueueEntry]]:
         """Return the held entries in slices, between which the caller may let turns pass.
 
-        Entries that arrive or leave meanwhile may or may not be included.
+        Entries that arrive or leave meanwhile may or may not be included. Packed entries
+        (queues/waiting/packed.py) are not.
         """
         return slices_of(self.held_entries())
 

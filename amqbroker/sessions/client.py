@@ -55,6 +55,7 @@ from amqbroker.sessions.consume.cancels import CancelNotifier
 from amqbroker.sessions.consume.settling import ack
 from amqbroker.sessions.error_source import cause_suffix, channel_of, set_failing_method
 from amqbroker.sessions.flow.blocking import block_publisher
+from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, LargeBodies, Upload
 from amqbroker.sessions.flow.pending_commands import PendingCommands
 from amqbroker.sessions.flow.publish_limits import throttle_if_needed
 from amqbroker.sessions.flow.read_ahead import ReadAhead, ensure_read_ahead
@@ -107,7 +108,8 @@ class Client(TimerTarget):
 
     `name` has RabbitMQ's format, `address:port -> address:port`. With the PROXY protocol, `name`
     and `host` come from the header, and `login` names the address that sent it.
-    `authorization` is set only for users of the HTTP back end.
+    `authorization` is set only for users of the HTTP back end, and `large_bodies` only for clients
+    with a socket.
 
     The broker sends no more output to an unresponsive client that `is_hung`. A client that
     `is_dismissed` is being closed for maintenance: it starts no further commit, and its
@@ -122,12 +124,12 @@ class Client(TimerTarget):
         host: str,
         now: float,
         tls: TlsPeer | None = None,
+        large_bodies: LargeBodies | None = None,
     ) -> None:
         limits = broker.config.limits
         self.broker = broker
         self.id = connection_id
-        # On a proxy for a remote client (remote/proxies.py): the id of the client's node.
-        self.proxy_for = ""
+        self.proxy_for = ""  # On a proxy (remote/proxies.py): the id of the client's node.
         # On a proxy: the bytes sent to the client's node for which no credit has been returned.
         self.bytes_in_flight: i64 = 0
         # The client's sessions on other nodes, by node id (sessions/remote/remote_sessions.py).
@@ -154,6 +156,8 @@ class Client(TimerTarget):
         self.cancel_notifier = CancelNotifier()
         self.pending_commands = PendingCommands(self)
         self.read_ahead: ReadAhead | None = None
+        self._large_bodies = large_bodies
+        self.upload: Upload | None = None
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
@@ -167,8 +171,7 @@ class Client(TimerTarget):
         self.payload_size_max: i64 = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         self.channel_max = limits.channel_max
         self.deferred_bytes: i64 = 0
-        # Whether reading has stopped because the client published during an alarm.
-        self.reading_blocked = False
+        self.reading_blocked = False  # Set if the client has published during an alarm.
         # Whether the client is throttled by a publish rate limit (sessions/flow/publish_limits.py).
         self.is_throttled = False
         self.blocked_notice_sent = self.has_published = False
@@ -270,9 +273,12 @@ class Client(TimerTarget):
         """Return whether backpressure prevents executing further commands.
 
         The causes are an alarm, too many unread replies or deferred commands, a pending password
-        check, a congested peer connection, a slow disk, and a backlog of dead letters.
+        check, a congested peer connection, a slow disk, a backlog of dead letters, and a lack of
+        memory for a large body.
         """
-        if self.reading_blocked or self.output.reply_bytes > UNREAD_REPLY_BYTES_MAX:
+        if self.reading_blocked or self.ignores_replies():
+            return True
+        if self.upload is not None and self.upload.is_waiting and not self.is_draining():
             return True
         if self.login.pending is not None or self.deferred_bytes > DEFERRED_BYTES_MAX:
             return True
@@ -283,6 +289,10 @@ class Client(TimerTarget):
             if self.last_publish_node and cluster.is_peer_congested(self.last_publish_node):
                 return True
         return self.has_published and self.broker.must_publishers_wait()
+
+    def ignores_replies(self) -> bool:
+        """Return whether the client has left too many replies unread."""
+        return self.output.reply_bytes > UNREAD_REPLY_BYTES_MAX
 
     # Input.
 
@@ -315,6 +325,10 @@ class Client(TimerTarget):
             commands.append(self.parser.error)
             commands.extend(self.parser.commands_after_error)
             self.parser.commands_after_error = []
+        if self.parser.partial_bytes > LARGE_BYTES or self.upload is not None:
+            refusal = None if self._large_bodies is None else self._large_bodies.update(self)
+            if refusal is not None:
+                commands.append(refusal)
         return commands
 
     def run(self, commands: list[object], ignores_budget: bool = False) -> None:
@@ -668,6 +682,8 @@ class Client(TimerTarget):
         if self.is_dismissed and self.broker.cluster is not None:
             for node in self.remote_sessions:
                 self.broker.cluster.dismiss_session(node, self.id)
+        if self.upload is not None and self._large_bodies is not None:
+            self._large_bodies.discard(self)
         channels = list(self.channels.values())
         self.channels = {}
         self._channel = None

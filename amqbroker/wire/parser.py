@@ -59,6 +59,8 @@ REUSE_BYTES_MAX: Final = 64
 UNEXPECTED_CONTENT_TEXT: Final = "expected method frame, got non method frame instead"
 # The number of payload bytes quoted in an error text.
 SNIPPET_SIZE: Final = 16
+# Takes the place of the result between two calls of `receive`, and stays empty.
+_NO_COMMANDS: Final[list[object]] = []
 
 
 @final
@@ -117,6 +119,7 @@ class Parser:
         "error",
         "framing_lost",
         "message_size_max",
+        "partial_bytes",
         "payload_size_max",
     )
 
@@ -133,7 +136,9 @@ class Parser:
         self.limit_frames(frame_size_max)
         self._assembly = Assembly(0)
         self._assemblies: dict[int, Assembly] = {0: self._assembly}
-        self._commands: list[object] = []
+        self._commands = _NO_COMMANDS
+        # The total size of the `parts` of all assemblies.
+        self.partial_bytes: i64 = 0
         # The chunks received so far of an incomplete frame.
         self._parts: list[bytes] = []
         self._parts_size: i64 = 0
@@ -158,18 +163,37 @@ class Parser:
 
     def unfinished_bytes(self) -> i64:
         """Return the number of bytes buffered for incomplete frames and messages."""
-        size = self._parts_size
+        return self._parts_size + self.partial_bytes
+
+    def announced_bytes(self) -> i64:
+        """Return the total size that the incomplete bodies will have."""
+        size: i64 = 0
         for assembly in self._assemblies.values():
-            for part in assembly.parts:
-                size += len(part)
+            if assembly.state == BODY_DUE and not assembly.discard:
+                size += read_i64_be(assembly.header, 4)
         return size
+
+    def discard_bodies(self) -> None:
+        """Free the incomplete bodies. Their messages will be returned without a body."""
+        for assembly in self._assemblies.values():
+            self._discard_body(assembly)
+
+    def _discard_body(self, assembly: Assembly) -> None:
+        for part in assembly.parts:
+            self.partial_bytes -= len(part)
+        assembly.parts = []
+        assembly.discard = True
+
+    def _add_part(self, assembly: Assembly, part: bytes | memoryview) -> None:
+        assembly.parts.append(part)
+        self.partial_bytes += len(part)
 
     def forget_channel(self, channel: i64) -> None:
         """Discard the partial message of a channel that was closed or reopened."""
         assembly = self._assemblies.get(channel)
         if assembly is not None:
             assembly.state = METHOD_DUE
-            assembly.parts = []
+            self._discard_body(assembly)
             if channel != 0:
                 del self._assemblies[channel]
                 self._switch_channel(0)
@@ -196,6 +220,8 @@ class Parser:
             self.framing_lost = True
             if self.error is None:
                 self.error = error
+        # An idle connection must not keep its last messages alive.
+        self._commands = _NO_COMMANDS
         return commands
 
     def _continue_frame(self, data: bytes) -> i64:
@@ -278,7 +304,7 @@ class Parser:
         self._large_frame_bytes_left = length - available
         self._large_frame_snippet = data[start : start + SNIPPET_SIZE + 1]
         if not assembly.discard:
-            assembly.parts.append(data[start:])
+            self._add_part(assembly, data[start:])
         return True
 
     def _continue_large_frame(self, data: bytes) -> i64:
@@ -290,7 +316,7 @@ class Parser:
         if size <= left:
             self._large_frame_bytes_left = left - size
             if not assembly.discard:
-                assembly.parts.append(data)
+                self._add_part(assembly, data)
             return size
         self._large_frame_assembly = None
         if data[left] != frames.END:
@@ -304,7 +330,7 @@ class Parser:
         is_last = assembly.remaining_bytes == 0
         if left > 0 and not assembly.discard:
             # A memoryview keeps all of `data` alive, so use a view only for the body's last part.
-            assembly.parts.append(memoryview(data)[:left] if is_last else data[:left])
+            self._add_part(assembly, memoryview(data)[:left] if is_last else data[:left])
         if is_last:
             self._join_body(assembly)
         return left + 1
@@ -486,12 +512,13 @@ class Parser:
             return
         assembly.remaining_bytes -= length
         if not assembly.discard and length > 0:
-            assembly.parts.append(data[start:end])
+            self._add_part(assembly, data[start:end])
         if assembly.remaining_bytes == 0:
             self._join_body(assembly)
 
     def _join_body(self, assembly: Assembly) -> None:
         body = b"".join(assembly.parts)
+        self.partial_bytes -= len(body)
         assembly.parts = []
         self._complete_message(assembly, body)
 

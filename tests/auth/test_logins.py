@@ -96,3 +96,20 @@ def test_the_password_of_a_timed_out_login_is_not_checked(node: MemoryNode) -> N
     node.paused = False
     late.handshake()
     assert late.is_alive()
+
+
+def test_simultaneous_logins_share_one_hash(node: MemoryNode) -> None:
+    logins = [("::1", "guest"), ("::1", "guest"), ("::1", "wrong"), (CLIENT, "guest")]
+    peers = [Peer(node.transport(host)) for host, _ in logins]
+    for peer in peers:
+        peer.greet()
+    node.paused = True
+    for peer, (_, password) in zip(peers, logins, strict=True):
+        peer.log_in("guest", password)
+    node.hand_over()
+    (first,) = node.node.take_password_checks(1)
+    assert not first.is_verified
+    node.node.password_checked(first, True, node.now)
+    others = sorted(node.node.take_password_checks(3), key=lambda each: each.connection_id)
+    assert [each.is_verified for each in others] == [True, False, False]
+    node.paused = False

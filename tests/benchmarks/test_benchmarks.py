@@ -64,6 +64,13 @@ def test_the_search_benchmark_finds_its_message() -> None:
     assert run("search.py", "--messages", "1500")["messages"] == 1500
 
 
+def test_the_noisy_tenant_benchmark_reports_each_step() -> None:
+    command = [sys.executable, "-m", "benchmarks.noisy_tenant", "--messages=1000", "--drain=5"]
+    lines = subprocess.check_output(command, cwd=BENCHMARKS.parent).splitlines()
+    steps = [json.loads(line)["step"] for line in lines]
+    assert steps == ["before", "during", "after", "restart", "drain"]
+
+
 def test_the_disconnect_baseline_benchmark_reports_a_pause() -> None:
     assert list(run("disconnect_baseline.py", "--connections", "5")) == ["pause_ms"]
 

@@ -36,7 +36,14 @@ from tests.model.queue import (
     WAITING,
     Queue,
 )
-from tests.model.rules import DEAD_QUEUES, TICK_MS, UNLIMITED, Rules, definition_for
+from tests.model.rules import (
+    DEAD_QUEUES,
+    TICK_MS,
+    UNLIMITED,
+    Rules,
+    definition_for,
+    ignores_backoff,
+)
 
 TIMEOUT_LATE_MS = 2 * TICK_MS
 LETTER_LATE_MS = 1000 + TICK_MS
@@ -93,7 +100,8 @@ class Broker:
                 (self.policies, self.operator_policies),
             )
             policies = (definition_for(name, each, is_quorum) for each in kinds)
-            queue.set_rules(Rules(queue.history[-1], *policies))
+            ignores = not is_quorum and ignores_backoff(name, self.policies)
+            queue.set_rules(Rules(queue.history[-1], *policies, ignores_backoff=ignores))
         for channel in self.channels:
             for delivery in channel.held():
                 if delivery.timeout != delivery.queue.rules.consumer_timeout:

@@ -529,8 +529,10 @@ class Queue:
             message.has_slot &= rules.has_groups == before.has_groups
             message.saved_returns *= rules.counts_returns
             message.window_ids = message.window_ids if rules.deduplicates else {}
-        self.has_lost_backoff |= before.retries and not rules.retries
-        if rules.retries and rules.backoff() != before.backoff():
+        may_be_longer = rules.backoff() != before.backoff() or before.ignores_backoff
+        if not (rules.retries or rules.ignores_backoff):
+            self.has_lost_backoff |= before.retries or before.ignores_backoff
+        if rules.retries and may_be_longer and not rules.ignores_backoff:
             for message in self.having(DELAYED):
                 delay = rules.delay(message.returns, rules.retry_type)
                 if message.due_at > self.broker.now + rules.delay_range(delay)[1]:

@@ -145,6 +145,17 @@ def definition_for(queue_name, policies, is_quorum=False):
     return best.definition if best else {}
 
 
+def ignores_backoff(queue_name, policies):
+    """Return whether a classic queue passes over a policy with a backoff for an unsupported key."""
+    for policy in sorted(policies.values(), key=lambda each: (-each.priority, each.name)):
+        if re.search(policy.pattern, queue_name):
+            if "strict-priorities" not in policy.definition:
+                return False
+            if any(key.startswith("delayed-retry") for key in policy.definition):
+                return True
+    return False
+
+
 class Rules:
     """The effective settings of a queue.
 
@@ -152,7 +163,9 @@ class Rules:
     the argument overrides the policy.
     """
 
-    def __init__(self, arguments, policy, operator_policy):
+    def __init__(self, arguments, policy, operator_policy, *, ignores_backoff=False):
+        self.ignores_backoff = ignores_backoff
+
         def smallest(key, default=UNLIMITED):
             sources = (arguments, policy, operator_policy)
             return min((each[key] for each in sources if key in each), default=default)

@@ -95,6 +95,7 @@ class SlowCluster(MemoryCluster):
                 500,
             )
             memory.head_eviction_min_bytes, memory.segment_messages_min = 100, 2
+            memory.packed_group_min = 1
             memory.unacked_scan_max, memory.requeued_batch_bytes = 4, 1500
             memory.outbox.size_max, memory.outbox.messages_max = 2000, 10
 

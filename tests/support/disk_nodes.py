@@ -82,6 +82,7 @@ class PowerCutNode(MemoryNode):
         memory.eager_spill_bytes = self._draws.choice([0, 1_000, EAGER_SPILL_BYTES])
         memory.head_eviction_min_bytes = 1
         memory.segment_messages_min = self._draws.choice([1, 2, 4])
+        memory.packed_group_min = min(memory.segment_messages_min, 2)
         memory.unacked_scan_max, memory.requeued_batch_bytes = 5, 1_500
 
     def _read(self, request: FileRead) -> None:

@@ -9,6 +9,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_STREAM, ON_REMOTE_NODE, VOLATILE
 from amqbroker.queues.dead_letters.loader import any_paged_out
 from amqbroker.queues.replication.replica import sole_owner
+from amqbroker.queues.waiting.base import WaitingMessages
 from tests.support.balance import check_balance
 from tests.support.transports import NodeBroker
 
@@ -17,6 +18,9 @@ def check_accounts(broker: Broker) -> None:
     """Assert that the broker's memory accounting matches the messages in memory."""
     assert broker.journal.replacing_depth == 0
     check_balance(broker)
+    if not any(isinstance(holder, WaitingMessages) for holder in broker.holders()):
+        assert broker.memory.saved_by_packing == broker.memory.group_cache_bytes == 0
+        assert broker.context.blocked_quota.count == 0
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     entries = [entry for entry in held if entry.file not in (ON_REMOTE_NODE, IN_STREAM)]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"
@@ -50,6 +54,7 @@ def check_end(node: NodeBroker) -> None:
         node.lose(connection_id)
     node.advance(0.1)
     _check_clients(broker)
+    assert node.node.large_bodies.received_bytes == 0
     check_accounts(broker)
     messages, durable = _messages(broker), _durable_definitions(broker)
     node.restart(clean=False)

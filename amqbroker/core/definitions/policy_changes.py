@@ -136,6 +136,8 @@ class PolicyChange(Job):
                 if each is not None and each.fits_partly(queue.type):
                     # The finding about an ignored policy may begin or end.
                     queue.touch()
+            if queue.retries is not None and queue.retries.is_ignoring_backoff:
+                queue.retries.backoff_changed(rules.backoff, rules.backoff)
             return
         if self._is_operator_policy:
             changed = Rules(queue.arguments, rules.policy, effective)

@@ -133,6 +133,7 @@ def measure_usage(broker: Broker, base: i64) -> MemoryUsage:
 def _add_shared_usage(broker: Broker, usage: MemoryUsage) -> None:
     usage.messages = broker.memory.bytes
     usage.unacked += broker.memory.evicted_unacked_count * ENTRY_OVERHEAD_BYTES
+    usage.unacked -= broker.memory.saved_by_packing
     usage.buffers += broker.journal.encoded_bytes()
     usage.queues = broker.context.census.queue_bytes
     for queue in broker.context.census.deduplicating:

@@ -193,9 +193,9 @@ def page_out_unacked(broker: Broker) -> None:
         _end_round(broker, memory.excess_bytes(), True)
 
 
-def page_out_scheduled(broker: Broker) -> None:
-    """Add the held messages of a line with many scheduled ones to the next disk write."""
-    lines = broker.memory.lines_with_schedules
+def page_out_long_waits(broker: Broker) -> None:
+    """Add the held messages of a line with many scheduled or blocked ones to the next write."""
+    lines = broker.memory.lines_with_long_waits
     line_id = next(iter(lines))
     _page_out_oldest(broker, {line_id: lines.pop(line_id)}, is_forced=True)
 
@@ -283,7 +283,7 @@ def _page_out_oldest(broker: Broker, chosen: dict[int, int], *, is_forced: bool 
             unfinished[line.id] = chosen[line.id]
     if stored == 0 and memory.bytes >= before:
         return False
-    (memory.lines_with_schedules if is_forced else memory.lines_to_evict).update(unfinished)
+    (memory.lines_with_long_waits if is_forced else memory.lines_to_evict).update(unfinished)
     return True
 
 

@@ -20,11 +20,9 @@ DISPLACED_ADVICE: Final = "Only one policy applies to a queue, so it needs all t
 
 def why_ignored(policies: Policies, policy: Policy, queue: Queue) -> str:
     """Describe what a queue loses by ignoring one of these policies, or return "" if nothing."""
-    if not (policy.fits_partly(queue.type) and policy.matches_name(queue.name)):
+    if not (policy.fits_partly(queue.type) and policies.would_win(policy, queue.name, queue.type)):
         return ""
     winner = policies.for_queue(queue.name, queue.type)
-    if winner is not None and winner.precedes(policy):
-        return ""
     usable = policy.known_keys & queue.type.policy_keys
     lost = usable if winner is None else usable - winner.known_keys
     if not lost:

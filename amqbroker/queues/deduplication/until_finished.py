@@ -63,6 +63,7 @@ from amqbroker.queues.replication.replica import sole_owner
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import entry_lists
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.packed import PackedEntries
 from amqbroker.store.line_ids import offset_of, slot_of
 from amqbroker.store.ranges import Ranges
 
@@ -364,12 +365,13 @@ def _is_dead(line: Line, index: i64) -> bool:
 
 
 def _entries_not_ready(queue: Queue) -> list[QueueEntry]:
-    """Return the messages of a queue that are not in its ready lists."""
+    """Return the messages of a queue that are neither in its ready lists nor packed."""
     entries = [
         entry
         for state in (READY, BLOCKED, DELAYED, DEAD_LETTERING, SCHEDULED)
         for waiting in entry_lists(queue, state)
-        for entry in waiting.entries()
+        for chunk in waiting.chunks()
+        for entry in chunk
         if state != DEAD_LETTERING or entry.delivery_tag != NEVER_ENQUEUED
     ]
     for holder in queue.context.holders.all() if queue.unacked_count > 0 else []:
@@ -386,6 +388,9 @@ def _index_ranges(line: Line, not_ready: list[QueueEntry]) -> list[tuple[int, in
     indexes = [int(entry.index) for entry in line.ready.entries()]
     indexes.extend([int(entry.index) for entry in not_ready if entry.queue_id == line.id])
     ranges = [(index, index) for index in indexes]
+    for waiting in line.queue.waiting_lists() if line is line.queue.line else []:
+        if isinstance(waiting.entries, PackedEntries):
+            ranges.extend(waiting.entries.packed_ranges())
     for segment in [] if line.backlog is None else line.backlog.unread_segments():
         ranges.extend(segment.unread_ranges())
     return ranges

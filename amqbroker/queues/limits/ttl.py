@@ -160,6 +160,8 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     if queue.groups is not None or queue.skipped is not None:
         expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max, include_new)
     drops: i64 = len(expired)
+    if expired and queue.schedule is not None:
+        expired = queue.schedule.rescue(expired)
     while True:
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:
             drops += queue.dead_letters.resume(drops_max - drops)
@@ -226,7 +228,12 @@ def _take_expired_blocked_or_skipped(
         if len(expired) >= count_max:
             queue.ensure_pruner().is_overdue = True
             break
-        if queue.skipped is not None and entry is queue.skipped.entries.first():
+        skipped = (
+            None
+            if queue.skipped is None
+            else queue.skipped.entries.find(entry.queue_id, entry.index)
+        )
+        if queue.skipped is not None and skipped is not None:
             queue.skipped.take(entry)
         else:
             assert queue.groups is not None, queue.name
@@ -237,7 +244,7 @@ def _take_expired_blocked_or_skipped(
 
 def _next_expiring_blocked_or_skipped(queue: Queue) -> QueueEntry | None:
     """Return the blocked or skipped message that expires next."""
-    blocked = None if queue.groups is None else queue.groups.expiring_entries.first()
+    blocked = None if queue.groups is None else queue.groups.next_expiring()
     skipped = None if queue.skipped is None else queue.skipped.entries.first()
     if skipped is None or skipped.expires_at == 0:
         return blocked

@@ -86,6 +86,11 @@ READ_AHEAD_BYTES: Final = 2 * MIB
 SMALL_READ_BYTES: Final = 64 * 1024
 # Paged-out messages up to this body size share one placeholder object per size.
 SHARED_PLACEHOLDER_SIZE_MAX: Final = 16 * 1024
+# A group needs this many blocked messages to have them packed. In a shorter one, most of the memory
+# belongs to the group itself.
+PACKED_GROUP_MIN: Final = 64
+# Messages that will wait for long are paged out in portions of this size.
+LONG_WAIT_BYTES: Final = 4 * MIB
 UNACKED_SCAN_MAX: Final = 4_096
 # Returned by `Line.spill` when there is nothing left to page out.
 NOTHING_TO_SPILL: Final = -1
@@ -187,10 +192,16 @@ class Memory:
         self.is_evicting_unacked = False
         # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
-        # Likewise, the lines whose scheduled messages are paged out even without memory pressure.
-        self.lines_with_schedules: dict[int, int] = {}
+        # Likewise, the lines whose scheduled or blocked messages are paged out without memory
+        # pressure.
+        self.lines_with_long_waits: dict[int, int] = {}
         # The size of the caches of queues/waiting/preload.py (not included in `bytes`).
         self.preloaded_bytes: i64 = 0
+        # Likewise for queues/waiting/group_cache.py.
+        self.group_cache_bytes: i64 = 0
+        self.packed_group_min: i64 = PACKED_GROUP_MIN
+        # How much less memory the packed entries take than objects (queues/waiting/packed.py).
+        self.saved_by_packing: i64 = 0
         self._placeholders: dict[int, Message] = {}
         # Paging is not attempted again until usage exceeds this many bytes.
         self._retry_above_bytes: i64 = 0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN
+from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN, Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.damage import has_other_source, report_damaged_segment
@@ -151,14 +151,11 @@ def messages_read(
 def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     """Decode segment data into entries, and add them to the line's ready list."""
     line = request.line
-    queue = line.queue
-    backlog = line.backlog
+    queue, backlog = line.queue, line.backlog
     assert backlog is not None, queue.name
     reader = backlog.begin_read(data, has_other_source(queue))
     redelivered = backlog.redelivered
-    counts = line.log.counts if line.log is not None else None
-    if counts is not None and not counts.pages:
-        counts = None
+    counts = line.log.counts if line.log is not None and line.log.counts.pages else None
     requeue_counts = line.requeue_counts
     has_requeue_counts = counts is not None or bool(requeue_counts)
     entries: list[QueueEntry | None] = []
@@ -167,6 +164,7 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     durable_count: i64 = 0
     # Consecutive messages usually share one header object, which is searched only once.
     header = b""
+    passed: dict[int, Message] = {}
     while reader.next_block():
         if not backlog.wants_block(reader):
             continue
@@ -180,11 +178,11 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
             message = reader.next_record()
             if message is None:
                 break
-            index = reader.index
-            flags = reader.flags
+            index, flags = reader.index, reader.flags
             if flags & wanted_flags != wanted_flags or (
                 is_partial_block and not backlog.is_unread(index)
             ):
+                passed[index] = message
                 continue
             entry = QueueEntry(message, line, index)
             entry.file = IN_SEGMENT
@@ -217,6 +215,8 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
     lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
+    if passed and queue.groups is not None:
+        queue.groups.cache_successors(entries, passed)
     _report_loss(queue, segment, reader.problems, lost)
 
 

@@ -151,6 +151,13 @@ class Policies:
             self._fitting_partly[queue_type] = found
         return found
 
+    def would_win(self, policy: Policy, name: str, queue_type: QueueType) -> bool:
+        """Return whether a policy that fits a queue partly would apply if it fitted wholly."""
+        if not policy.matches_name(name):
+            return False
+        winner = self.for_queue(name, queue_type)
+        return winner is None or not winner.precedes(policy)
+
     def for_exchange(self, name: str) -> Policy | None:
         """Return the policy that applies to this exchange, if any."""
         for policy in self._by_precedence:

@@ -6,7 +6,8 @@ Blocked messages (groups.py), delayed messages (retries.py) and messages that a 
 peeking, moving and finding the oldest message need no scan.
 
 Their bodies are paged out under memory pressure (core/resources/page_out.py), but their entries
-stay in memory. `Quota` limits the number of these entries across all queues of a node.
+stay in memory. `Quota` limits the number of these entries across all queues of a node. Packed
+entries (packed.py) count by their size, which is about a tenth.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from mypy_extensions import i64
 
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.unacked import Holder
+from amqbroker.queues.waiting.packed import PackedEntries
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
@@ -27,7 +29,8 @@ if TYPE_CHECKING:
 WAITING_ENTRY_BYTES: Final = 200
 # Blocked messages may use a quarter of the memory watermark, and so may delayed messages.
 WATERMARK_DIVISOR: Final = 4
-# Queues with fewer waiting messages than this may use the reserved share of a quota.
+# A queue may use the reserved share of a quota while it has fewer waiting messages than this, or
+# than the quota has left.
 SMALL_BACKLOG_MAX: Final = 1024
 # A fifth of each quota is reserved, so that one long backlog does not stop all other queues.
 RESERVE_DIVISOR: Final = 5
@@ -68,6 +71,13 @@ class WaitingMessages(Holder):
         """Remove and return all entries."""
         return _unmarked(self.detach_entries())
 
+    def abandon_packed(self) -> None:
+        """Spare the `take_all` that must follow the packed entries, which a mirror does not
+        need.
+        """
+        if isinstance(self.entries, PackedEntries):
+            self.entries.abandon_packed()
+
     def remove_all_entries(self) -> list[QueueEntry]:
         """Empty the list without any effect on the queue, and return its entries."""
         return _unmarked(self._replace_entries())
@@ -79,7 +89,9 @@ class WaitingMessages(Holder):
         return entries
 
     def redelivered_entries(self) -> list[QueueEntry]:
-        return [entry for entry in self.held_entries() if entry.redelivered]
+        held = self.entries
+        found = [entry for chunk in held.chunks() for entry in chunk if entry.redelivered]
+        return found + held.packed_redelivered() if isinstance(held, PackedEntries) else found
 
     def held_entries(self) -> list[QueueEntry]:
         return self.entries.entries()
@@ -93,6 +105,8 @@ class WaitingMessages(Holder):
 
 def _unmarked(held: SortedEntries) -> list[QueueEntry]:
     entries = held.entries()
+    if isinstance(held, PackedEntries):
+        held.clear_packed()
     for entry in entries:
         entry.outstanding = False
     return entries
@@ -123,7 +137,7 @@ class Quota:
         if queue_count >= queue.context.waiting_per_queue_max:
             return False
         limit = self.count_max
-        if queue_count >= SMALL_BACKLOG_MAX:
+        if queue_count >= max(SMALL_BACKLOG_MAX, limit - self.count):
             limit -= limit // RESERVE_DIVISOR
         if self.count < limit:
             return True

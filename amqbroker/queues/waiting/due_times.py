@@ -299,16 +299,20 @@ class PageLoader(Job):
     def _restore_delays(self, line: Line, rows: list[Row]) -> bool:
         """Delay the messages of these rows. Return whether all of them have kept their times."""
         queue, backoff = self._queue, self._queue.rules.backoff
-        if backoff is None or not self.keeps_delays:
+        is_ignoring = ignores_backoff(queue)
+        if (backoff is None and not is_ignoring) or not self.keeps_delays:
             return False
         now = queue.context.now
         wall_ms = queue.context.wall_clock.input_ms(now)
         retries = queue.ensure_retries()
+        retries.is_ignoring_backoff = is_ignoring
         line.ready.requeue_through(rows[-1].index)
         kept_count = 0
         for row in rows:
-            # The clock may have been set back, or the backoff shortened.
-            remaining_ms = min(row.due_ms - wall_ms, backoff.longest_after_ms(row.deliveries))
+            remaining_ms = row.due_ms - wall_ms
+            if backoff is not None and not is_ignoring:
+                # The clock may have been set back, or the backoff shortened.
+                remaining_ms = min(remaining_ms, backoff.longest_after_ms(row.deliveries))
             entry = _take(line, row) if remaining_ms > 0 else None
             if entry is not None:
                 entry.redelivered = True
@@ -318,6 +322,14 @@ class PageLoader(Job):
                 kept_count += 1 if remaining_ms == row.due_ms - wall_ms else 0
         retries.update_timer()
         return kept_count == len(rows)
+
+
+def ignores_backoff(queue: Queue) -> bool:
+    """Return whether a queue ignores a policy with a backoff because of some other key. That is
+    probably a mistake, so its current delays stay as they are.
+    """
+    keys = [] if queue.vhost is None else queue.vhost.ignored_keys(queue.name, queue.type)
+    return any(key.startswith("delayed-retry-") for key in keys)
 
 
 def _restore_scheduled(line: Line, row: Row, wall_ms: i64) -> bool:

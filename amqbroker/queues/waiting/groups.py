@@ -16,6 +16,9 @@ With `group-delivery-rate`, a delivery also needs a token of its key
 (queues/limits/delivery_rate.py). A message without one is blocked in the same way, and is released
 when the token arrives. If the queue has a rate limit too, a message also waits for its key's turn.
 
+The paged-out entries of a long group are packed (packed.py). Once blocked messages use a good part
+of their quota, long groups are paged out for that purpose even if memory is not short.
+
 Administrators can also take blocked messages. Such a message occupies an extra slot beyond the
 limit, so the other messages of its key wait for it.
 
@@ -39,10 +42,15 @@ from amqbroker.queues.deduplication.message_ids import find_value
 from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.limits.delivery_rate import Rate, RateLimit, limit_for
 from amqbroker.queues.limits.stored_tokens import GROUP_RATE
+from amqbroker.queues.paging.memory import LONG_WAIT_BYTES
 from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
-from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.base import WAITING_ENTRY_BYTES, WaitingMessages
+from amqbroker.queues.waiting.group_cache import GroupCache
+from amqbroker.queues.waiting.packed import TAG_MAX, PackedEntries, merged
+from amqbroker.queues.waiting.preload import page_in
 from amqbroker.queues.waiting.skipped import return_gradually
 from amqbroker.runtime.log import WARNING
+from amqbroker.runtime.scheduler import Budget, Job, JobQueue
 from amqbroker.wire.properties import headers_of
 from amqbroker.wire.tables import LONG_STRING, checked_value_end
 
@@ -56,6 +64,8 @@ if TYPE_CHECKING:
 NO_KEY: Final = b""
 # Freeing a group, or its list of blocked messages, costs as much as dropping this many references.
 REFERENCES_PER_GROUP: Final = 8
+# Long groups are paged out once this fraction of a limit on blocked messages is used.
+CROWDED_DIVISOR: Final = 8
 
 # The memory that a round needs for a group without its key. A round ends early at the maximum.
 GROUP_BYTES: Final = 100
@@ -152,7 +162,8 @@ class MessageGroup:
     A group has one slot for each message that may be in flight. `in_flight` counts the messages
     that hold a slot. `released_count` counts the messages that have returned to the ready list and
     are expected to take a slot; `last_released_index` is an upper bound on their indexes. Blocked
-    entries refer to the group by its `number`.
+    entries refer to the group by its `number`. `blocked_entries` is None if there are none, and
+    omits the `packed_count` packed ones.
     """
 
     __slots__ = (
@@ -161,6 +172,7 @@ class MessageGroup:
         "key",
         "last_released_index",
         "number",
+        "packed_count",
         "released_count",
     )
 
@@ -171,11 +183,10 @@ class MessageGroup:
         self.last_released_index: i64 = 0
         self.number: i64 = 0
         self.blocked_entries: SortedEntries | None = None
+        self.packed_count: i64 = 0
 
-    def has_blocked_before(self, index: i64) -> bool:
-        """Return whether a blocked message of this key precedes the given index."""
-        first = None if self.blocked_entries is None else self.blocked_entries.first()
-        return first is not None and first.index < index
+    def blocked_count(self) -> i64:
+        return 0 if self.blocked_entries is None else self.blocked_entries.count + self.packed_count
 
 
 @final
@@ -185,6 +196,9 @@ class MessageGroups(WaitingMessages):
     """
 
     __slots__ = (
+        "_blocked",
+        "_cache",
+        "_expiring",
         "_first_grouped_index",
         "_groups_by_key",
         "_groups_by_number",
@@ -195,13 +209,15 @@ class MessageGroups(WaitingMessages):
         "_line",
         "_obstacle_index",
         "_obstacle_key",
+        "_pack_job",
         "_queue",
+        "_quota_count",
         "_released_groups",
         "_released_indexes",
         "_round",
         "_slot_holders",
+        "_unpaged_bytes",
         "_vacated_groups",
-        "expiring_entries",
         "header",
         "is_head_deliverable",
         "is_stalled",
@@ -219,8 +235,16 @@ class MessageGroups(WaitingMessages):
         # The groups with blocked messages.
         self._groups_by_number: dict[int, MessageGroup] = {}
         self._last_group_number: i64 = 0
-        # The blocked messages that have a TTL.
-        self.expiring_entries = SortedEntries(BY_EXPIRY)
+        self._blocked = PackedEntries(queue.line)
+        self.entries = self._blocked
+        self._cache = GroupCache(queue.line.memory)
+        self._pack_job: PackJob | None = None
+        # This queue's part of the count in the node's quota.
+        self._quota_count: i64 = 0
+        # The size of the messages of long groups that were blocked since the last page-out.
+        self._unpaged_bytes: i64 = 0
+        # The blocked messages that have a TTL and are not packed.
+        self._expiring = SortedEntries(BY_EXPIRY)
         # The group of each message that holds an in-flight slot, by index.
         self._slot_holders: dict[int, MessageGroup] = {}
         # The group of each message that was released back to the ready list, by index.
@@ -282,11 +306,9 @@ class MessageGroups(WaitingMessages):
             key = self._key_of(entry) if group is None else group.key
             group = group or self._groups_by_key.get(key)
             if self._room_in_round(key, 0 if group is None else group.in_flight) > 0:
-                blocked = None if group is None else group.blocked_entries
-                earlier = None if blocked is None else blocked.first()
-                if earlier is None or earlier.index > entry.index:
+                if group is None or not self._has_blocked_before(group, entry.index):
                     return work
-                self._release([earlier])
+                self._release(self._first_blocked(group, 1))
                 return work + 1
             self._await_token(key)
             if work >= count_max:
@@ -409,7 +431,7 @@ class MessageGroups(WaitingMessages):
             if group is not None:
                 group.in_flight -= 1
                 self._add_released(group, entry.index)
-                if group.has_blocked_before(entry.index):
+                if self._has_blocked_before(group, entry.index):
                     self._fill_slots(group, 1)
 
     def free_slot(self, entry: QueueEntry) -> None:
@@ -487,9 +509,7 @@ class MessageGroups(WaitingMessages):
     def largest_groups(self, count_max: int) -> list[tuple[str, int]]:
         """Return the keys with the most blocked messages, each with its count."""
         sizes = [
-            (-int(group.blocked_entries.count), group.key)
-            for group in self._groups_by_number.values()
-            if group.blocked_entries is not None
+            (-int(group.blocked_count()), group.key) for group in self._groups_by_number.values()
         ]
         return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
 
@@ -592,13 +612,13 @@ class MessageGroups(WaitingMessages):
             return
         unused = self._room_in_round(group.key, group.in_flight)
         free = unused - group.released_count
-        if group.released_count > 0 and group.has_blocked_before(group.last_released_index):
+        if group.released_count > 0 and self._has_blocked_before(group, group.last_released_index):
             # A message already released to the ready list must not reserve a slot ahead of an older
             # blocked message. Unblocking too many messages is harmless, because the excess is
             # blocked again.
             free = max(free, min(freed, unused))
         if free > 0:
-            self._release(blocked.first_n(free))
+            self._release(self._first_blocked(group, free))
         if group.blocked_entries is not None:
             self._await_token(group.key)
 
@@ -635,13 +655,47 @@ class MessageGroups(WaitingMessages):
 
     # Blocked messages.
 
+    def _first_blocked(self, group: MessageGroup, count_max: i64) -> list[QueueEntry]:
+        assert group.blocked_entries is not None, group.key
+        entries = group.blocked_entries.first_n(count_max)
+        if group.packed_count == 0:
+            return entries
+        return merged(entries, self._blocked.packed_with_tag(group.number, count_max), count_max)
+
+    def _has_blocked_before(self, group: MessageGroup, index: i64) -> bool:
+        first = None if group.blocked_entries is None else group.blocked_entries.first()
+        if group.packed_count > 0:
+            first = self._first_blocked(group, 1)[0]
+        return first is not None and first.index < index
+
+    def next_expiring(self) -> QueueEntry | None:
+        """Return the blocked message with the earliest deadline, if any has one."""
+        entry, packed = self._expiring.first(), self._blocked.packed_expiring_first()
+        if entry is None or packed is None:
+            return entry or packed
+        if entry.expires_at == packed.expires_at:
+            return entry if entry.index < packed.index else packed
+        return entry if entry.expires_at < packed.expires_at else packed
+
+    def _update_quota(self) -> None:
+        blocked = self._blocked
+        count = blocked.count - blocked.packed_count + blocked.packed_bytes // WAITING_ENTRY_BYTES
+        quota = self._queue.context.blocked_quota
+        if count < self._quota_count:
+            quota.release(self._quota_count - count)
+        else:
+            quota.count += count - self._quota_count
+        self._quota_count = count
+
     def _may_block(self) -> bool:
         queue = self._queue
-        if queue.context.blocked_quota.allows(queue, self.entries.count):
+        if queue.context.blocked_quota.allows(queue, self._quota_count):
             return True
-        if not self._has_warned:
+        if self._unpaged_bytes > 0:
+            self._request_page_out()
+        if not self._has_warned and not self._is_making_room():
             self._has_warned = True
-            is_node_limit = self.entries.count < queue.context.waiting_per_queue_max
+            is_node_limit = self._quota_count < queue.context.waiting_per_queue_max
             remedy = ", or raise memory.high_watermark" if is_node_limit else ""
             queue.context.log(
                 WARNING,
@@ -653,41 +707,57 @@ class MessageGroups(WaitingMessages):
         return False
 
     def _block(self, group: MessageGroup, entry: QueueEntry) -> None:
-        self._remove_released(entry.index)
+        # An administrator may be waiting for a released message, so it must stay in memory.
+        was_released = self._remove_released(entry.index) is not None
         blocked = group.blocked_entries
         if blocked is None:
             blocked = SortedEntries()
             group.blocked_entries = blocked
-            self._last_group_number += 1
-            group.number = self._last_group_number
+            group.number = self._next_group_number()
             self._groups_by_number[group.number] = group
         context = self._queue.context
         if self.entries.count == 0:
             context.holders.add(self)
-        context.blocked_quota.count += 1
         entry.delivery_tag = group.number
         blocked.add(entry)
         self.add_entry(entry)
         if entry.expires_at != 0:
-            self.expiring_entries.add(entry)
+            self._expiring.add(entry)
+        self._update_quota()
+        if not was_released and group.blocked_count() >= self._line.memory.packed_group_min:
+            self._page_out_if_crowded(entry)
+
+    def _next_group_number(self) -> i64:
+        while True:
+            self._last_group_number = self._last_group_number % TAG_MAX + 1
+            if self._last_group_number not in self._groups_by_number:
+                return self._last_group_number
 
     def _unblock(self, entry: QueueEntry) -> MessageGroup:
         """Remove a message from the blocked lists, and return its group."""
         group = self._groups_by_number[entry.delivery_tag]
-        blocked = group.blocked_entries
-        assert blocked is not None, group.key
-        blocked.remove(entry)
-        if blocked.count == 0:
+        if self._blocked.is_packed(entry):
+            group.packed_count -= 1
+        else:
+            self._unlist(group, entry)
+        if group.blocked_count() == 0:
             group.blocked_entries = None
             del self._groups_by_number[group.number]
         self.remove_entry(entry)
-        if entry.expires_at != 0:
-            self.expiring_entries.remove(entry)
+        if entry.message.is_evicted() and (message := self._cache.take(entry)) is not None:
+            page_in(entry, message)
         context = self._queue.context
         if self.entries.count == 0:
             context.holders.remove(self)
-        context.blocked_quota.release(1)
+        self._update_quota()
         return group
+
+    def _unlist(self, group: MessageGroup, entry: QueueEntry) -> None:
+        """Remove an entry from the lists that omit packed entries."""
+        assert group.blocked_entries is not None, group.key
+        group.blocked_entries.remove(entry)
+        if entry.expires_at != 0:
+            self._expiring.remove(entry)
 
     def take(self, entry: QueueEntry) -> None:
         """Remove a blocked message for a move, and assign it a slot."""
@@ -699,28 +769,103 @@ class MessageGroups(WaitingMessages):
         """Remove a blocked message that has expired."""
         self._remove_if_idle(self._unblock(entry))
 
+    # Paging.
+
+    def _page_out_if_crowded(self, entry: QueueEntry) -> None:
+        context = self._queue.context
+        quota = context.blocked_quota
+        limit = min(quota.count_max, context.waiting_per_queue_max)
+        is_crowded = quota.count > limit // CROWDED_DIVISOR
+        if not (is_crowded and self._line.unload(entry)):
+            self._unpaged_bytes += entry.message.cost
+        if is_crowded and self._unpaged_bytes >= LONG_WAIT_BYTES:
+            self._request_page_out()
+
+    def _request_page_out(self) -> None:
+        self._unpaged_bytes = 0
+        self._line.memory.lines_with_long_waits[self._line.id] = 0
+
+    def _is_making_room(self) -> bool:
+        line = self._line
+        is_paging = line.id in line.memory.lines_with_long_waits or line.unacked_writing_bytes > 0
+        return is_paging or self._pack_job is not None
+
+    def paged_out(self, entry: QueueEntry) -> None:
+        """Have an entry packed later, because paging may be iterating over its list."""
+        if self._is_worth_packing(entry):
+            if self._pack_job is None:
+                self._pack_job = PackJob(self._queue.context.scheduler.background, self)
+                self._pack_job.schedule()
+            self._pack_job.entries.append(entry)
+
+    def _is_worth_packing(self, entry: QueueEntry) -> bool:
+        group = self._groups_by_number.get(entry.delivery_tag)
+        return group is not None and group.blocked_count() >= self._line.memory.packed_group_min
+
+    def pack(self, entries: list[QueueEntry], is_last: bool) -> None:
+        """Pack those of the entries that are blocked and paged out."""
+        for entry in entries:
+            if self._blocked.holds_object(entry) and self._blocked.pack(entry):
+                group = self._groups_by_number[entry.delivery_tag]
+                self._unlist(group, entry)
+                group.packed_count += 1
+        self._update_quota()
+        if is_last:
+            self._pack_job = None
+        if self.is_stalled:
+            self._queue.wake()
+
+    def cache_successors(self, loaded: list[QueueEntry | None], passed: dict[int, Message]) -> None:
+        """Cache the blocked messages that a read has `passed`, if it has `loaded` a released
+        message of their group.
+        """
+        numbers: dict[int, None] = {}
+        for entry in loaded:
+            group = None if entry is None else self._released_groups.get(entry.index)
+            if group is not None and group.blocked_entries is not None:
+                numbers[group.number] = None
+        for index, message in passed.items():
+            if not numbers:
+                return
+            blocked = self._blocked.find(self._line.id, index)
+            if blocked is None or blocked.delivery_tag not in numbers:
+                continue
+            if not self._cache.add(blocked, message, len(self._groups_by_number)):
+                del numbers[blocked.delivery_tag]
+
+    # Removing all messages.
+
     def dispose(self) -> None:
         """Have the groups freed gradually, because the queue is about to drop this object."""
         context, groups = self._queue.context, self._groups_by_key
         context.disposal.add(list(groups.values()), len(groups) * REFERENCES_PER_GROUP)
 
     def detach_entries(self) -> SortedEntries:
-        context, expiring = self._queue.context, self.expiring_entries
+        context, expiring = self._queue.context, self._expiring
         lists: list[object] = []
         for group in self._groups_by_number.values():
             lists.append(group.blocked_entries)
             group.blocked_entries = None
+            group.packed_count = 0
             self._remove_if_idle(group)
         context.disposal.add(lists, self.entries.count + len(lists) * REFERENCES_PER_GROUP)
         context.disposal.add(expiring.chunks(), expiring.count)
         self._groups_by_number = {}
         self.is_stalled = False
-        self.expiring_entries = SortedEntries(BY_EXPIRY)
+        self._expiring = SortedEntries(BY_EXPIRY)
         context.holders.remove(self)
-        context.blocked_quota.release(self.entries.count)
-        return super().detach_entries()
+        if self._pack_job is not None:
+            self._pack_job.cancel()
+            self._pack_job = None
+        self._cache.clear()
+        detached = super().detach_entries()
+        self._blocked = PackedEntries(self._line)
+        self.entries = self._blocked
+        self._update_quota()
+        return detached
 
     def release_entries(self) -> None:
+        self.abandon_packed()
         self.take_all()
         if self.rate_limit is not None:
             self.rate_limit.stop_waiting()
@@ -732,3 +877,19 @@ class MessageGroups(WaitingMessages):
         self._released_indexes = []
         self._vacated_groups = []
         self._head_index = self._obstacle_index = -1
+
+
+@final
+class PackJob(Job):
+    """Packs the blocked entries of one queue that have been paged out."""
+
+    def __init__(self, phase: JobQueue, groups: MessageGroups) -> None:
+        super().__init__(phase)
+        self._groups = groups
+        self.entries: list[QueueEntry] = []
+
+    def step(self, budget: Budget) -> bool:
+        batch = self.entries[: budget.take(len(self.entries))]
+        del self.entries[: len(batch)]
+        self._groups.pack(batch, not self.entries)
+        return bool(self.entries)

@@ -308,9 +308,10 @@ class QueueScan(ReadHandler):
         message = self._evicted_reader.find(entry.line, entry.index)
         if message is not None:
             return self._set_found(entry, message, state)
+        failed = self._unreadable_entry
         piece = (
             None
-            if entry is self._unreadable_entry
+            if failed is not None and failed.line is entry.line and failed.index == entry.index
             else self._evicted_reader.next_piece(entry.line, entry.index)
         )
         if piece is None:
@@ -325,7 +326,11 @@ class QueueScan(ReadHandler):
 
     def should_retry(self, request: ReadRequest) -> bool:
         """Return whether the message being read is still blocked or delayed."""
-        return self._reading_entry is not None and self._reading_entry.outstanding
+        entry = self._reading_entry
+        return entry is not None and any(
+            each.entries.find(entry.queue_id, entry.index) is not None
+            for each in self._queue.waiting_lists()
+        )
 
     def piece_read(
         self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str

@@ -23,7 +23,7 @@ from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
-from amqbroker.queues.waiting.due_times import due_times_of
+from amqbroker.queues.waiting.due_times import due_times_of, ignores_backoff
 from amqbroker.queues.waiting.header_times import NO_TIME, eta_of
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
@@ -163,6 +163,7 @@ class Retries(WaitingMessages):
         "_queue",
         "_uncapped",
         "is_full",
+        "is_ignoring_backoff",
     )
 
     def __init__(self, queue: Queue) -> None:
@@ -179,6 +180,8 @@ class Retries(WaitingMessages):
         self._job: RetryJob | None = None
         # The position from which the delays have yet to be compared with a changed backoff.
         self._uncapped: tuple[int, int] | None = None
+        # Whether the delays may come from a policy that the queue ignores (`ignores_backoff`).
+        self.is_ignoring_backoff = False
         # Whether deliveries are suspended because too many messages are delayed.
         self.is_full = False
         self._has_warned = False
@@ -264,6 +267,8 @@ class Retries(WaitingMessages):
             (expired if self._has_expired(entry, wall_ms) else due).append(entry)
         has_more = self._cap_delays(budget) or entry is not None
         self.update_timer(now + RESOLUTION_S)
+        if expired and queue.schedule is not None:
+            expired = queue.schedule.rescue(expired)
         if expired:
             queue.discard(expired, EXPIRED)
         queue.make_ready(due)
@@ -272,10 +277,16 @@ class Retries(WaitingMessages):
     def backoff_changed(self, old: Backoff | None, new: Backoff | None) -> None:
         """Begin to cap the delays at those of a new backoff, or end them if it was removed."""
         first = self.entries.first()
-        if new is None:
-            if old is not None:
+        was_ignoring, self.is_ignoring_backoff = (
+            self.is_ignoring_backoff,
+            ignores_backoff(self._queue),
+        )
+        if self.is_ignoring_backoff:
+            self._uncapped = None
+        elif new is None:
+            if old is not None or was_ignoring:
                 self.make_all_due()
-        elif first is not None and (old is None or not new.has_delays_of(old)):
+        elif first is not None and (old is None or was_ignoring or not new.has_delays_of(old)):
             self._uncapped = (int(first.queue_id), int(first.index))
             if self._job is not None:
                 self._job.schedule()

@@ -31,6 +31,7 @@ from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.dead_letters.discard import EXPIRED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.lookup import take_unread, unread_segment_of
+from amqbroker.queues.paging.memory import LONG_WAIT_BYTES
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
@@ -50,9 +51,7 @@ if TYPE_CHECKING:
 
 NEVER: Final = 1 << 62
 SLEEP_MS_MAX: Final = 86_400_000
-# Messages are paged out, even without memory pressure, whenever this many bytes have been set aside
-# for at least LONG_WAIT_MS.
-PAGE_OUT_BYTES: Final = 4 * 1024 * 1024
+# Messages are paged out, even without memory pressure, if they are set aside for this long.
 LONG_WAIT_MS: Final = 10_000
 # The work of making a message ready.
 DUE_COST: Final = 2
@@ -65,6 +64,7 @@ def restore_schedule(queue: Queue) -> None:
         return
     schedule = queue.ensure_schedule()
     schedule.released.load(queue)
+    schedule.doubt_deadlines()
     if queue.placement is not None:
         # A new leader has stored the publishes of its term without examining them.
         for line in queue.lines():
@@ -84,6 +84,7 @@ class Schedule(WaitingMessages):
 
     __slots__ = (
         "_by_due_time",
+        "_doubted_until",
         "_due_since",
         "_job",
         "_notable",
@@ -107,6 +108,8 @@ class Schedule(WaitingMessages):
         # By line id: when the waiting messages became due. One that overtakes an earlier one counts
         # from the time of that one, which has waited longer.
         self._due_since: dict[int, ArrivalTimes] = {}
+        # By line id: the messages below this index may be older than the option.
+        self._doubted_until: dict[int, int] = {}
         # A superset of `notable_entries`, and the size at which it is pruned.
         self._notable: dict[QueueEntry, None] = {}
         self._notable_max: i64 = 0
@@ -263,6 +266,33 @@ class Schedule(WaitingMessages):
             # Its own TTL applies again when it is paged in.
             self._correct_deadline(entry, eta_of(message), -1)
 
+    def doubt_deadlines(self) -> None:
+        """Note that the deadlines of the current messages may disregard their headers."""
+        self._doubted_until = {line.id: line.next_index for line in self._queue.lines()}
+
+    def rescue(self, overdue: list[QueueEntry]) -> list[QueueEntry]:
+        """Examine messages that have reached their deadlines outside the ready list, and return
+        those that have expired. The others become ready, and are examined again at the head.
+        """
+        expired: list[QueueEntry] = []
+        rescued: list[QueueEntry] = []
+        for entry in overdue:
+            (rescued if self._may_outlive_deadline(entry) else expired).append(entry)
+        if rescued:
+            self._queue.put_back(rescued)
+            self._queue.wake()
+        return expired
+
+    def _may_outlive_deadline(self, entry: QueueEntry) -> bool:
+        is_doubted = entry.index < self._doubted_until.get(entry.queue_id, 0)
+        if not (is_doubted and self._queue.rules.schedule_header):
+            return False
+        if entry.message.is_evicted():
+            return True
+        deadline_ms = entry.expires_at
+        self.requeued(entry)
+        return entry.expires_at == 0 or entry.expires_at > deadline_ms
+
     def _correct_deadline(self, entry: QueueEntry, due_ms: i64, own_ttl_ms: i64) -> None:
         """Start the queue's TTL when an unmarked message is due, if it is older than the option or
         was released. Paging and restarts bring back the stored deadline, so this is repeated.
@@ -290,9 +320,9 @@ class Schedule(WaitingMessages):
             queue.groups.free_slot(entry)
         if not entry.message.is_evicted() and due_ms > queue.context.wall_ms() + LONG_WAIT_MS:
             self._unpaged_bytes += entry.message.cost
-            if self._unpaged_bytes >= PAGE_OUT_BYTES:
+            if self._unpaged_bytes >= LONG_WAIT_BYTES:
                 self._unpaged_bytes = 0
-                line.memory.lines_with_schedules[line.id] = 0
+                line.memory.lines_with_long_waits[line.id] = 0
 
     # Due messages.
 

@@ -37,7 +37,7 @@ logger = logging.getLogger("amqbroker")
 async def run_check(check: PasswordCheck, limiter: anyio.CapacityLimiter | None) -> bool:
     """Return whether the password is accepted. `limiter` bounds the number of hashing threads."""
     if check.request is None:
-        return await anyio.to_thread.run_sync(
+        return check.is_verified or await anyio.to_thread.run_sync(
             verify, check.stored_hash, check.password, limiter=limiter
         )
     try:
@@ -63,7 +63,14 @@ async def authenticate(
     if user is not None:
         return user
     check = authenticators.create_check(credentials)
-    if await run_check(check, limiter):
+    if check.request is None and limiter is not None:
+        async with limiter:
+            authenticators.consult_cache(credentials, check)
+            # The default limiter could make this wait for unrelated threads.
+            has_passed = await run_check(check, anyio.CapacityLimiter(1))
+    else:
+        has_passed = await run_check(check, limiter)
+    if has_passed:
         user = authenticators.complete(credentials, check)
     elif check.request is not None:
         check.request = None

@@ -93,6 +93,8 @@ def release_queue(broker: Broker, queue: Queue) -> list[QueueEntry]:
                 _release_deliveries(channel, queue, entries)
     if queue.schedule is not None:
         entries.extend(queue.schedule.step_down())
+    for waiting in queue.waiting_lists():
+        waiting.abandon_packed()
     entries.extend(queue.take_waiting())
     for get in queue.consumers.waiting_gets:
         if get.is_active():

@@ -57,9 +57,24 @@ def test_a_queue_with_no_blocked_message_quota_delivers_in_queue_order(node):
 
 def test_a_queue_with_a_long_group_backlog_leaves_blocked_message_quota_for_other_queues(node):
     allow(node, SMALL_BACKLOG_MAX * 5 // 4)
+    node.broker.memory.packed_group_min = 2 * SMALL_BACKLOG_MAX
     long, short = block(node, "long", SMALL_BACKLOG_MAX + 10), block(node, "short", 5)
     assert count_in(node.queue("long"), BLOCKED) == SMALL_BACKLOG_MAX
     assert [list(bodies(long)), list(bodies(short))] == [[b"a0"], [b"a0", b"b0"]]
+
+
+def test_a_long_group_is_packed_instead_of_stalling_the_others(node):
+    allow(node, 600)
+    ch = block(node, "q", 2000)
+    assert list(bodies(ch)) == [b"a0", b"b0"]
+    assert count_in(node.queue("q"), BLOCKED) == 2000
+    assert not any("until these groups make progress" in line for line in node.log_lines)
+
+
+def test_another_long_backlog_may_use_half_of_the_reserve():
+    quota = Quota()
+    quota.count_max, quota.count = 100_000, 90_000
+    assert [quota.allows(make_queue(), count) for count in (9999, 10_000)] == [True, False]
 
 
 def test_queues_stop_delivering_while_the_node_has_too_many_delayed_messages(node, ch):

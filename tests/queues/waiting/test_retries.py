@@ -8,6 +8,7 @@ from pamqp.commands import Basic, Queue
 
 from amqbroker.core.definitions.policy_changes import clear_policy
 from amqbroker.management.listings.listing import QUEUES
+from amqbroker.management.policies import set_policy
 from amqbroker.management.search.results import describe
 from amqbroker.queues.limits.ttl import handle_clock_jump
 from amqbroker.queues.state_names import DELAYED
@@ -302,3 +303,27 @@ def test_dead_letters_show_their_attempts_with_retries_or_a_delivery_limit(
         ch.reject(ch.must_get("q").tag, requeue=requeue)
         node.advance(1.1)
     assert ch.must_get("dead").headers["x-death"][0].get("attempts") == attempts
+
+
+@pytest.mark.parametrize("has_fallback", [False, True])
+@pytest.mark.parametrize("sequel", ["none", "crash", "correction", "removal"])
+def test_delays_continue_while_a_queue_ignores_their_policy(node, ch, sequel, has_fallback):
+    if has_fallback:
+        brief = {"delayed-retry-type": "all", "delayed-retry-min": 1}
+        set_policy(node.broker, "/", "z", "q", brief)
+    backoff = {"delayed_retry_type": "all", "delayed_retry_min": 60_000}
+    policy(node, **backoff)
+    fail(node, ch, 3, {})
+    policy(node, **backoff, strict_priorities=True)
+    node.advance(1.0)
+    if sequel == "crash":
+        node.restart(clean=False)
+    elif sequel == "correction":
+        policy(node, **backoff)
+    elif sequel == "removal":
+        clear_policy(node.broker, node.vhost(), "p", False)
+        node.run()
+    node.advance(57.0)
+    assert node.queue("q").retrying_count() == (0 if sequel == "removal" else 3)
+    node.advance(2.1)
+    assert node.queue("q").ready_count() == 3

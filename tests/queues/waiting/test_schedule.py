@@ -143,6 +143,28 @@ def test_adding_the_option_moves_the_queue_ttl_of_held_tasks(node, is_paged, bac
         assert counts(node.queue("q")) == expected
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_paged", [False, True])
+@pytest.mark.parametrize("groups", [{}, GROUPS])
+def test_adding_the_option_moves_the_queue_ttl_of_delayed_and_blocked_tasks(
+    node, groups, is_paged, restarts
+):
+    node = PagingNode() if is_paged else node
+    ch = node.channel()
+    ch.declare_queue("q", durable=True, arguments={"x-message-ttl": 5000} | RETRIES | groups)
+    schedule(node, ch, 100, 100, 100, 0)
+    schedule(node, ch, 100, expiration="4000")
+    worker = consumer(node)
+    worker.nack(0, multiple=True)
+    worker.close()
+    policy(node, schedule_header="eta")
+    if restarts:
+        node.restart(clean=True)
+    for seconds, expected in ((6.0, (0, 3)), (95.0, (3, 0)), (5.0, (0, 0))):
+        node.advance(seconds)
+        assert counts(node.queue("q")) == expected
+
+
 @pytest.mark.parametrize("is_paged", [False, True])
 def test_an_early_release_starts_the_queue_ttl(node, is_paged):
     node = PagingNode() if is_paged else node

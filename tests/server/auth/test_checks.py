@@ -9,7 +9,7 @@ import pytest
 from amqbroker.auth import passwords
 from amqbroker.auth.backends import Authenticators
 from amqbroker.auth.sasl import Credentials
-from amqbroker.auth.users import UserStore
+from amqbroker.auth.users import User, UserStore
 from amqbroker.management.errors import ManagementError
 from amqbroker.server.auth.checks import authenticate
 from amqbroker.testing import broker
@@ -80,3 +80,22 @@ def test_a_refused_external_login_computes_one_password_hash(monkeypatch, passwo
     authenticators.add("directory", Directory("bob"))
     anyio.run(authenticate, authenticators, Credentials("bob", password))
     assert len(calls) == hashes
+
+
+def test_a_login_that_has_waited_uses_a_password_that_was_verified_meanwhile():
+    # Only the cache can accept the password, because it does not match this hash.
+    stored = passwords.rabbit_hash(b"other", b"salt")
+    users, found = UserStore([User("ann", stored, (), {})], []), []
+
+    async def log_in(limiter):
+        found.append(await authenticate(Authenticators(users), Credentials("ann", b"pw"), limiter))
+
+    async def main():
+        limiter = anyio.CapacityLimiter(1)
+        async with anyio.create_task_group() as tasks, limiter:
+            tasks.start_soon(log_in, limiter)
+            await anyio.wait_all_tasks_blocked()
+            users.cache_password("ann", stored, b"pw")
+
+    anyio.run(main)
+    assert found == [users.get("ann")]

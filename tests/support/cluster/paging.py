@@ -19,3 +19,4 @@ def without_memory(cluster):
         memory = node.node.broker.memory
         memory.bytes_max = memory.replica_journal_bytes_max = memory.eager_spill_bytes = 0
         memory.head_eviction_min_bytes, memory.segment_messages_min = 1, 2
+        memory.packed_group_min = 1

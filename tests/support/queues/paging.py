@@ -27,6 +27,7 @@ def page_out_everything(memory) -> None:
     memory.eager_spill_bytes = 0
     memory.head_eviction_min_bytes = 1
     memory.segment_messages_min = 2
+    memory.packed_group_min = 1
 
 
 class LateDiskNode(PagingNode):

@@ -1,0 +1,156 @@
+"""Limits the memory that partly received message bodies use on a node.
+
+A connection counts once it holds more than LARGE_BYTES of them. Such connections share a *pool*,
+and are read freely while it has room. Pausing all of them when it is full would be a deadlock,
+because only a complete message can leave memory. Instead they wait, in order, for a *reservation*
+of their bodies' announced size. A connection with a reservation leaves the pool, and is read until
+it has completed a message.
+
+At least two connections get a reservation, so one stalled sender delays nobody for long. Several
+could, so a sender that does not use its reservation while others wait is disconnected.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.errors import RESOURCE_ERROR, ConnectionException
+from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.flow.blocking import block_publisher
+
+if TYPE_CHECKING:
+    from amqbroker.sessions.client import Client
+
+# The size of one socket read, which a connection can make the broker hold in any case.
+LARGE_BYTES: Final = 256 * 1024
+# The fractions of the memory watermark for the pool and for the reservations.
+POOL_DIVISOR: Final = 16
+RESERVED_DIVISOR: Final = 8
+RESERVATIONS_MIN: Final = 2
+CHECK_INTERVAL_S: Final = 1.0
+# A sender has stalled if it takes this many checks to send LARGE_BYTES.
+STALLED_CHECKS: Final = 10
+
+
+@final
+class Upload:
+    """The partly received bodies of one connection. They are in the pool if `reserved` is 0."""
+
+    __slots__ = ("checked_size", "is_waiting", "reserved", "size", "slow_checks")
+
+    def __init__(self) -> None:
+        self.size = 0
+        self.reserved = 0
+        self.is_waiting = False
+        # The size at the last check that found progress, and the number of checks since.
+        self.checked_size = 0
+        self.slow_checks = 0
+
+
+@final
+class LargeBodies(TimerTarget):
+    """The pool and the reservations of one node."""
+
+    def __init__(self) -> None:
+        self.received_bytes = 0
+        self._pooled_bytes = 0
+        self._reserved_bytes = 0
+        self._admitted: dict[Client, Upload] = {}
+        self._waiting: dict[Client, Upload] = {}
+        self._timer: Timer | None = None
+
+    def update(self, client: Client) -> ConnectionException | None:
+        """Account for input that was just parsed. Return an error if the connection must close."""
+        broker, size = client.broker, int(client.parser.partial_bytes)
+        if client.is_closing():
+            self.discard(client)
+            return None
+        if client.upload is not None and size < client.upload.size:
+            # A message is complete. The next one waits behind those of other connections.
+            self._remove(client)
+        watermark = int(broker.alarms.memory_watermark)
+        if size <= LARGE_BYTES or watermark < 0 or client.is_draining():
+            return None
+        if client.vhost is None:
+            # Only a client that has logged in may use the pool, or make others wait.
+            return ConnectionException(RESOURCE_ERROR, "a large message precedes connection.open")
+        upload = client.upload = client.upload or Upload()
+        growth, upload.size = size - upload.size, size
+        self.received_bytes += growth
+        # Backpressure must begin before the message is complete and takes all of its memory.
+        client.has_published = True
+        _block_during_alarm(client)
+        if upload.reserved == 0:
+            self._pooled_bytes += growth
+            if self._pooled_bytes > watermark // POOL_DIVISOR:
+                upload.is_waiting = True
+                self._waiting[client] = upload
+                self._admit()
+        if size > client.message_size_max and self.received_bytes > watermark:
+            # A reservation cannot bound a sender that keeps starting messages on more channels.
+            return ConnectionException(
+                RESOURCE_ERROR, f"no memory for {size} bytes of interleaved message bodies"
+            )
+        return None
+
+    def discard(self, client: Client) -> None:
+        """Free the bodies of a connection that will publish nothing more."""
+        client.parser.discard_bodies()
+        self._remove(client)
+
+    def _remove(self, client: Client) -> None:
+        upload, client.upload = client.upload, None
+        if upload is None:
+            return
+        self.received_bytes -= upload.size
+        self._reserved_bytes -= upload.reserved
+        self._waiting.pop(client, None)
+        if self._admitted.pop(client, None) is None:
+            self._pooled_bytes -= upload.size
+        self._admit()
+
+    def _admit(self) -> None:
+        while self._waiting:
+            client = next(iter(self._waiting))
+            broker, size = client.broker, max(int(client.parser.announced_bytes()), LARGE_BYTES)
+            limit = broker.alarms.memory_watermark // RESERVED_DIVISOR
+            if len(self._admitted) >= RESERVATIONS_MIN and self._reserved_bytes + size > limit:
+                if self._timer is None:
+                    self._timer = broker.timers.set(broker.now + CHECK_INTERVAL_S, self, 0)
+                return
+            upload = self._admitted[client] = self._waiting.pop(client)
+            upload.is_waiting, upload.reserved, upload.checked_size = False, size, upload.size
+            self._pooled_bytes -= upload.size
+            self._reserved_bytes += size
+
+    def on_timer(self, kind: int, now: float) -> None:
+        """Disconnect the stalled senders for whom others wait."""
+        self._timer = None
+        for client in self._waiting:
+            _block_during_alarm(client)
+        for client, upload in list(self._admitted.items()):
+            if client.parser.partial_bytes < upload.size:
+                # Its channel has closed.
+                self._remove(client)
+            elif upload.size - upload.checked_size >= LARGE_BYTES:
+                upload.checked_size, upload.slow_checks = upload.size, 0
+            elif self._waiting and not _is_held_back(client):
+                upload.slow_checks += 1
+                if upload.slow_checks >= STALLED_CHECKS:
+                    text = "stalled in a large message while other publishers wait for its memory"
+                    client.close(ConnectionException(RESOURCE_ERROR, text))
+        self._admit()
+
+
+def _block_during_alarm(client: Client) -> None:
+    # After a journal failure, the message must arrive in order to be refused.
+    broker = client.broker
+    if broker.alarm_reason and not broker.journal.broken and not client.is_draining():
+        block_publisher(client)
+
+
+def _is_held_back(client: Client) -> bool:
+    """Return whether the broker is not reading a connection, through no fault of the client."""
+    if client.broker.context.is_cut_off or client.pending_commands.commands or client.is_draining():
+        return True
+    return client.must_hold_input() and not client.ignores_replies()

@@ -1,0 +1,128 @@
+"""The limit on the partly received bodies of all connections."""
+
+import sys
+from random import Random
+
+import pytest
+from pamqp import body, commands, header
+
+from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, STALLED_CHECKS
+from amqbroker.wire.parser import Parser
+from tests.support.client import publish
+
+PIECE, PIECES = 65_536, 32
+SIZE = PIECE * PIECES
+# The pool has room for half a message, and the reservations for one.
+WATERMARK = 8 * SIZE
+
+
+@pytest.fixture(autouse=True)
+def _little_memory(node, ch):
+    node.broker.alarms.memory_watermark = WATERMARK
+    ch.declare_queue("q")
+
+
+class Sender:
+    """Publishes one large message, as fast as the node reads it."""
+
+    def __init__(self, node, pieces=0, ch=None):
+        self.node, self.ch, self.left = node, ch or node.channel(), PIECES
+        self.ch.send(commands.Basic.Publish(routing_key="q"))
+        self.ch.send(header.ContentHeader(0, SIZE))
+        self.send(pieces)
+
+    def is_paused(self):
+        return self.node.is_held_back(self.ch.peer.transport)
+
+    def send(self, pieces=PIECES):
+        """Send up to this many pieces, and return whether the message is complete."""
+        for _ in range(min(pieces, self.left)):
+            if not self.is_paused():
+                self.ch.send(body.ContentBody(bytes(PIECE)))
+                self.left -= 1
+        return self.left == 0
+
+
+def crowd(node):
+    """Return two senders with reservations, and one that waits."""
+    senders = [Sender(node, 20) for _ in range(3)]
+    assert [each.is_paused() for each in senders] == [False, False, True]
+    return senders
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_senders_finish_within_the_limit_although_one_stalls_and_some_disconnect(node, seed):
+    random, stalled = Random(seed), Sender(node, 20)
+    senders, completed = [Sender(node) for _ in range(12)], 0
+    limit = SIZE // 2 + 2 * SIZE + len(senders) * (LARGE_BYTES + PIECE)
+    while senders:
+        sender = random.choice([each for each in senders if not each.is_paused()])
+        if random.random() < 0.02:
+            senders.pop(random.randrange(len(senders))).ch.peer.drop()
+        elif sender.send(random.randint(1, 4)):
+            senders.remove(sender)
+            completed += 1
+        assert sum(each.parser.unfinished_bytes() for each in node.broker.clients.values()) <= limit
+    node.advance(60.0)
+    assert stalled.send()
+    assert node.queue("q").ready_bytes() == (completed + 1) * SIZE
+
+
+def test_a_small_message_does_not_wait(node, ch):
+    crowd(node)
+    ch.publish(bytes(LARGE_BYTES), key="q")
+    assert node.queue("q").ready_count() == 1
+
+
+def test_a_stalled_sender_is_closed_if_others_wait_but_a_slow_one_is_not(node):
+    slow, stalled, waiting = crowd(node)
+    for _ in range(STALLED_CHECKS):
+        assert waiting.is_paused()
+        slow.send(1)
+        node.advance(1.0)
+    stalled.send()
+    assert stalled.ch.peer.expect(commands.Connection.Close).reply_code == 506
+    assert waiting.send()
+    assert slow.send()
+    assert node.queue("q").ready_count() == 2
+
+
+def test_an_alarm_blocks_senders_in_the_middle_of_their_messages(node):
+    senders = crowd(node)
+    node.broker.alarms.disk_is_low = True
+    node.broker.alarms_changed()
+    assert not any(each.send() for each in senders)
+    node.advance(60.0)
+    for each in senders:
+        each.ch.peer.expect(commands.Connection.Blocked)
+    node.measured()
+    assert all(each.send() for each in senders)
+    assert node.queue("q").ready_count() == 3
+
+
+def test_a_waiting_message_is_published_if_its_socket_closes_with_the_rest(node):
+    waiting = crowd(node)[2]
+    for _ in range(waiting.left):
+        waiting.ch.send(body.ContentBody(bytes(PIECE)))
+    transport = node._connections.pop(waiting.ch.peer.transport._id)
+    node.node.client_lost(transport._id, "", node.now, [transport.unread])
+    node.advance(0.2)
+    assert node.queue("q").ready_bytes() == SIZE
+
+
+@pytest.mark.parametrize("count", [4, 9])
+def test_interleaved_bodies_may_exceed_a_reservation_but_not_the_watermark(node, count):
+    peer = node.connect()
+    node.core_client(peer).message_size_max = SIZE
+    channels = [peer.open_channel() for _ in range(count)]
+    senders = [Sender(node, PIECES - 1, each) for each in channels]
+    assert all(each.send() for each in senders)
+    if count * SIZE > WATERMARK:
+        assert peer.expect(commands.Connection.Close).reply_code == 506
+    assert node.queue("q").ready_count() == (0 if count * SIZE > WATERMARK else count)
+
+
+def test_a_parser_does_not_keep_its_last_message():
+    parser, unshared = Parser(0, SIZE), object()
+    (message,) = parser.receive(publish("", "q", b"m", persistent=False))
+    assert sys.getrefcount(message) == sys.getrefcount(unshared)
