@@ -11,8 +11,10 @@ from tests.support.polling import wait_until
 
 def test_every_metric_in_the_alert_rules_is_served(metrics_url):
     used = set(re.findall(r"rabbitmq_\w+(?:\{.*?\})?", RULES.read_text()))
-    # A finding has a series only while a queue has the problem.
-    findings = {name for name in used if name.startswith("rabbitmq_finding_")}
+    # A finding has a series only while a queue has the problem, and a certificate only with TLS.
+    findings = {
+        name for name in used if name.startswith(("rabbitmq_finding_", "rabbitmq_certificate_"))
+    }
     assert used - findings <= set(scrape(metrics_url))
     types = {f"# TYPE {name.partition('{')[0]} gauge" for name in findings}
     assert types <= set(metrics(f"{metrics_url}/metrics"))
