@@ -603,6 +603,9 @@ class Queue:
         """Return the consumers that are not on standby."""
         return [self.active] if self.rules.single_consumer and self.active else self.consumers
 
+    def allows_one_worker(self):
+        return self.rules.single_consumer or self.rules.has_groups
+
     def is_locked(self):
         """Return whether the queue has an exclusive consumer."""
         return any(consumer.exclusive for consumer in self.consumers)

@@ -61,7 +61,7 @@ class Burst:
             return False
         used = (*self.channel.held(), *self.channel.consumers.values())
         queues = [self.template, *(each.queue for each in used)]
-        return any(each.rules.single_consumer or each.rules.has_groups for each in queues)
+        return any(each.allows_one_worker() for each in queues)
 
     def reply(self, view, kind):
         """Take the channel's next reply, which must be of this kind."""
@@ -82,6 +82,7 @@ class Burst:
     def _fail(self, view, code):
         close = self.reply(view, Channel.Close)
         assert close.reply_code == code, show(close)
+        self.model.cross_urgent_error(self.channel)
         self.model.close_channel(self.channel)
 
     def apply(self, view):

@@ -16,7 +16,7 @@ DIFFERENCES = (
     "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse
-    "Urgent errors",  # bursts.play
+    "Urgent errors",  # cross_urgent_error, bursts.play
 )
 
 
@@ -73,6 +73,19 @@ class ClusterBroker(Broker):
         if not is_taken and queue.leader != channel.node:
             self._refusals.append((channel, queue))
         return is_taken
+
+    def cross_urgent_error(self, channel):
+        """Make the deliveries that other nodes have in flight when a channel fails."""
+        if not any(each.queue.allows_one_worker() for each in channel.held()):
+            return
+        for consumer in channel.consumers.values():
+            queue = consumer.queue
+            while queue.leader != channel.node and queue.next() and consumer in queue.takers():
+                if not (self.order.deviates() or self.order.deviates()):
+                    break
+                channel.deliver(
+                    queue, queue.next(), consumer, consumer.no_ack, channel.last_tag + 1
+                )
 
     def hides_waiting(self, queue):
         """Return whether a get, count or purge finds nothing, because consumers take it all."""
