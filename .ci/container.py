@@ -2,7 +2,7 @@
 
 Requires root. debootstrap creates the chroots, which inherit the host's apt and pip settings and so
 use the same package sources. The image's command then runs in a private network namespace. It must
-pass its health check and exit cleanly on SIGTERM.
+pass its health check and exit cleanly on SIGTERM. The image must have CA certificates of its own.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 FILE = ROOT / "config" / "Containerfile"
-# Host files that configure apt, pip and TLS.
+# Host files that configure apt and pip.
 SETTINGS = (
     *("/etc/apt/apt.conf.d", "/etc/apt/auth.conf.d", "/etc/apt/keyrings", "/etc/apt/preferences.d"),
     *("/etc/apt/sources.list", "/etc/apt/sources.list.d", "/usr/share/keyrings"),
-    *("/etc/hosts", "/etc/resolv.conf", "/etc/ssl/certs", "/usr/share/ca-certificates"),
-    *("/usr/local/share/ca-certificates", "/etc/pip.conf", "/etc/xdg/pip", "/root/.config/pip"),
+    *("/etc/hosts", "/etc/resolv.conf", "/etc/pip.conf", "/etc/xdg/pip", "/root/.config/pip"),
     *("/root/.netrc", "/root/.pip"),
 )
+# The host's CA certificates, and their path in the chroots, where only apt and pip use them.
+HOST_CERTIFICATES = "/etc/ssl/certs/ca-certificates.crt"
+BUILD_CERTIFICATES = "/etc/build-certificates.crt"
+CERTIFICATES_CHECK = "import ssl; assert ssl.create_default_context().get_ca_certs(), 'no CAs'"
 # Prefixes of the host's environment variables that apply inside the chroots.
 VARIABLES = ("PIP_", "AMQBROKER_COMPILE_ONLY", "AMQBROKER_OPT_LEVEL")
 # The unshare(2) flag for a new network namespace.
@@ -78,6 +81,7 @@ class Stage:
         """Return the host command that runs `command` in this stage's chroot."""
         variables = {"HOME": "/root" if user == "root" else "/", **self.environment}
         variables |= {name: os.environ[name] for name in os.environ if name.startswith(VARIABLES)}
+        variables["PIP_CERT"] = BUILD_CERTIFICATES
         assignments = [f"{name}={value}" for name, value in variables.items()]
         in_workdir = ["sh", "-c", 'cd "$0" && exec "$@"', self.workdir, *command]
         return [
@@ -160,6 +164,7 @@ def smoke_test(image: Stage) -> None:
     if ctypes.CDLL(None).unshare(CLONE_NEWNET):
         raise SystemExit("cannot create a network namespace")
     run("ip", "link", "set", "lo", "up")
+    run(*image.inside(["python3", "-c", CERTIFICATES_CHECK], image.user))
     command = image.inside([*image.entrypoint, *image.arguments], image.user)
     broker = subprocess.Popen(command)
     end = time.monotonic() + READY_WITHIN_S
@@ -190,6 +195,9 @@ def main() -> None:
                 target.parent.mkdir(parents=True, exist_ok=True)
                 target.unlink(missing_ok=True)
                 shutil.copyfile(setting, target)
+        shutil.copyfile(HOST_CERTIFICATES, base / BUILD_CERTIFICATES.lstrip("/"))
+        apt_setting = f'Acquire::https::CaInfo "{BUILD_CERTIFICATES}";\n'
+        (base / "etc/apt/apt.conf.d/zz-certificates").write_text(apt_setting)
         try:
             smoke_test(build(base, directory))
         finally:

@@ -47,7 +47,12 @@ spec:
     spec:
       # Covers `drain`, which may wait for replicas to catch up, and the shutdown.
       terminationGracePeriodSeconds: 330
-      securityContext: {runAsNonRoot: true, runAsUser: 5672, runAsGroup: 5672, fsGroup: 5672}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 5672
+        runAsGroup: 5672
+        fsGroup: 5672
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -57,6 +62,7 @@ spec:
       containers:
         - name: amqbroker
           image: amqbroker:0.6.0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: ["--bind", "0.0.0.0:5672"]
           env:
             - {name: AMQBROKER_CLUSTER_NAME, value: amqbroker}
@@ -157,7 +163,12 @@ spec:
     metadata:
       labels: {app: zookeeper}
     spec:
-      securityContext: {runAsNonRoot: true, runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -167,6 +178,7 @@ spec:
       containers:
         - name: zookeeper
           image: docker.io/library/zookeeper:3.9
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The server id is the pod's ordinal plus one.
           command: [bash, -c, 'ZOO_MY_ID=$((${HOSTNAME##*-} + 1)) exec /docker-entrypoint.sh zkServer.sh start-foreground']
           env:
