@@ -35,7 +35,7 @@ from contextlib import suppress
 from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
-from amqbroker.store.disk import Disk, DiskFile, write_and_close
+from amqbroker.store.disk import SECTOR_BYTES, Disk, DiskFile, write_and_close
 from amqbroker.store.encryption.keyring import Keyring
 from amqbroker.store.format.file_format import FileFormat
 from amqbroker.store.format.mark import MARK_NAME, MARK_NEW_NAME, Mark
@@ -48,15 +48,15 @@ from amqbroker.store.format.records import (
     journal_name,
     journal_number,
 )
+from amqbroker.store.format.seeds import SEEDS_NAME, encode_seeds
 from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
 from amqbroker.store.horizon_seal import SEAL_NAME, HorizonSeal
 from amqbroker.store.journal.appender import JournalAppender
 from amqbroker.store.journal.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
-from amqbroker.store.recovery.replay import Problem, Recovered, Recovery, refuse_damage
+from amqbroker.store.recovery.replay import NO_JOURNAL, Problem, Recovered, Recovery, refuse_damage
 from amqbroker.store.recovery.salvage import (
     NEEDS_REPAIR_NAME,
-    is_media_error,
-    read_readable_parts,
+    read_salvaging,
     record_need_for_repair,
 )
 from amqbroker.store.reserve import (
@@ -68,7 +68,7 @@ from amqbroker.store.reserve import (
 )
 from amqbroker.store.segments.outbox import SegmentWrite
 from amqbroker.store.segments.segment import describe_truncation
-from amqbroker.store.snapshot_copies import SnapshotCopies, try_write_snapshot
+from amqbroker.store.snapshot_copies import SnapshotCopies, try_replace_file
 
 # Name of the lock file. A running node holds the lock and writes its process id to the file.
 LOCK_NAME: Final = "lock"
@@ -165,11 +165,12 @@ class JournalFiles:
             self._unmarked_batch = batch
             if update_mark or batch.is_last or self._marked_file_number != self._file_number:
                 self.mark()
-            if self._needs_repair:
+            if self._needs_repair and batch.position != RELIEF_POSITION:
                 self._needs_repair = False
                 # If the deletion fails, the next start merely repeats the repair.
                 with suppress(DiskError):
                     self._disk.delete(NEEDS_REPAIR_NAME)
+                    self._disk.sync_directory()
         for reserve in self._reserves:
             reserve.refill()
 
@@ -372,7 +373,7 @@ class JournalFiles:
         return None if self._copy_snapshot(snapshot) else snapshot
 
     def _copy_snapshot(self, snapshot: bytes) -> bool:
-        is_written = try_write_snapshot(self._disk, SNAPSHOT_COPY_NAME, snapshot)
+        is_written = try_replace_file(self._disk, SNAPSHOT_COPY_NAME, snapshot)
         if is_written:
             self._sync_directory()
         return is_written
@@ -470,34 +471,25 @@ def _recover(
     disk: Disk, snapshots: SnapshotCopies, keyring: Keyring | None, is_cluster_node: bool
 ) -> Recovered:
     names = disk.list_names()
-    recovery = Recovery(keyring, is_cluster_node)
+    recovery = Recovery(keyring, is_cluster_node, NEEDS_REPAIR_NAME in names)
     if MARK_NAME in names:
-        recovery.add_mark(_read_salvaging(disk, MARK_NAME, True)[0])
+        recovery.add_mark(read_salvaging(disk, MARK_NAME, True)[0])
+    if SEEDS_NAME in names:
+        recovery.add_seeds(read_salvaging(disk, SEEDS_NAME, True)[0])
     snapshots.load(recovery, is_cluster_node)
     numbers = _journal_numbers(names)
     for number in numbers:
-        data, read_error = _read_salvaging(disk, journal_name(number), is_cluster_node)
+        data, read_error = read_salvaging(disk, journal_name(number), is_cluster_node)
         recovery.add_file(number, data, number == numbers[-1], read_error)
-    recovered = recovery.finish()
+    recovered = recovery.finish(disk)
     snapshots.report(recovered, is_cluster_node)
-    if is_cluster_node and not recovered.has_journal_damage():
-        if NEEDS_REPAIR_NAME in names:
-            description = "an earlier start found damage, and ended before it could record it"
-            recovered.problems.append(Problem(NEEDS_REPAIR_NAME, 0, description))
-        elif ID_FILE_NAME in names and not numbers:
-            description = "the node has run before, but there is no journal file: data is lost"
-            recovered.problems.append(Problem(ID_FILE_NAME, 0, description))
+    if (
+        is_cluster_node
+        and ID_FILE_NAME in names
+        and not (numbers or recovered.has_journal_damage())
+    ):
+        recovered.problems.append(Problem(ID_FILE_NAME, 0, NO_JOURNAL))
     return recovered
-
-
-def _read_salvaging(disk: Disk, name: str, may_salvage: bool) -> tuple[bytes, str]:
-    """Return the readable contents of a file, and the read error or ""."""
-    try:
-        return disk.read(name), ""
-    except DiskError as error:
-        if not (may_salvage and is_media_error(error)):
-            raise
-        return read_readable_parts(disk, name), str(error)
 
 
 def open_directory(
@@ -510,7 +502,7 @@ def open_directory(
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
-    A cluster node starts despite damage that stops a single broker (see store/recovery/salvage.py).
+    A cluster node starts despite damage that stops a single broker (see store/recovery/replay.py).
 
     If the disk is full, delete the reserve and retry. If there is still no space, the first batch
     that fits creates the new journal file.
@@ -543,6 +535,23 @@ def open_directory(
     return recovered, journal, files
 
 
+def guard_against_lost_sectors(
+    disk: Disk,
+    recovered: Recovered,
+    journal: Journal,
+    is_cluster_node: bool = False,
+    sector_bytes: int = SECTOR_BYTES,
+) -> None:
+    """Ensure that one lost sector costs neither a whole journal file nor a definition.
+
+    Call this before the first batch. A cluster node gets lost definitions from the other nodes.
+    """
+    if try_replace_file(disk, SEEDS_NAME, encode_seeds([*recovered.seeds, journal.format.seed])):
+        disk.sync_directory()
+    if not is_cluster_node:
+        journal.health.definition_gap_bytes = sector_bytes
+
+
 def _open_directory(
     disk: Disk,
     seed: bytes,
@@ -552,8 +561,7 @@ def _open_directory(
     is_sealed: bool,
     is_full: bool,
 ) -> tuple[Recovered, Journal, JournalFiles]:
-    names = disk.list_names()
-    existing = _journal_numbers(names)
+    existing = _journal_numbers(disk.list_names())
     if is_full and existing:
         # The disk may be too full to rewrite the file's unsynced end. Drop the page cache instead,
         # so that recovery reads only data that is really on disk.
@@ -563,19 +571,20 @@ def _open_directory(
     refuse_damage(recovered, keyring, is_cluster_node)
     recovered.is_sealed = is_sealed
     is_damaged = bool(recovered.problems)
-    needs_repair = is_cluster_node and recovered.has_journal_damage()
+    needs_repair = recovered.has_journal_damage()
     number = max([recovered.marked_number, *existing]) + 1
     if needs_repair:
         record_need_for_repair(disk)
-    if SNAPSHOT_NEW_NAME in names:
+    if SNAPSHOT_NEW_NAME in disk.list_names():
         disk.delete(SNAPSHOT_NEW_NAME)
-    _truncate_torn_tail(disk, recovered)
+    copied = _truncate_torn_tail(disk, recovered)
     if not is_full:
         _make_last_file_durable(disk, recovered)
     disk.make_directory(SEGMENTS_DIRECTORY)
     _check_segments(disk, recovered)
-    if needs_repair:
+    if needs_repair or not is_cluster_node:
         _set_unusable_files_aside(disk, recovered, snapshots)
+    if needs_repair:
         # Do not reuse the numbers of lost blocks, which may become readable again.
         recovered.sequence = max(recovered.sequence, recovered.marked_sequence)
     has_both_snapshots = snapshots.restore(disk)
@@ -610,7 +619,7 @@ def _open_directory(
         journal.rotate_key()
     if needs_repair:
         journal.replace_files()
-    damaged = frozenset(problem.file for problem in recovered.problems)
+    damaged = frozenset(problem.file for problem in recovered.problems) - {copied}
     files = JournalFiles(disk, file, [*numbers, number], header, damaged, needs_repair)
     return recovered, journal, files
 
@@ -635,12 +644,15 @@ def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:
     return file
 
 
-def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
-    """Cut off the incomplete write, if any, that a crash left in the last journal file."""
+def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> str:
+    """Cut off the incomplete write, if any, that a crash left in the last journal file.
+
+    If that removes synced data, keep a copy of the file and return its name. Otherwise return "".
+    """
     torn = recovered.torn_tail
     if torn is None:
-        return
-    if recovered.has_missing_blocks() and not recovered.files[-1].has_read_error:
+        return ""
+    if recovered.has_missing_blocks():
         _save_damaged_copy(disk, torn.file)
     if torn.offset == 0 and recovered.files[-1].size > FILE_HEADER_BYTES:
         # The header is damaged, but data follows it. The file may hold more than one interrupted
@@ -649,6 +661,7 @@ def _truncate_torn_tail(disk: Disk, recovered: Recovered) -> None:
         disk.sync_directory()
     else:
         disk.truncate(torn.file, torn.offset)
+    return torn.file if recovered.has_missing_blocks() else ""
 
 
 def _save_damaged_copy(disk: Disk, name: str) -> None:
@@ -679,12 +692,14 @@ def _make_last_file_durable(disk: Disk, recovered: Recovered) -> None:
 
 
 def _set_unusable_files_aside(disk: Disk, recovered: Recovered, snapshots: SnapshotCopies) -> None:
-    """Rename the files that have no usable data, because no compaction would remove them."""
-    names = disk.list_names()
-    damaged = {problem.file for problem in recovered.problems}
+    """Rename the damaged files that no compaction would remove, or that startup would overwrite."""
+    damaged = {problem.file for problem in recovered.problems + recovered.repaired}
     unusable = [journal_name(file.number) for file in recovered.files if not file.blocks]
-    for name in [*unusable, *snapshots.damage]:
-        if name in damaged and name in names:
+    # An intact mark is named in the problems that it has revealed.
+    if recovered.marked_number == 0:
+        unusable.append(MARK_NAME)
+    for name in [*unusable, *snapshots.damage, SEEDS_NAME]:
+        if name in damaged and name in disk.list_names():
             disk.rename(name, name + DAMAGED_SUFFIX)
 
 
@@ -696,6 +711,11 @@ def _check_segments(disk: Disk, recovered: Recovered) -> None:
     """
     problems = recovered.problems
     is_damaged = bool(problems)
+    for rebuilt in recovered.rebuilt_segments:
+        # A killed process may have left the data unsynced.
+        disk.drop_cache(rebuilt.segment.name)
+    if recovered.rebuilt_segments:
+        disk.sync_directory(SEGMENTS_DIRECTORY)
     referenced = {
         segment.name.removeprefix(SEGMENTS_DIRECTORY + "/"): segment
         for segments in recovered.segments.values()

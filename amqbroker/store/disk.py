@@ -14,6 +14,10 @@ from typing import Final, Protocol
 SOCKET_NAME: Final = "control.sock"
 # The subdirectory for charts and events, which recovery ignores.
 HISTORY_DIRECTORY: Final = "history"
+# The unit in which a disk loses data.
+SECTOR_BYTES: Final = 4096
+# The end of a DiskFullError's text if no more files can be created, whatever the free space.
+NO_INODES: Final = "the file system has no free inodes (see `df -i`)"
 
 
 class DiskFile(Protocol):

@@ -91,7 +91,7 @@ class SnapshotCopies:
         """
         is_complete = True
         for name in self.outdated_names():
-            if try_write_snapshot(disk, name, self._contents[self.loaded_name]):
+            if try_replace_file(disk, name, self._contents[self.loaded_name]):
                 disk.sync_directory()
             else:
                 is_complete = False
@@ -110,14 +110,14 @@ class SnapshotCopies:
         return -1 if header is None else int(header.number)
 
 
-def try_write_snapshot(disk: Disk, name: str, snapshot: bytes) -> bool:
-    """Atomically replace one snapshot file, without syncing the directory.
+def try_replace_file(disk: Disk, name: str, data: bytes) -> bool:
+    """Atomically replace a snapshot or the seeds, without syncing the directory.
 
     Return False if the disk is full.
     """
     try:
         file = disk.create(SNAPSHOT_NEW_NAME)
-        write_and_close(file, [snapshot])
+        write_and_close(file, [data])
         disk.rename(SNAPSHOT_NEW_NAME, name)
     except DiskFullError:
         if SNAPSHOT_NEW_NAME in disk.list_names():

@@ -17,6 +17,7 @@ from amqbroker.store.format.records import (
 from amqbroker.store.format.segment_file import SegmentWriter, segment_name
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.recovery.inspect import inspect_directory
+from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
 from tests.support.store.fake_disk import FakeDisk, FakeFile
 from tests.support.store.journal import SEED, Store, bodies, commit, make_message, take
 
@@ -75,6 +76,15 @@ def test_empty_journal_files_of_earlier_runs_are_deleted() -> None:
         assert disk.names() == [journal_name(1), journal_name(number), MARK_NAME]
 
 
+def repaired(disk: FakeDisk) -> Store:
+    """Start, replace the files of a damaged journal as a node does, and start again."""
+    store = Store(disk)
+    assert store.recovered.has_journal_damage()
+    store.journal.rewrite([each for line in store.recovered.messages.values() for each in line])
+    store.commit()
+    return Store(disk)
+
+
 def test_a_torn_tail_is_truncated_and_reported_only_once() -> None:
     disk = filled()
     data = disk.content(journal_name(1))
@@ -84,7 +94,7 @@ def test_a_torn_tail_is_truncated_and_reported_only_once() -> None:
     assert torn is not None
     assert disk.content(journal_name(1)) == data[: torn.offset]
     assert bodies(store.recovered) == {1: [b"a"]}
-    again = Store(disk)
+    again = repaired(disk)
     assert again.recovered.torn_tail is None
     assert again.recovered.problems == []
     assert bodies(again.recovered) == {1: [b"a"]}
@@ -122,14 +132,13 @@ def test_an_entirely_unreadable_last_file_is_kept_as_damaged() -> None:
     assert disk.content(journal_name(2) + ".damaged") == data
 
 
-def test_a_damaged_middle_file_is_kept_and_reported_at_every_startup() -> None:
+def test_a_damaged_middle_file_is_kept_and_reported_until_it_is_repaired() -> None:
     disk = filled()
     disk.put(journal_name(2), b"?" * 100)
     disk.put(journal_name(3), b"")
-    for _ in range(2):
-        store = Store(disk)
-        assert [problem.file for problem in store.recovered.problems] == [journal_name(2)]
-        assert journal_name(2) in disk.names()
+    assert [problem.file for problem in Store(disk).recovered.problems] == [journal_name(2)]
+    assert repaired(disk).recovered.problems == []
+    assert disk.content(journal_name(2) + ".damaged") == b"?" * 100
 
 
 def test_a_partial_snapshot_is_deleted_at_startup() -> None:
@@ -154,8 +163,8 @@ def test_a_missing_newest_journal_file_is_reported() -> None:
     assert [str(problem) for problem in recovered.problems] == expected
     assert bodies(recovered) == {1: [b"a", b"b"]}
     # The missing file's name is not reused, so the file can still be restored.
-    assert disk.names() == [journal_name(1), journal_name(3), MARK_NAME]
-    assert Store(disk).recovered.problems == []
+    assert disk.names() == [journal_name(1), journal_name(3), MARK_NAME, NEEDS_REPAIR_NAME]
+    assert repaired(disk).recovered.problems == []
 
 
 def test_the_loss_of_the_only_journal_file_is_reported() -> None:
@@ -194,7 +203,7 @@ def test_missing_oldest_journal_files_are_reported(gone: int, stops: bool) -> No
     ]
     assert [str(problem) for problem in inspect_directory(disk).problems] == expected
     assert [str(problem) for problem in Store(disk).recovered.problems] == expected
-    assert Store(disk).recovered.problems == []
+    assert repaired(disk).recovered.problems == []
 
 
 def test_deleted_journal_files_are_not_reported_missing_if_a_full_disk_refused_the_new_mark(
@@ -291,7 +300,7 @@ def test_damage_to_the_last_synced_block_is_reported_as_data_loss() -> None:
     assert torn is not None
     assert torn.description.startswith("the records of a block are damaged; the last ")
     assert disk.content(journal_name(2) + ".damaged") == data
-    assert Store(disk).recovered.problems == []
+    assert repaired(disk).recovered.problems == []
 
 
 def test_any_flipped_bit_in_synced_data_is_reported_as_damage() -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from random import Random
 
 from amqbroker.queues.paging.memory import EAGER_SPILL_BYTES, FileRead
-from amqbroker.store.directory import JournalFiles, open_directory
+from amqbroker.store.directory import JournalFiles, guard_against_lost_sectors, open_directory
 from amqbroker.store.journal.compaction import SPARSE_DIVISOR
 from amqbroker.store.journal.journal import Batch, Journal
 from amqbroker.store.pinned_disk import PinnedDisk
 from amqbroker.store.recovery.replay import Recovered
 from tests.support.node import MemoryNode, core
-from tests.support.store.fake_disk import FakeDisk
+from tests.support.store.fake_disk import SECTOR_BYTES, FakeDisk
 from tests.support.store.journal import SEED
 
 
@@ -24,6 +24,7 @@ class FolderDisk:
         # The memory file system. It survives a power cut here, so that horizons meet torn writes.
         self.memory = FakeDisk()
         self.may_be_damaged = False
+        self.sector_bytes = SECTOR_BYTES
         self._journal_bytes = journal_bytes
         self._files: JournalFiles | None = None
 
@@ -37,6 +38,8 @@ class FolderDisk:
             self.disk.keys.keyring(),
             seal_copy=(self.memory, "seal"),
         )
+        self.recovered = recovered
+        guard_against_lost_sectors(self.holding, recovered, journal, False, self.sector_bytes)
         assert self.may_be_damaged or recovered.problems == []
         return journal, recovered
 

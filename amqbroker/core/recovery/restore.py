@@ -21,6 +21,7 @@ from amqbroker.core.recovery.orphans import (
     move_orphans_to_lost_and_found,
 )
 from amqbroker.core.recovery.restore_messages import restore_messages
+from amqbroker.core.recovery.salvaged_state import make_consistent
 from amqbroker.core.vhost import DELAY_QUEUE_PREFIX, VirtualHost
 from amqbroker.errors import DiskError
 from amqbroker.exchanges.base import Table
@@ -46,6 +47,8 @@ def restore(broker: Broker, recovered: Recovered) -> None:
     for vhost in broker.vhosts.values():
         if vhost.policies.by_name or vhost.operator_policies.by_name:
             apply_all_policies(broker, vhost)
+    if recovered.has_journal_damage() and not broker.context.damage.node_id:
+        make_consistent(broker, recovered, queues)
     _restore_each_definition(broker, recovered, _restore_binding, queues)
     # Avoid reusing any queue id that the journal found in a stored message or definition.
     broker.next_queue_id = max(broker.next_queue_id, broker.journal.next_queue_id)

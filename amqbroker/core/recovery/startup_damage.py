@@ -62,8 +62,8 @@ def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool
         broker.log(
             log.ERROR,
             "the journal was damaged, so these queues without another replica may have lost "
-            f"messages: {', '.join(names[:NAMES_MAX])}{more}. Segments whose records are lost are "
-            f"kept in {SEGMENTS_DIRECTORY}/ with the suffix .damaged",
+            f"messages: {', '.join(names[:NAMES_MAX])}{more}. Acknowledged messages may be "
+            "delivered again. Damaged files and unused segments are kept with the suffix .damaged",
             event="messages_lost",
         )
 

@@ -15,6 +15,8 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.store.disk import NO_INODES
+
 MEMORY: Final = "memory"
 DISK: Final = "disk"
 # The memory alarm clears once usage has fallen 5% (1/20) below the watermark.
@@ -63,6 +65,7 @@ class Alarms:
         self._disk_recheck_bytes: i64 = 0
         self.disk_is_low = False
         self.disk_full = False
+        self.lacks_inodes = False  # whether that is why the disk is full
         # The alarms (MEMORY, DISK) that an administrator has forced on, whatever the measurements.
         self.forced_alarms: list[str] = []
         # The names of other nodes with a memory or disk alarm, which blocks publishers here too.
@@ -157,6 +160,8 @@ class Alarms:
             remedies.append("consume messages or raise memory.high_watermark")
         if self.disk_is_low:
             remedies.append("free space on the disk or lower disk.free_limit")
+        if self.lacks_inodes:
+            remedies.append(f"delete other files, because {NO_INODES}")
         advice = f". To end this, {', and '.join(remedies)}" if remedies else ""
         if (
             self.memory_is_low

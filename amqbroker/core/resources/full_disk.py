@@ -14,6 +14,7 @@ from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import TimerTarget
+from amqbroker.store.disk import NO_INODES
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -49,9 +50,11 @@ def on_disk_full(broker: Broker, reason: str) -> None:
     broker.journal.on_disk_full(reason)
     if broker.journal.broken or broker.alarms.disk_full:
         return
+    broker.alarms.lacks_inodes = reason.endswith(NO_INODES)
+    remedy = "Delete other files" if broker.alarms.lacks_inodes else "Free some space"
     broker.log(
         log.ERROR,
-        f"the disk is full: {reason}. Free some space. Until then publishers are blocked; their "
+        f"the disk is full: {reason}. {remedy}. Until then publishers are blocked; their "
         "messages are not lost, and are confirmed once space is available",
         event="disk_full",
     )
@@ -85,5 +88,5 @@ def clear_alarm_if_recovered(broker: Broker) -> None:
     """Clear the disk-full alarm after a successful write, if no data is left to retry."""
     if broker.alarms.disk_full and not broker.journal.is_disk_full() and not broker.journal.broken:
         broker.log(log.INFO, "the disk has free space again: all pending messages were written")
-        broker.alarms.disk_full = False
+        broker.alarms.disk_full = broker.alarms.lacks_inodes = False
         broker.alarms_changed()

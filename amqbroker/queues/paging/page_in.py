@@ -3,8 +3,9 @@
 The I/O layer reads part of a segment, and this module decodes it into entries. If another node has
 the queue's messages, a reader waits at unreadable data until that node takes over (damage.py).
 Otherwise corrupt data is skipped, counted, and logged with its file and offset. A failed read is
-retried for a while, because the error may be temporary. A block that fails authentication is never
-skipped: its queue waits until the file is restored or the queue is purged.
+retried for a while, because the error may be temporary, and then divided into sectors. A block that
+fails authentication is never skipped: its queue waits until the file is restored or the queue is
+purged.
 """
 
 from __future__ import annotations
@@ -17,13 +18,15 @@ from amqbroker.message import ENTRY_OVERHEAD_BYTES, IN_SEGMENT, WRITTEN, Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.damage import has_other_source, report_damaged_segment
-from amqbroker.queues.paging.memory import ReadRequest
+from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import TimerTarget
+from amqbroker.store.disk import SECTOR_BYTES
 from amqbroker.store.encryption.keyring import SKIP_ADVICE, TAMPERED_BLOCK
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
+from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
     from amqbroker.queues.context import QueueContext
@@ -39,6 +42,7 @@ READ_RETRY_DELAY_S: Final = 1.0
 REPAIRABLE_RETRIES_MAX: Final = 2
 # A read that fails for one of these reasons says nothing about the disk.
 RESOURCE_ERRORS: Final = ("Too many open files", "Cannot allocate memory")
+MISSING_FILE_ERROR: Final = "No such file or directory"
 
 
 @final
@@ -52,6 +56,51 @@ class ReadRetry(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         self._request.attempts += 1
         self._context.memory.reads.append(self._request)
+
+
+@final
+class SectorReads(ReadHandler):
+    """Repeats a failed read sector by sector, and completes it with zeros for the bad sectors."""
+
+    def __init__(self, request: ReadRequest) -> None:
+        self._request = request
+        self._pieces: list[bytes] = []
+
+    def read_from(self, context: QueueContext, offset: i64) -> None:
+        whole = self._request
+        length: i64 = min(
+            SECTOR_BYTES - offset % SECTOR_BYTES, whole.offset + whole.length - offset
+        )
+        request = ReadRequest(
+            whole.line, SegmentSlice(whole.name, offset, length, whole.generation)
+        )
+        request.reader = self
+        context.memory.reads.append(request)
+
+    def should_retry(self, request: ReadRequest) -> bool:
+        return False
+
+    def piece_read(
+        self, context: QueueContext, request: ReadRequest, data: bytes | None, reason: str
+    ) -> None:
+        whole, end = self._request, request.offset + request.length
+        self._pieces.append((data or b"").ljust(request.length, b"\0"))
+        if end < whole.offset + whole.length:
+            self.read_from(context, end)
+        else:
+            messages_read(context, whole, b"".join(self._pieces), "")
+
+
+def _reads_by_sector(context: QueueContext, request: ReadRequest, reason: str) -> bool:
+    """Start reading the intact sectors of a failed read. Return False if no sector is to blame."""
+    queue_log = request.line.log
+    backlog = request.line.backlog if queue_log is None else queue_log.backlog
+    segment = None if backlog is None else backlog.segment_named(request.name)
+    if segment is None or reason.endswith(MISSING_FILE_ERROR) or reason.endswith(RESOURCE_ERRORS):
+        return False
+    report_damaged_segment(request.line.queue, segment, request.offset, reason)
+    SectorReads(request).read_from(context, request.offset)
+    return True
 
 
 def _retry_later(context: QueueContext, request: ReadRequest) -> None:
@@ -117,7 +166,7 @@ def messages_read(
             return
         if may_retry and data is None and request.attempts < READ_ATTEMPTS_MAX:
             _retry_later(context, request)
-        else:
+        elif not (may_retry and data is None and _reads_by_sector(context, request, reason)):
             reader.piece_read(context, request, data, reason)
         return
     line = request.line
@@ -130,7 +179,7 @@ def messages_read(
     if data is not None:
         _load(context, request, data)
     elif request.attempts < (DAMAGED_ATTEMPTS_MAX if backlog.is_damaged() else READ_ATTEMPTS_MAX):
-        if request.attempts == 1:
+        if request.attempts == 1 and not backlog.is_tampered():
             context.log(
                 log.WARNING,
                 f"queue '{queue.name}' cannot read {request.name} at offset {request.offset}: "
@@ -139,7 +188,7 @@ def messages_read(
             )
         _retry_later(context, request)
         return
-    else:
+    elif not _reads_by_sector(context, request, reason):
         segment = backlog.segment_being_read()
         context.damage.count_segment(segment)
         lost = backlog.read_failed()

@@ -14,10 +14,14 @@ from amqbroker.store.format.records import (
     BLOCK_HEADER_BYTES,
     BLOCK_MARKER,
     FILE_HEADER_BYTES,
+    JOURNAL_MAGIC,
     SEED_OFFSET,
+    FileHeader,
     as_i32,
     file_header,
     header_crc,
+    journal_name,
+    read_file_header,
 )
 
 # The problem description for a block that extends beyond the end of its file.
@@ -26,21 +30,30 @@ DAMAGED_HEADER: Final = "the header of a block is damaged"
 DAMAGED_RECORDS: Final = "the records of a block are damaged"
 
 
-def guess_header_crc(data: bytes, magic: bytes, number: int) -> int | None:
-    """Recover the initial value of the block CRCs in a file whose header is damaged.
+def recover_header(data: bytes, number: int, trusted: list[bytes]) -> FileHeader | None:
+    """Return a substitute for a journal file's damaged header, or None if no block validates one.
 
-    The candidates are the stored header CRC, and the CRC of a header of either version, rebuilt
-    from the known magic and file number. Return the one that validates the first block, or None.
+    Any block may validate one of the `trusted` headers. The remains of the damaged header may be
+    predictable, so only the first block counts for them, which cannot be part of a message. They
+    give a substitute without a seed.
     """
-    if len(data) < FILE_HEADER_BYTES + BLOCK_HEADER_BYTES:
+    last: i64 = len(data) - BLOCK_HEADER_BYTES
+    if last < FILE_HEADER_BYTES:
         return None
+    headers = {header_crc(header): header for header in trusted}
+    at: i64 = data.find(BLOCK_MARKER, FILE_HEADER_BYTES)
+    while 0 <= at <= last:
+        for crc, header in headers.items():
+            if _header_crc_matches(data, at, crc):
+                return read_file_header(journal_name(number), header, JOURNAL_MAGIC)
+        at = data.find(BLOCK_MARKER, at + 1)
     stored: i64 = i64(read_i32_be(data, FILE_HEADER_BYTES - 4))
     seed = data[SEED_OFFSET : FILE_HEADER_BYTES - 4]
-    unflagged = header_crc(file_header(magic, number, seed))
-    flagged = header_crc(file_header(magic, number, seed, seed[0]))
-    for crc in (stored & 0xFFFF_FFFF, unflagged, flagged):
+    unflagged = header_crc(file_header(JOURNAL_MAGIC, number, seed))
+    flagged = header_crc(file_header(JOURNAL_MAGIC, number, seed, seed[0]))
+    for crc in (int(stored & 0xFFFF_FFFF), unflagged, flagged):
         if _header_crc_matches(data, FILE_HEADER_BYTES, crc):
-            return crc
+            return FileHeader(number, crc)
     return None
 
 

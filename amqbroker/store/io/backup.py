@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, final
 
@@ -23,8 +24,9 @@ from amqbroker.store.directory import DAMAGED_SUFFIX, REASON_NAME
 from amqbroker.store.disk import HISTORY_DIRECTORY
 from amqbroker.store.format.mark import MARK_NAME
 from amqbroker.store.format.records import SNAPSHOT_NAMES, journal_number
+from amqbroker.store.format.seeds import SEEDS_NAME
 from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTORY
-from amqbroker.store.io.open_file import sync_all
+from amqbroker.store.io.open_file import disk_error, sync_all
 
 PARTIAL_SUFFIX: Final = ".partial"
 # Maximum number of bytes copied per step, which bounds the delay in cancelling a backup.
@@ -124,6 +126,9 @@ class Backup:
                 path = self._source / name
                 if path.exists():
                     self._small_files[name] = path.read_bytes()
+            # An intact backup does not need this file.
+            with suppress(OSError):
+                self._small_files[SEEDS_NAME] = (self._source / SEEDS_NAME).read_bytes()
         except OSError as error:
             raise _disk_error("read", self._source, error) from error
 
@@ -268,5 +273,4 @@ def _sync_directory(path: Path) -> None:
 
 
 def _disk_error(action: str, path: Path, error: OSError) -> DiskError:
-    reason = os.strerror(error.errno) if error.errno else str(error)
-    return DiskError(f"cannot {action} {error.filename or path}: {reason}")
+    return disk_error(error, error.filename or path, action, False)

@@ -25,7 +25,12 @@ from anyio import to_thread
 
 from amqbroker.errors import DiskError
 from amqbroker.history.files import history_bytes_by_key
-from amqbroker.store.directory import LOCK_NAME, JournalFiles, open_directory
+from amqbroker.store.directory import (
+    LOCK_NAME,
+    JournalFiles,
+    guard_against_lost_sectors,
+    open_directory,
+)
 from amqbroker.store.disk import Disk
 from amqbroker.store.encryption.in_place import settle
 from amqbroker.store.encryption.key_usage import bytes_by_key
@@ -523,6 +528,7 @@ def open_data_directory(
         if 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[0] < GROUPING_FILE_LIMIT_MIN:
             files.segment_group_size = 1
         try:
+            guard_against_lost_sectors(disk, recovered, journal, is_cluster_node)
             files.create_reserves()
         except DiskError:
             files.close()

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Final, final
 
 from amqbroker.errors import DiskError, DiskFullError
+from amqbroker.store.disk import NO_INODES
 from amqbroker.store.format.records import total_size
 
 # Maximum number of buffers per writev call (IOV_MAX) on all supported systems.
@@ -67,8 +68,19 @@ def sync_data(descriptor: int) -> None:
 def disk_error(error: OSError, path: Path | str, action: str, is_write: bool) -> DiskError:
     """Convert an OSError into a DiskError that names the file."""
     reason = os.strerror(error.errno) if error.errno else str(error)
+    if error.errno == errno.ENOSPC and error.filename and _lacks_inodes(Path(path).parent):
+        reason = NO_INODES
     failure = DiskFullError if is_write and error.errno in NO_SPACE_ERRNOS else DiskError
     return failure(f"cannot {action} {path}: {reason}")
+
+
+def _lacks_inodes(directory: Path) -> bool:
+    try:
+        status = os.statvfs(directory)
+    except OSError:
+        return False
+    # A file system that allocates inodes on demand reports a total of 0.
+    return status.f_files > 0 and status.f_favail == 0
 
 
 @final

@@ -24,6 +24,7 @@ from amqbroker.store.format.records import (
     snapshot_label,
 )
 from amqbroker.store.journal.in_flight import InFlightBatch
+from amqbroker.store.journal.local_records import LOCAL_KIND
 from amqbroker.store.journal.queue_log import QueueLog
 from amqbroker.store.journal.replacing import encode, in_segments
 from amqbroker.store.ranges import merged
@@ -36,12 +37,25 @@ if TYPE_CHECKING:
 COUNTS_PER_RECORD: Final = 1024
 
 
-def encode_definitions(writer: BlockWriter, definitions: list[tuple[bytes, bytes | None]]) -> None:
-    """Encode the definitions twice, in separate blocks, so that one copy can survive damage."""
-    for _ in range(2):
+def encode_definitions(
+    writer: BlockWriter, definitions: list[tuple[bytes, bytes | None]], gap_bytes: i64
+) -> None:
+    """Encode the definitions twice, in separate blocks, so that one copy can survive damage.
+
+    A filler block of `gap_bytes` keeps the copies in different sectors. Node-local records get
+    none, because messages cause them.
+    """
+    writer.end_block()
+    for key, value in definitions:
+        writer.change(key, value)
+    writer.end_block()
+    if gap_bytes > 0 and any(key[:1] not in (LOCAL_KIND, b"") for key, _ in definitions):
+        writer.undefine(bytes(gap_bytes))  # no definition has this key
         writer.end_block()
-        for key, value in definitions:
-            writer.change(key, value)
+        # Omit superseded changes, which would take effect if a later block of this copy were lost.
+        definitions = list(dict(definitions).items())
+    for key, value in definitions:
+        writer.change(key, value)
 
 
 def encode_delivery_counts(writer: BlockWriter, queue_id: int, counts: dict[int, int]) -> None:

@@ -26,6 +26,8 @@ class JournalHealth:
         self.snapshot_size: i64 = snapshot_size
         # False if a full disk has left one of the snapshot's two files missing or out of date.
         self.has_both_snapshots = True
+        # The distance that batches keep between the two copies of a definition change.
+        self.definition_gap_bytes: i64 = 0
         # The last journal file that a repair must delete, or 0 if no repair is in progress.
         self.last_suspect_file: i64 = 0
         # Whether a repair has yet to write its snapshot.

@@ -810,7 +810,8 @@ class Journal:
         self.segments.records = []
 
     def _encode_definitions(self, in_flight: InFlightBatch) -> None:
-        encoding.encode_definitions(self._writer, self._pending_definitions)
+        gap_bytes: i64 = 0 if in_flight.is_relief else self.health.definition_gap_bytes
+        encoding.encode_definitions(self._writer, self._pending_definitions, gap_bytes)
         in_flight.definitions = self._pending_definitions
         self._pending_definitions = []
         self._definitions_are_due = False

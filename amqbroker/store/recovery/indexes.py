@@ -100,25 +100,35 @@ class FileIndex:
 class RecoveredSegments:
     """The segments referenced by the records replayed so far."""
 
-    __slots__ = ("_by_number", "_overlapped_segments", "_sorted_segments")
+    __slots__ = ("_by_number", "_overlapped_segments", "_sorted_segments", "closed_numbers")
 
     def __init__(self) -> None:
         self._by_number: dict[int, Segment] = {}
         self._sorted_segments: list[Segment] = []
         self._overlapped_segments: list[Segment] = []
+        # The segments that a journal record has shortened or deleted, and that cannot grow again.
+        self.closed_numbers: set[int] = set()
 
     def is_empty(self) -> bool:
         return not self._by_number
 
-    def put(self, record: SegmentRecord) -> None:
-        """Apply a SEGMENT record, which adds, changes or removes a segment."""
-        segment = self._by_number.pop(record.number, None)
+    def get(self, number: int) -> Segment | None:
+        return self._by_number.get(number)
+
+    def remove(self, number: int) -> Segment | None:
+        """Remove a segment if it exists, and return it."""
+        segment = self._by_number.pop(number, None)
         if segment is not None:
             position = bisect_segments(self._sorted_segments, segment.first)
             if position < len(self._sorted_segments) and self._sorted_segments[position] is segment:
                 del self._sorted_segments[position]
             else:
                 self._overlapped_segments.remove(segment)
+        return segment
+
+    def put(self, record: SegmentRecord) -> None:
+        """Apply a SEGMENT record, which adds, changes or removes a segment."""
+        segment = self.remove(record.number)
         if record.count == 0:
             return
         if segment is None:
@@ -133,7 +143,11 @@ class RecoveredSegments:
         segment.first_offset = record.first_offset
         segment.newest_ms = record.newest_ms
         segment.settled.remove_after(record.last)
-        self._by_number[record.number] = segment
+        self.insert(segment)
+
+    def insert(self, segment: Segment) -> None:
+        """Add a segment whose number is not in use."""
+        self._by_number[segment.number] = segment
         position = bisect_segments(self._sorted_segments, segment.first)
         while (
             position < len(self._sorted_segments)

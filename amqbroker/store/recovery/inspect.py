@@ -30,7 +30,7 @@ from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME, REASON_NAME, SE
 from amqbroker.store.disk import HISTORY_DIRECTORY, SOCKET_NAME, Disk
 from amqbroker.store.encryption.key_usage import stored_features
 from amqbroker.store.encryption.keyring import TAMPERED_BLOCK, FileCipher, Keyring, key_id_in
-from amqbroker.store.format.blocks import INCOMPLETE_BLOCK, BlockReader, guess_header_crc
+from amqbroker.store.format.blocks import INCOMPLETE_BLOCK, BlockReader
 from amqbroker.store.format.features import ENCRYPTION
 from amqbroker.store.format.mark import MARK_NAME, MARK_NEW_NAME
 from amqbroker.store.format.records import (
@@ -54,6 +54,7 @@ from amqbroker.store.format.records import (
     read_records,
     snapshot_label,
 )
+from amqbroker.store.format.seeds import SEEDS_NAME
 from amqbroker.store.format.segment_file import (
     FLAG_DURABLE,
     FLAG_REDELIVERED,
@@ -65,18 +66,18 @@ from amqbroker.store.format.segment_file import (
 )
 from amqbroker.store.horizon_seal import SEAL_NAME
 from amqbroker.store.recovery.replay import Problem, Recovered, Recovery, refuse_damage
-from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
+from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME, read_salvaging
 from amqbroker.store.reserve import RESERVE_NAMES
 from amqbroker.store.segments.segment import Segment, describe_truncation
 from amqbroker.store.snapshot_copies import SnapshotCopies
 
-# Size of a disk sector. A file that ends in this many zeros indicates a write whose data never
+# The smallest sector. A file that ends in this many zeros indicates a write whose data never
 # reached the disk.
-SECTOR_BYTES: Final = 512
+SECTOR_BYTES_MIN: Final = 512
 UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
 KNOWN_NAMES: Final = (
-    *(*SNAPSHOT_NAMES, MARK_NAME, SOCKET_NAME, SEAL_NAME, *RESERVE_NAMES),
+    *(*SNAPSHOT_NAMES, MARK_NAME, SEEDS_NAME, SOCKET_NAME, SEAL_NAME, *RESERVE_NAMES),
     *(SEGMENTS_DIRECTORY, HISTORY_DIRECTORY),
 )
 
@@ -236,10 +237,11 @@ class _Inspection:
     def __init__(self, disk: Disk, keyring: Keyring | None) -> None:
         self._disk = disk
         self._keyring = keyring
-        self._recovery = Recovery(keyring)
+        self._recovery = Recovery(keyring, needs_repair=NEEDS_REPAIR_NAME in disk.list_names())
         # Sequence number of the last intact journal block read so far.
         self._sequence = UNKNOWN
         self._snapshot_sequence = 0
+        self._read_errors: dict[str, str] = {}
         self._snapshots: SnapshotCopies | None = None
         self.report = DirectoryReport()
         self.report.features = stored_features(disk)
@@ -256,6 +258,8 @@ class _Inspection:
         self._recover(self._load_snapshot)
         if MARK_NAME in names:
             self._check_mark()
+        if SEEDS_NAME in names:
+            self._recovery.add_seeds(self._read(SEEDS_NAME) or b"")
         for number in numbers:
             self._check_journal_file(number, number == numbers[-1])
         for name in names:
@@ -265,7 +269,7 @@ class _Inspection:
             elif name == MARK_NEW_NAME:
                 self._add_note(name, 0, "incomplete end-of-journal mark: the next start removes it")
             elif name == NEEDS_REPAIR_NAME:
-                self._add_note(name, 0, "a start found damage, which the cluster will repair")
+                self._add_note(name, 0, "a start found damage, which the next start will repair")
             elif name.startswith(SET_ASIDE_PREFIX):
                 self._add_note(name, 0, "data that the node has set aside, which is not checked")
             elif name == LOCK_NAME:
@@ -290,9 +294,11 @@ class _Inspection:
         self._snapshots.load(self._recovery, is_cluster_node=False)
 
     def _finish_recovery(self) -> None:
-        recovered = self.report.recovered = self._recovery.finish()
+        recovered = self.report.recovered = self._recovery.finish(self._disk)
         self.report.problems += [
-            each for each in recovered.problems if each.file in (SNAPSHOT_NAME, MARK_NAME)
+            each
+            for each in recovered.problems
+            if each.file in (SNAPSHOT_NAME, MARK_NAME) or each.file.endswith(SEGMENT_SUFFIX)
         ]
         self._count_queues(recovered)
         assert self._snapshots is not None
@@ -348,6 +354,8 @@ class _Inspection:
     def _check_journal_file(self, number: int, is_last: bool) -> None:
         name = journal_name(number)
         data = self._read(name)
+        read_error = self._read_errors.get(name, "")
+        is_last = is_last and not read_error
         if data is None:
             self.report.refusal = self.report.refusal or f"{name} cannot be read"
             return
@@ -358,25 +366,23 @@ class _Inspection:
             return
         problems = self.report.problems
         header = self._read_header(name, data, JOURNAL_MAGIC, problems)
-        crc: int | None = None
         if header is not None:
-            crc = header.crc
             if header.number != number:
                 description = f"the header says that this is {journal_name(header.number)}"
                 problems.append(Problem(name, MAGIC_BYTES + 4, description))
         else:
-            crc = guess_header_crc(data, JOURNAL_MAGIC, number)
-            if crc is not None:
+            header = self._recovery.recover_header(number, data)
+            if header is not None:
                 description = "the file header is damaged; the blocks after it are readable"
                 problems.append(Problem(name, 0, description))
             else:
                 self._check_tail(name, 0, "the file header is damaged or incomplete", data, is_last)
-        if crc is not None:
-            cipher = self._cipher(name, header)
-            reader = self._check_blocks(file, data, crc, cipher, _RecordCounter(), problems)
+        if header is not None:
+            cipher = self._cipher(name, header if header.seed else None)
+            reader = self._check_blocks(file, data, header.crc, cipher, _RecordCounter(), problems)
             if reader.tail_offset >= 0:
                 self._check_tail(name, reader.tail_offset, reader.tail_description, data, is_last)
-        self._recover(lambda: self._recovery.add_file(number, data, is_last))
+        self._recover(lambda: self._recovery.add_file(number, data, is_last, read_error))
 
     def _read_header(
         self, name: str, data: bytes, magic: bytes, findings: list[Problem]
@@ -460,7 +466,7 @@ class _Inspection:
         description = f"{description}; the next start cuts off the last {len(data) - offset} bytes"
         if offset == 0:
             is_truncated = len(data) < FILE_HEADER_BYTES
-        end = data[max(offset, len(data) - SECTOR_BYTES) :]
+        end = data[max(offset, len(data) - SECTOR_BYTES_MIN) :]
         if is_truncated or not end.strip(b"\0"):
             self._add_note(name, offset, f"torn by a crash: {description}")
         else:
@@ -630,10 +636,14 @@ class _Inspection:
 
     def _read(self, name: str) -> bytes | None:
         try:
-            return self._disk.read(name)
+            data, read_error = read_salvaging(self._disk, name)
         except DiskError as error:
             self._add_problem(name, 0, str(error))
             return None
+        if read_error:
+            self._read_errors[name] = read_error
+            self._add_problem(name, 0, read_error)
+        return data
 
     def _add_problem(self, name: str, offset: int, description: str) -> None:
         self.report.problems.append(Problem(name, offset, description))
@@ -696,10 +706,12 @@ def stored_messages(disk: Disk, recovered: Recovered, queue_id: int) -> Iterator
 def _read_valid_part(disk: Disk, segment: Segment, problems: list[Problem]) -> bytes:
     """Return a segment's valid bytes after the file header, or fewer if the file is truncated."""
     try:
-        data = disk.read(segment.name)
+        data, read_error = read_salvaging(disk, segment.name)
     except DiskError as error:
         problems.append(Problem(segment.name, 0, str(error)))
         return b""
+    if read_error:
+        problems.append(Problem(segment.name, 0, read_error))
     if len(data) < segment.size:
         problems.append(Problem(segment.name, len(data), describe_truncation(segment)))
     return data[FILE_HEADER_BYTES : segment.size]

@@ -5,13 +5,14 @@ Definitions are replayed from the first block that the snapshot does not cover.
 
 Messages are decoded only at the end of each file, so those that were settled or moved to a segment
 within the file cost almost nothing. Segments are not opened: the snapshot and later SEGMENT records
-describe their valid parts (see store/segments/backlog.py).
+describe their valid parts (see store/segments/backlog.py). Only a single broker with a damaged
+journal reads some of them (see lost_records.py).
 
 Damaged data is never delivered and never skipped silently. Each unreadable region becomes a
 `Problem` with a file and offset, and intact blocks after it are still used. Bytes after the last
 intact block of the last file are the `torn_tail`, which the caller truncates.
 
-Three conditions abort startup with a DiskError. With missing definitions, the node would drop the
+Three conditions abort startup with a DiskError. With a missing snapshot, the node would drop the
 messages of queues that it no longer knows. With renamed or mismatched journal files, settled
 messages would reappear. On a cluster node these two are only a `Problem`, because the other nodes
 repair it. A missing key or a block that fails authentication is not damage, so no data may be
@@ -30,6 +31,7 @@ from mypy_extensions import i64
 
 from amqbroker.errors import DiskError
 from amqbroker.message import WRITTEN, Entry, Message, index_of
+from amqbroker.store.disk import Disk
 from amqbroker.store.encryption.key_usage import check_encryption, check_key
 from amqbroker.store.encryption.keyring import (
     SKIP_ADVICE,
@@ -38,7 +40,7 @@ from amqbroker.store.encryption.keyring import (
     file_cipher,
     key_id_in,
 )
-from amqbroker.store.format.blocks import BlockReader, guess_header_crc
+from amqbroker.store.format.blocks import BlockReader, recover_header
 from amqbroker.store.format.mark import MARK_NAME, read_mark
 from amqbroker.store.format.records import (
     BLOCK_HEADER_BYTES,
@@ -57,14 +59,19 @@ from amqbroker.store.format.records import (
     read_records,
     snapshot_label,
 )
+from amqbroker.store.format.seeds import SEEDS_NAME, encode_seeds, possible_headers, read_seeds
+from amqbroker.store.format.segment_file import SEGMENTS_DIRECTORY
 from amqbroker.store.journal.local_records import LOCAL_KIND
 from amqbroker.store.line_ids import base_id
 from amqbroker.store.ranges import Ranges
 from amqbroker.store.recovery.indexes import FileIndex, RecoveredSegments, remove_range
+from amqbroker.store.recovery.lost_records import RebuiltSegment, SegmentFiles
+from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
 from amqbroker.store.segments.segment import Segment
 
 NO_QUEUE: Final = 0
 NO_BLOCK: Final = -1
+NO_JOURNAL: Final = "the node has run before, but there is no journal file: data is lost"
 REPEATED_BLOCKS: Final = "blocks repeat the sequence numbers of an earlier file"
 
 
@@ -152,6 +159,8 @@ class Recovered:
         self.files: list[RecoveredFile] = []
         self.features = 0
         self.key_ids: set[str] = set()
+        # The seeds of the journal files.
+        self.seeds: list[bytes] = []
         self.sequence = 0
         self.snapshot_sequence = 0
         self.snapshot_size = 0
@@ -170,6 +179,7 @@ class Recovered:
         self.repaired: list[Problem] = []
         # After journal damage, the names of the segments that are longer than their records say.
         self.overlong_segments: list[str] = []
+        self.rebuilt_segments: list[RebuiltSegment] = []
         self.torn_tail: Problem | None = None
         # Whether `torn_tail` consists only of unused zero padding.
         self.tail_is_padding = False
@@ -228,6 +238,7 @@ class _ReplayedQueue:
         "next_segment",
         "redelivered",
         "segments",
+        "settled_after_damage",
     )
 
     def __init__(self) -> None:
@@ -236,6 +247,8 @@ class _ReplayedQueue:
         self.next_index: i64 = 0
         self.next_segment: i64 = 1
         self.segments = RecoveredSegments()
+        # These ranges may belong to a segment whose record is lost.
+        self.settled_after_damage = Ranges()
         self.redelivered = Ranges()
         self.deliveries: dict[int, int] = {}
 
@@ -263,10 +276,18 @@ class _ReplayedQueue:
 class Recovery(RecordVisitor):
     """Replays the snapshot and then the journal files. `finish` returns the recovered state."""
 
-    def __init__(self, keyring: Keyring | None = None, is_cluster_node: bool = False) -> None:
+    def __init__(
+        self,
+        keyring: Keyring | None = None,
+        is_cluster_node: bool = False,
+        needs_repair: bool = False,
+    ) -> None:
+        """With `needs_repair`, an earlier start may have set damaged files aside."""
         self._keyring = keyring
+        self._needs_repair = needs_repair
         self._is_cluster_node = is_cluster_node
         self._result = Recovered()
+        self._saved_seeds: list[bytes] = []
         self._queues: dict[int, _ReplayedQueue] = {}
         # Cache of the last queue looked up, since consecutive records usually share a queue.
         self._cached_queue = _ReplayedQueue()
@@ -333,6 +354,20 @@ class Recovery(RecordVisitor):
         self._result.marked_sequence = mark.sequence
         self._result.marked_oldest_file = mark.oldest_file
 
+    def add_seeds(self, data: bytes) -> None:
+        """Load the file `journal.seeds`. Call this before `add_file`."""
+        self._saved_seeds = read_seeds(data)
+        if not data or encode_seeds(self._saved_seeds) != data:
+            description = "damaged; a start writes it again"
+            self._result.repaired.append(Problem(SEEDS_NAME, 0, description, False))
+
+    def recover_header(self, number: int, data: bytes) -> FileHeader | None:
+        """Return a substitute for the damaged header of a journal file, if there is one."""
+        result = self._result
+        # A crash can tear the first batch of a file that the mark does not list yet.
+        seeds = [] if 0 < result.marked_number < number else self._saved_seeds
+        return recover_header(data, number, possible_headers(number, seeds, self._keyring))
+
     def add_file(self, number: int, data: bytes, is_last: bool, read_error: str = "") -> None:
         """Replay a journal file. Raise DiskError if it cannot be used safely.
 
@@ -348,31 +383,33 @@ class Recovery(RecordVisitor):
         self._result.clean = False
         if not data:
             return
+        # An unreadable end is no torn write. It is not truncated, as it may become readable again.
+        may_be_torn = is_last and not read_error
         header = read_file_header(name, data, JOURNAL_MAGIC)
-        if header is not None:
-            if header.number != number:
-                other = journal_name(header.number)
-                self._refuse_unless_repairable(
-                    Problem(name, 0, f"the header identifies the file as {other}"),
-                    f"the header of {name} identifies it as {other}: it was copied or renamed."
-                    " Restore the original file names",
-                )
-                return
-            self._add_header(name, header)
-            crc = header.crc
-        else:
-            guessed = guess_header_crc(data, JOURNAL_MAGIC, number)
-            if guessed is None:
-                self._report_tail(
-                    name, 0, "the file header is damaged or incomplete", len(data), is_last
-                )
+        if header is None:
+            header = self.recover_header(number, data)
+            if header is None:
+                # A header is written together with blocks only while an older file exists.
+                is_new = len(self._result.files) > 1 or len(data) <= FILE_HEADER_BYTES
+                description = "the file header is damaged or incomplete"
+                self._report_tail(name, 0, description, len(data), may_be_torn and is_new)
                 return
             self._report_problem(
                 name, 0, "the file header is damaged; the blocks after it are readable"
             )
-            crc = guessed
+        elif header.number != number:
+            other = journal_name(header.number)
+            self._refuse_unless_repairable(
+                Problem(name, 0, f"the header identifies the file as {other}"),
+                f"the header of {name} identifies it as {other}: it was copied or renamed."
+                " Restore the original file names",
+            )
+            return
+        if header.seed:
+            self._add_header(name, header)
+            self._result.seeds.append(header.seed)
         self._file_number = number
-        reader = self._read_blocks(name, name, data, crc)
+        reader = self._read_blocks(name, name, data, header.crc)
         reported = 0
         while reader.next():
             while reported < len(reader.damage):
@@ -381,7 +418,9 @@ class Recovery(RecordVisitor):
             self._add_block(name, reader, file)
         self._decode_live_messages(reader.plaintext)
         if reader.tail_offset >= 0:
-            self._report_tail(name, reader.tail_offset, reader.tail_description, len(data), is_last)
+            self._report_tail(
+                name, reader.tail_offset, reader.tail_description, len(data), may_be_torn
+            )
             self._result.tail_is_padding = reader.tail_is_padding()
 
     def _add_header(self, name: str, header: FileHeader) -> None:
@@ -402,10 +441,19 @@ class Recovery(RecordVisitor):
             )
         return reader
 
-    def finish(self) -> Recovered:
-        """Return the state after the last file. Raise DiskError if a segment's key is missing."""
+    def finish(self, disk: Disk | None = None) -> Recovered:
+        """Return the state after the last file. Raise DiskError if a segment's key is missing.
+
+        Without a `disk`, only the journal itself is checked, and no lost record is rebuilt.
+        """
         result = self._result
         self._check_for_missing_files()
+        if disk is not None and not result.has_journal_damage():
+            self._check_other_files(disk)
+        if disk is not None and result.has_journal_damage() and not self._is_cluster_node:
+            # A lost block may have held acknowledgements or redelivered flags.
+            result.clean = False
+            self._rebuild_segments(SegmentFiles(disk, self._keyring))
         for queue_id, queue in self._queues.items():
             result.next_index[queue_id] = queue.next_index
             result.next_queue_id = max(result.next_queue_id, base_id(queue_id) + 1)
@@ -417,6 +465,35 @@ class Recovery(RecordVisitor):
                 result.messages[queue_id] = entries
                 result.live[queue_id] = live_by_file(entries)
         return result
+
+    def _check_other_files(self, disk: Disk) -> None:
+        """Report damage that has left no trace in the journal."""
+        if self._needs_repair:
+            description = "an earlier start found damage, and ended before it could record it"
+            self._report_problem(NEEDS_REPAIR_NAME, 0, description)
+        elif not (self._result.files or self._is_cluster_node) and (
+            SEEDS_NAME in disk.list_names() or disk.list_names(SEGMENTS_DIRECTORY)
+        ):
+            self._report_problem(MARK_NAME, 0, NO_JOURNAL)
+
+    def _rebuild_segments(self, files: SegmentFiles) -> None:
+        result = self._result
+        for queue_id, sizes in files.sizes.items():
+            queue = self._queue_of(queue_id)
+            queue.next_segment = max(int(queue.next_segment), max(sizes) + 1)
+        for queue_id, queue in self._queues.items():
+            for segment in files.remove_missing(queue_id, queue.segments):
+                description = (
+                    f"missing, with {segment.live()} messages, unless the damaged part of the"
+                    " journal had removed them"
+                )
+                result.problems.append(Problem(segment.name, 0, description, False))
+            for rebuilt in files.rebuild(queue_id, queue.segments, queue.settled_after_damage):
+                segment = rebuilt.segment
+                queue.forget(segment.first, segment.last)
+                queue.next_index = max(queue.next_index, segment.last + 1)
+                if segment.live() > 0:
+                    result.rebuilt_segments.append(rebuilt)
 
     def _finish_entries(self, queue: _ReplayedQueue, entries: list[Entry]) -> None:
         is_clean = self._result.clean
@@ -461,6 +538,7 @@ class Recovery(RecordVisitor):
             description = f"{journal_name(result.marked_oldest_file)} has lost all its blocks"
         torn = result.torn_tail
         if torn is not None:
+            result.tail_is_padding = result.tail_is_padding and not result.has_missing_blocks()
             torn.description = (
                 "" if result.has_missing_blocks() else "torn by a crash: "
             ) + torn.description
@@ -536,6 +614,8 @@ class Recovery(RecordVisitor):
         if last >= queue.next_index:
             queue.next_index = last + 1
         queue.forget(first, last)
+        if self._result.problems:
+            queue.settled_after_damage.add(first, last)
         if self._is_after_snapshot and not queue.segments.is_empty():
             queue.segments.settle(first, last)
 
@@ -550,6 +630,10 @@ class Recovery(RecordVisitor):
             queue.next_segment = record.number + 1
         if record.added_from <= record.last:
             queue.forget(record.added_from, record.last)
+            if queue.settled_after_damage.overlaps(record.added_from, record.last):
+                queue.settled_after_damage.remove_range(record.added_from, record.last)
+        elif self._file_number != 0:
+            queue.segments.closed_numbers.add(record.number)
         if self._is_after_snapshot:
             queue.segments.put(record)
 
@@ -612,19 +696,23 @@ class Recovery(RecordVisitor):
         result = self._result
         sequence: int = reader.sequence
         last = self._last_block_sequence
-        if last == NO_BLOCK and all(each.size <= FILE_HEADER_BYTES for each in result.files[:-1]):
-            if sequence > result.snapshot_sequence + 1:
-                prefix = f"{name} begins with block {sequence}"
-                if reader.damage:
-                    offset, description = reader.damage[0]
-                    prefix = f"{name}, offset {offset}: {description}."
-                    prefix += f" The first intact block is {sequence}"
-                covered = result.snapshot_sequence
-                self._refuse_unless_repairable(
-                    Problem(name, 0, f"blocks {covered + 1} to {sequence - 1} are missing"),
-                    f"{prefix}, but the file '{SNAPSHOT_NAME}' covers blocks up to {covered} only:"
-                    " definitions are missing, restore the data directory from a backup",
-                )
+        is_oldest = last == NO_BLOCK and all(
+            each.size <= FILE_HEADER_BYTES for each in result.files[:-1]
+        )
+        # Missing blocks that cannot fit into the damaged bytes were in a deleted file.
+        room: int = (reader.start - FILE_HEADER_BYTES) // BLOCK_HEADER_BYTES
+        if is_oldest and sequence > result.snapshot_sequence + room:
+            prefix = f"{name} begins with block {sequence}"
+            if reader.damage:
+                offset, description = reader.damage[0]
+                prefix = f"{name}, offset {offset}: {description}."
+                prefix += f" The first intact block is {sequence}"
+            covered = result.snapshot_sequence
+            self._refuse_unless_repairable(
+                Problem(name, 0, f"blocks {covered + 1} to {sequence - 1} are missing"),
+                f"{prefix}, but the file '{SNAPSHOT_NAME}' covers blocks up to {covered} only:"
+                " definitions are missing, restore the data directory from a backup",
+            )
         elif sequence <= last:
             if not result.problems or result.problems[-1].description != REPEATED_BLOCKS:
                 self._refuse_unless_repairable(
@@ -653,7 +741,7 @@ class Recovery(RecordVisitor):
             self._report_problem(name, error.offset, error.description)
 
     def _refuse_unless_repairable(self, problem: Problem, refusal: str) -> None:
-        if not self._is_cluster_node:
+        if not (self._is_cluster_node or self._needs_repair):
             raise DiskError(refusal)
         self._result.problems.append(problem)
 
@@ -661,9 +749,9 @@ class Recovery(RecordVisitor):
         self._result.problems.append(Problem(name, offset, description))
 
     def _report_tail(
-        self, name: str, offset: int, description: str, size: int, is_last: bool
+        self, name: str, offset: int, description: str, size: int, may_be_torn: bool
     ) -> None:
-        if is_last:
+        if may_be_torn:
             description = f"{description}; the last {size - offset} bytes are cut off"
             self._result.torn_tail = Problem(name, offset, description)
         else:

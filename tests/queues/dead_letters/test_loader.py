@@ -12,7 +12,7 @@ from amqbroker.queues.paging.page_in import READ_ATTEMPTS_MAX, READ_RETRY_DELAY_
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
-from tests.support.queues.paging import COUNT, numbers, press, rejected
+from tests.support.queues.paging import COUNT, fail_sector_read, numbers, press, rejected
 
 FILES_MAX = 10
 
@@ -184,6 +184,7 @@ def test_an_unreadable_dead_letter_is_lost_and_the_rest_are_routed(
         (request,) = node.node.take_reads()
         node.node.messages_read(request, None, "Input/output error", node.now)
         node.advance(READ_RETRY_DELAY_S)
+    fail_sector_read(node)
     node.disk_is_slow = False
     node.advance(0.1)
     assert numbers(ch) == list(range(1, COUNT + 1))

@@ -12,7 +12,7 @@ from amqbroker.queues.paging.page_in import (
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from tests.support.messages import PERSISTENT, Message
 from tests.support.node import items
-from tests.support.queues.paging import PagingNode, damage, fill, segment_of
+from tests.support.queues.paging import PagingNode, damage, fail_sector_read, fill, segment_of
 
 
 def test_commands_behind_a_get_wait_until_its_message_is_paged_in() -> None:
@@ -165,6 +165,7 @@ def test_a_damaged_block_is_reported_counted_and_never_served() -> None:
 
 def test_a_failing_read_is_retried_and_then_skipped() -> None:
     node = PagingNode()
+    node.broker.memory.read_bytes = 40  # the first block's header
     ch = node.channel()
     fill(ch, b"1", b"2")
     node.disk_is_slow = True
@@ -175,6 +176,7 @@ def test_a_failing_read_is_retried_and_then_skipped() -> None:
         node.node.messages_read(request, None, "Input/output error", node.now)
         node.run()
         node.advance(READ_RETRY_DELAY_S)
+    fail_sector_read(node)
     name = segment_of(node)
     first = (
         f"queue 'q' cannot read {name} at offset 32: Input/output error. Deliveries are suspended "

@@ -9,6 +9,7 @@ import pytest
 from amqbroker.store.encryption.key_usage import bytes_by_key
 from amqbroker.store.encryption.keyring import key_id
 from amqbroker.store.format.mark import MARK_NAME
+from amqbroker.store.format.seeds import SEEDS_NAME
 from amqbroker.store.horizon_seal import SEAL_NAME
 from tests.support.disk_nodes import PowerCutNode
 from tests.support.messages import PERSISTENT
@@ -41,7 +42,11 @@ def test_an_idle_node_rewrites_its_journal_with_the_new_key(restarts: bool) -> N
     else:
         disk.keys.rotate(node.broker.journal)
     node.run()
-    sizes = [len(disk.content(name)) for name in disk.names() if name not in (MARK_NAME, SEAL_NAME)]
+    sizes = [
+        len(disk.content(name))
+        for name in disk.names()
+        if name not in (MARK_NAME, SEAL_NAME, SEEDS_NAME)
+    ]
     assert bytes_by_key(disk) == {NEW: sum(sizes)}
     disk.keys.all = [make_key(2)]
     node.cut_power()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.message import Entry
-from amqbroker.store.format.blocks import BlockReader, guess_header_crc
+from amqbroker.store.format.blocks import BlockReader, recover_header
 from amqbroker.store.format.records import (
     FILE_HEADER_BYTES,
     JOURNAL_MAGIC,
@@ -52,8 +52,8 @@ def test_the_crc_of_a_damaged_header_is_recovered_from_the_first_block() -> None
     data = HEADER + b"".join(writer.take())
     crc = header_crc(HEADER)
     damaged = b"?" + data[1:]
-    assert guess_header_crc(damaged, JOURNAL_MAGIC, 7) == crc
-    assert guess_header_crc(damaged, JOURNAL_MAGIC, 8) == crc
+    assert recover_header(damaged, 7, []).crc == crc
+    assert recover_header(damaged, 8, []).crc == crc
     no_crc = data[: FILE_HEADER_BYTES - 1] + b"?" + data[FILE_HEADER_BYTES:]
-    assert guess_header_crc(no_crc, JOURNAL_MAGIC, 7) == crc
-    assert guess_header_crc(no_crc, JOURNAL_MAGIC, 8) is None
+    assert recover_header(no_crc, 7, []).crc == crc
+    assert recover_header(no_crc, 8, []) is None

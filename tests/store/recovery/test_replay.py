@@ -27,6 +27,7 @@ from amqbroker.store.recovery.inspect import inspect_directory
 from amqbroker.store.recovery.replay import Recovered, recover_from_bytes
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import SEED, Store, bodies, make_message
+from tests.support.store.keys import flipped
 
 
 def recover(disk: FakeDisk) -> Recovered:
@@ -331,20 +332,24 @@ def test_a_missing_snapshot_stops_the_startup() -> None:
         recover(disk)
 
 
-def test_a_damaged_first_block_stops_the_startup() -> None:
+def test_a_damaged_first_block_is_skipped_but_does_not_excuse_a_missing_snapshot() -> None:
     disk = FakeDisk()
-    store = Store(disk)
-    for body in (b"a", b"b"):
-        store.publish(body, 1)
-        store.commit()
-    data = bytearray(disk.content(journal_name(1)))
-    data[FILE_HEADER_BYTES + 30] ^= 1
+    for _ in range(10):
+        store = Store(disk)
+        for body in (b"a", b"b"):
+            store.publish(body, 1)
+            store.commit()
+    first, last = [
+        (each, flipped(disk.content(journal_name(each)), FILE_HEADER_BYTES + 30))
+        for each in (1, 10)
+    ]
+    assert bodies(recover_from_bytes(None, [first])) == {1: [b"b"]}
     with pytest.raises(
         DiskError,
-        match=r"journal-000000000001, offset 32: the records of a block are damaged\. The first "
-        "intact block is 2, but the file 'definitions' covers blocks up to 0 only",
+        match=r"journal-000000000010, offset 32: the records of a block are damaged\. The first "
+        "intact block is 20, but the file 'definitions' covers blocks up to 0 only",
     ):
-        recover_from_bytes(None, [(1, bytes(data))])
+        recover_from_bytes(None, [last])
 
 
 def test_an_incomplete_snapshot_stops_the_startup() -> None:

@@ -1,4 +1,4 @@
-"""Startup of a cluster node from a damaged data directory."""
+"""Startup of a node from a damaged data directory."""
 
 import errno
 
@@ -132,6 +132,27 @@ def test_a_crash_during_salvage_does_not_hide_the_damage(name, fault, kept_chang
         if is_complete:
             return
     pytest.fail("the start never completed")
+
+
+@pytest.mark.parametrize("fault", ["zeroed", "unreadable"])
+def test_a_single_broker_starts_again_after_it_has_set_its_oldest_file_aside(fault):
+    disk = UnreadableDisk()
+    disk.keys.skips_damage = True
+    for body in (b"lost", b"kept"):
+        store = Store(disk)
+        store.publish(body, 1)
+        store.commit()
+    FAULTS[fault](disk, journal_name(1))
+    for _ in range(2):
+        assert bodies(Store(disk).recovered) == {1: [b"kept"]}
+
+
+def test_a_single_broker_gives_up_no_file_for_an_error_other_than_a_bad_sector():
+    disk = filled_disk()
+    make_unreadable(disk, JOURNAL_NAMES[0])
+    disk.error_number = errno.ESTALE
+    with pytest.raises(DiskError, match="cannot read"):
+        Store(disk)
 
 
 def test_the_first_batch_removes_the_needs_repair_file():

@@ -437,7 +437,7 @@ def test_a_truncated_segment_is_reported_when_read() -> None:
     assert store.problems[-1][1] == "the file ends unexpectedly"
 
 
-def test_unreferenced_segments_are_set_aside_if_the_journal_is_damaged() -> None:
+def test_an_unreferenced_segment_without_a_header_is_set_aside_if_the_journal_is_damaged() -> None:
     store = SegmentStore(FakeDisk())
     store.journal.define(b"k", b"v")
     store.commit()
@@ -449,6 +449,7 @@ def test_unreferenced_segments_are_set_aside_if_the_journal_is_damaged() -> None
     data = bytearray(store.disk.content(journal))
     data[data.rindex(b"\x0b" + (1).to_bytes(8, "big")) + 3] ^= 1  # in the SEGMENT record
     store.disk.put(journal, bytes(data))
+    damage(store, 1, 0)
     store.files.close()
     again = SegmentStore(store.disk)
     assert again.recovered.problems

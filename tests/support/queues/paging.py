@@ -103,3 +103,9 @@ def count_reads(node: MemoryNode) -> list[str]:
 
     node._disk.read_at = counting
     return reads
+
+
+def fail_sector_read(node: MemoryNode) -> None:
+    """Fail the first of the reads into which the node has divided a failed read."""
+    (request,) = node.node.take_reads()
+    node.node.messages_read(request, None, "Input/output error", node.now)

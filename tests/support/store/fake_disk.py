@@ -11,6 +11,8 @@ dropped. Only writing them again makes them durable.
 
 from __future__ import annotations
 
+import errno
+
 from amqbroker.errors import DiskError, DiskFullError
 from tests.support.store.keys import DiskKeys
 
@@ -31,6 +33,7 @@ class _Inode:
         # rewritten.
         self.cached_only: set[int] = set()
         self.dirty_again: set[int] = set()
+        self.unreadable = range(0)
 
     def sync(self) -> None:
         """Write the dirty bytes."""
@@ -163,6 +166,7 @@ class FakeDisk:
         self.calls = 0
         self.fail_at_call = 0  # this call and all later ones fail; 0 disables
         self.syncs = 0
+        self.failed_reads = 0
         self.fail_at_sync = 0  # only this file sync fails; 0 disables
         self.is_killed_by_failed_sync = False  # if set, all calls after the failed sync fail too
         self.copies_on_write = False  # if set, overwriting also needs free space
@@ -189,7 +193,7 @@ class FakeDisk:
 
     def read_at(self, name: str, offset: int, length: int) -> bytes:
         self.count_call(f"read {name}")
-        return bytes(self._inode(name, "read").data[offset : offset + length])
+        return self._read(name, offset, length)
 
     def open_append(self, name: str) -> FakeFile:
         self.count_call(f"open {name}")
@@ -201,7 +205,18 @@ class FakeDisk:
 
     def read(self, name: str) -> bytes:
         self.count_call(f"read {name}")
-        return bytes(self._inode(name, "read").data)
+        return self._read(name, 0, PLENTY)
+
+    def _read(self, name: str, offset: int, length: int) -> bytes:
+        inode = self._inode(name, "read")
+        if offset < inode.unreadable.stop and inode.unreadable.start < offset + length:
+            self.failed_reads += 1
+            raise DiskError(f"cannot read {name}: Input/output error") from OSError(errno.EIO, "")
+        return bytes(inode.data[offset : offset + length])
+
+    def fail_reads(self, name: str, start: int, end: int) -> None:
+        """Make every read fail that includes part of this range."""
+        self._names[name].unreadable = range(start, end)
 
     def create(self, name: str) -> FakeFile:
         self.count_call(f"create {name}")

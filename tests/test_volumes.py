@@ -1,0 +1,53 @@
+"""A data directory that is a file system of its own: restoring a backup, and running out of
+inodes.
+"""
+
+import errno
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from amqbroker.errors import DiskFullError
+from amqbroker.store.io.open_file import disk_error
+from tests.support.node import MemoryNode
+
+MANUAL = Path(__file__).parents[1] / "docs" / "OPERATIONS.md"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the commands are GNU's")
+def test_the_restore_commands_work_only_inside_the_data_directory(tmp_path):
+    data, backup = tmp_path / "data", tmp_path / "backup"
+    for path in (data / "queues/old", data / "lost+found/other", backup / "queues/new"):
+        path.parent.mkdir(parents=True)
+        path.touch()
+    (recipe,) = [each for each in MANUAL.read_text().split("```")[1::2] if "restore.new" in each]
+    recipe = recipe.replace("/var/lib/amqbroker", str(data))
+    recipe = recipe.replace("/srv/backup/monday", str(backup))
+    stubs = "systemctl() { :; }; chown() { :; }; amqbroker() { :; }"
+    inode = data.stat().st_ino
+    subprocess.run(["bash", "-c", stubs + recipe], cwd=tmp_path, check=True)
+    assert (data.stat().st_ino, sorted(tmp_path.iterdir())) == (inode, [backup, data])
+    files = {str(each.relative_to(data)) for each in data.rglob("*") if each.is_file()}
+    assert files == {"queues/new", "lost+found/other", "restore.old/queues/old"}
+
+
+@pytest.mark.parametrize(
+    ("total", "free", "is_blamed"), [(9, 0, True), (9, 1, False), (0, 0, False)]
+)
+def test_a_lack_of_inodes_is_reported_as_that(monkeypatch, total, free, is_blamed):
+    status = os.statvfs_result((4096, 4096, 100, 50, 50, total, free, free, 0, 255))
+    monkeypatch.setattr(os, "statvfs", lambda _: status)
+    error = disk_error(OSError(errno.ENOSPC, "", "data/file"), "data/file", "create", True)
+    assert isinstance(error, DiskFullError)
+    node = MemoryNode()
+    node.node.take_batch(node.now)
+    node.node.journal_refused(str(error), node.now)
+    assert ("no free inodes" in node.broker.alarms.advice()) == is_blamed
+    node.advance(6.0)
+    assert any("no free inodes" in line for line in node.log_lines) == is_blamed
+    for _ in range(5):
+        node.advance(1.1)
+    assert node.broker.alarms.advice() == ""
