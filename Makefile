@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients spread encryption management ansible puppet beside links migration logins
+SUITES := clients spread encryption management ansible puppet beside links migration estates logins
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
@@ -69,6 +69,7 @@ help:
 	@echo '                 encryption  a rolling conversion; crashes, model and simulation with keys'
 	@echo '                 links       shovels and federation, between amqbroker and RabbitMQ'
 	@echo '                 migration   ctl migrate from a real RabbitMQ, with crashes, and the rollback'
+	@echo '                 estates     ctl migrate on generated estates, compared with an undisturbed RabbitMQ'
 	@echo '                 logins      external logins, with a real identity provider and a browser'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
 	@echo 'make soak      run a cluster under load and faults for an hour, and look for leaks (requires root)'
@@ -160,6 +161,9 @@ links: $(DEV)/.ready $(REFERENCE)/.ready
 
 migration: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python $(QUIET) -m interop.migration $(ARGS)
+
+estates: $(DEV)/.interop $(REFERENCE)/.ready
+	$(DEV)/bin/python $(QUIET) -m interop.migration.generated $(or $(ARGS),4 17 18)
 
 logins: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)

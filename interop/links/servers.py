@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -54,11 +54,15 @@ def amqbroker(cluster_name: str) -> Iterator[Server[BrokerProcess]]:
 
 
 @contextmanager
-def rabbitmq(prefix: Path | None = None) -> Iterator[Server[brokers.Node]]:
+def rabbitmq(
+    prefix: Path | None = None, plugins: Sequence[str] = (), settings: str = ""
+) -> Iterator[Server[brokers.Node]]:
     """Run the RabbitMQ of a conda environment, or by default the reference version."""
     http_port = free_port()
     installed = prefix and in_prefix(prefix)
-    with brokers.rabbitmq("", False, http_port, installed, _PLUGINS) as running:
+    with brokers.rabbitmq(
+        "", False, http_port, installed, [*_PLUGINS, *plugins], settings
+    ) as running:
         assert isinstance(running.controls, brokers.Node)
         yield Server(running.address, Api(http_port), running.controls)
 

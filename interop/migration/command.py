@@ -17,16 +17,19 @@ from tests.support.process import BrokerProcess
 TIMEOUT_S: Final = 900
 
 
+def command_line(ours: Server[BrokerProcess], theirs: Server[Node], *options: str) -> list[str]:
+    ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(ours.process.data_dir)]
+    return [*ctl, "migrate", f"http://guest:guest@127.0.0.1:{theirs.api.port}", *options]
+
+
 @contextmanager
 def running(
     ours: Server[BrokerProcess], theirs: Server[Node], *options: str
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Start the command, with its rows as JSON in a pipe. Kill it on exit if it still runs."""
-    ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", str(ours.process.data_dir)]
-    url = f"http://guest:guest@127.0.0.1:{theirs.api.port}"
     # A shell starts background jobs with SIGINT ignored, and the command would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    words = [*ctl, "migrate", "--json", url, *options]
+    words = command_line(ours, theirs, "--json", *options)
     with subprocess.Popen(words, stdout=subprocess.PIPE) as process:
         try:
             yield process
