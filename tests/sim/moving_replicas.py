@@ -76,6 +76,18 @@ class StreamRun(Moving, stream_runs.Run):
 
 
 class MessageRun(messages.Run):
+    def __init__(self, seed, **options):
+        super().__init__(seed, **options)
+        # The front node starts out draining, and would get no replicas.
+        self.drain(self.cluster, self.cluster.front)
+
+    def recover(self, cluster, _node):
+        """End all faults at once."""
+        cluster.cuts, cluster.slow_disks, cluster.register_is_away = set(), set(), False
+        cluster.wake()
+        for node in cluster.nodes.values():
+            self.start(cluster, node)
+
     def node_names(self):
         return "abcde"[: 4 + self.seed % 2]
 
@@ -98,7 +110,9 @@ def play_streams(seed):
 def play_messages(seed):
     run = MessageRun(seed, has_limits=seed % 3 == 1, has_graves=seed % 3 == 2)
     # Replicas move only while their queue is whole.
-    run.fault_rate = 0.02
+    run.cluster.speed = lambda _: 0.7
+    run.faults.append(run.recover)
+    run.weights.append(sum(run.weights) / 2)
     run.play()
     return len(run.confirmed)
 
