@@ -620,15 +620,13 @@ class Client(TimerTarget):
         channel.closing = True
         channel.confirms = None
         deferred = channel.take_deferred()
-        may_delay = self.broker.cluster is not None and not any(
-            remote_sessions.allows_one_worker(queue) for queue in channel.unacked.queues()
-        )
+        held = [] if self.broker.cluster is None else channel.unacked.queues()
         channel.tear_down()
         close = m.ChannelClose(error.code, error.reply_text, error.class_id, error.method_id)
-        if may_delay:
-            self._send_after_close(channel, close)
-        else:
+        if remote_sessions.is_error_urgent(channel, held):
             self.send(int(channel.number), close)
+        else:
+            self._send_after_close(channel, close)
         # The deferred commands may include the client's own channel.close, which needs a reply.
         self.run(deferred)
 

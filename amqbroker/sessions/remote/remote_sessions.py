@@ -511,16 +511,23 @@ def _relay_before_close(remote: RemoteChannel, content: Content) -> None:
         consumer.write(content.message, content.redelivered)
         channel = consumer.channel
         has_failed = channel.client.channels.get(channel.number) is channel
-        if has_failed and not consumer.no_ack and allows_one_worker(consumer.queue):
+        if has_failed and is_error_urgent(channel, [consumer.queue]):
             barrier.end()
 
 
-def allows_one_worker(queue: Queue) -> bool:
-    """Return whether a queue's messages must not be with two workers at once.
+def is_error_urgent(channel: Channel, held: list[Queue]) -> bool:
+    """Return whether a failed channel with messages of these queues must be told at once.
 
-    A channel that holds one must learn of an error before another worker receives the message.
+    If a queue's messages must not be with two workers, the channel must learn of the error before
+    another worker receives them. That is no reason to lose no-ack deliveries that are in flight.
     """
-    return queue.groups is not None or queue.consumers.is_single_active
+    if not any(each.groups is not None or each.consumers.is_single_active for each in held):
+        return False
+    for session in channel.client.remote_sessions.values():
+        for remote in session.closing_channels.get(int(channel.number), []):
+            if any(consumer.no_ack for consumer in remote.consumers.values()):
+                return False
+    return True
 
 
 def supports_claims(queue: Queue) -> bool:

@@ -78,14 +78,12 @@ class ClusterBroker(Broker):
         """Make the deliveries that other nodes have in flight when a channel fails."""
         if not any(each.queue.allows_one_worker() for each in channel.held()):
             return
-        for consumer in channel.consumers.values():
+        for consumer in [each for each in channel.consumers.values() if not each.no_ack]:
             queue = consumer.queue
             while queue.leader != channel.node and queue.next() and consumer in queue.takers():
                 if not (self.order.deviates() or self.order.deviates()):
                     break
-                channel.deliver(
-                    queue, queue.next(), consumer, consumer.no_ack, channel.last_tag + 1
-                )
+                channel.deliver(queue, queue.next(), consumer, False, channel.last_tag + 1)
 
     def hides_waiting(self, queue):
         """Return whether a get, count or purge finds nothing, because consumers take it all."""

@@ -156,3 +156,18 @@ def test_a_reply_follows_the_commit_of_an_earlier_no_wait_change(cluster, change
     cluster.late = {("a", "c")}
     ch.send(change)
     expect_delayed_reply(cluster, ch, *ENDINGS[ending])
+
+
+def test_the_error_of_a_single_active_consumer_follows_no_ack_deliveries_in_flight(cluster):
+    ch, publisher = channel(cluster, "c"), channel(cluster, "b")
+    ch.declare_queue("single", arguments={"x-single-active-consumer": True})
+    ch.fill("single", b"held")
+    ch.must_get("single")
+    ch.consume("q", no_ack=True)
+    cluster.late = {("b", "c")}
+    publisher.publish(b"in flight", key="q")
+    ch.send(Basic.Ack(99))
+    cluster.late = set()
+    cluster.run()
+    assert ch.expect_delivery().body == b"in flight"
+    ch.peer.expect(Channel.Close, 1)
