@@ -152,6 +152,10 @@ class Node:
         # Set while the I/O layer is finding out which clients are about to close.
         self.holds_deliveries = False
         self._batch_bytes: i64 = 0
+        self._batch_taken_at = now
+        # The number of synced batches, and the total time that this node has waited for them.
+        self.sync_count: i64 = 0
+        self.sync_s = 0.0
         # The last journal block of the batch in flight, or 0 if that batch is not synced.
         self._batch_block: i64 = 0
         self.compaction = Compaction(self._broker)
@@ -272,6 +276,11 @@ class Node:
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
             connection_methods.password_checked(client, check, is_valid)
+
+    def count_sync(self, now: float) -> None:
+        """Add the batch in flight, which has just been synced, to the statistics."""
+        self.sync_count += 1
+        self.sync_s += now - self._batch_taken_at
 
     def journal_synced(self, position: int) -> None:
         """Record that all batches up to this position are durable."""
@@ -548,7 +557,9 @@ class Node:
                 wait = channel.wait
                 if wait is None or wait.position == 0:
                     continue
-                if broker.is_durable(wait.position):
+                if broker.is_durable(wait.position) or (
+                    wait.is_transient and broker.is_applied(wait.position)
+                ):
                     channel.resume(wait)
                 else:
                     broker.channels_awaiting_journal.append(channel)
@@ -764,6 +775,7 @@ class Node:
         if batch.position != RELIEF_POSITION:
             self._broker.memory.batch_taken()
         self._batch_bytes = batch.size()
+        self._batch_taken_at = now
         self._batch_block = batch.sequence if batch.sync else 0
         batch.may_block = self._gateway is not None and self._gateway.only_mirrors()
         return batch

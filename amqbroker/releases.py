@@ -61,6 +61,10 @@ REPLICA_MOVES_RELEASE: Final = 6
 STORED_STATE_RELEASE: Final = 6
 # The claim of a named stream consumer lists its unsettled offsets.
 HELD_OFFSETS_RELEASE: Final = 6
+# Reports lag, and knows demoted members (cluster/membership/laggards.py).
+DEMOTION_RELEASE: Final = 6
+# Knows the packet DELETED.
+DELETED_RELEASE: Final = 6
 
 # The releases that each append their own JSON object to a forwarded command.
 ARGUMENT_RELEASES: Final = (3, 4, 5, 6)

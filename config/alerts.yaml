@@ -160,6 +160,14 @@ groups:
           summary: "Journal writes on {{ $labels.instance }} take more than a second"
           description: "Its mirrors are out of sync, and the queues that it leads are slow. Drain the node and check its disk."
           runbook: docs/internals/RUNBOOK.md#diskslow
+      - alert: NodeDemoted
+        expr: rabbitmq_node_demoted == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} lags behind the other nodes"
+          description: "Its mirrors are out of sync, so queues have one replica fewer. Check its disk, its CPU limit and its network."
+          runbook: docs/internals/RUNBOOK.md#nodedemoted
       - alert: NodeUnreachable
         expr: rabbitmq_unreachable_cluster_peers_count > 0
         for: 10m

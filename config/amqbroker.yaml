@@ -312,6 +312,9 @@ cluster:
   # After an outage of three or more nodes, how long a node waits for a second one that was in sync before it continues with its
   # own data, which a faulty disk may have left out of date. 0 waits without limit, until `amqbroker ctl take_over`.
   witness_timeout_s: 60
+  # Whether confirms stop waiting for a node that is much slower than the others. Set it to false on all nodes to keep a
+  # distant node in sync.
+  demote_lagging_nodes: true
   # Listener for other nodes, as host:port. The default port is 25672.
   bind: "127.0.0.1:25672"
   # Address advertised to other nodes, if it differs from bind. Required if bind is 0.0.0.0.

@@ -46,6 +46,7 @@ CASES = {
     "CertificateExpired": {"rabbitmq_certificate_remaining_seconds": "0x30 9000000x30"},
     "ZooKeeperUnreachable": {"rabbitmq_zookeeper_unreachable": ON_OFF},
     "ReplicasMissing": {"rabbitmq_queue_copies_behind": ON_OFF},
+    "NodeDemoted": {"rabbitmq_node_demoted": ON_OFF},
     "DiskSlow": {"rabbitmq_disk_slow": ON_OFF},
     "NodeUnreachable": {"rabbitmq_unreachable_cluster_peers_count": ON_OFF},
     "PublishersBlocked": {"rabbitmq_alarms_memory_used_watermark": ON_OFF},

@@ -11,6 +11,7 @@ Glossary, from the lowest layer up:
     controller    the member that decides all definition changes. Each election starts an epoch
     in sync       required to store a change or a message before it is committed, and therefore
                   eligible to become the next controller or leader
+    demoted       a lagging member whose disk no commit waits for; the others are full members
     version       identifies a state of the definitions by epoch and number. Members store a
                   version as pending, and apply it once the controller has committed it
     witness       a second node that was in sync, with which a restarted node compares its data

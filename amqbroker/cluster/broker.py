@@ -246,6 +246,9 @@ class BrokerHost(ClusterHost):
         self.gateway.statuses.apply()
         self.gateway.new_leader.serve_ready_queues()
 
+    def register_changed(self) -> None:
+        self.gateway.laggards.register_changed()
+
     def membership_interrupted(self) -> None:
         """Mark all local messages as redelivered.
 

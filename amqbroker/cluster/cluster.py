@@ -175,6 +175,8 @@ class Cluster:
             or before.absent_members.keys() != register.absent_members.keys()
         ):
             self._host.members_changed()
+        if before is None or before.write_count < register.write_count:
+            self._host.register_changed()
         if self.election.is_forgotten():
             self.refusal_reason = REMOVED_MESSAGE
         self.commits.commit()
@@ -586,7 +588,7 @@ class Cluster:
         """Run the election, report unreachable members and flush deferred messages."""
         self.election.lacks_definitions = self.commits.log.known_version().is_same(NONE)
         self.disk_versions.tick(now)
-        self.election.tick(now, self.commits.admissible_nodes())
+        self.run_election(now)
         if self.disk_versions.has_resumed():
             # The controller answers by resending the changes that this node has ignored.
             self._send_hello(self.nodes.followed_controller)
@@ -600,6 +602,14 @@ class Cluster:
             connection.flush_deferred()
             if self.election.is_stuck:
                 connection.send(protocol.CONTROLLER_STALLED, b"")
+
+    def run_election(self, now: float) -> None:
+        """Propose a change to the register, if one is needed."""
+        was_resigning = self.election.is_resigning
+        self.commits.report_progress()
+        self.election.tick(now, self.commits.admissible_nodes())
+        if was_resigning and not self.election.is_resigning:
+            self._host.resend_requests()
 
     def end_turn(self, now: float) -> None:
         """Replicate this turn's definition changes and update the acknowledgements to all peers."""
@@ -620,6 +630,8 @@ class Cluster:
 
     def take_outputs(self, now: float) -> list[tuple[str, bytes]]:
         """Return this turn's packets as (peer id, data) pairs."""
+        # A change must be logged at the position that its reply waits for.
+        self.commits.replicate_changes()
         position = self._journal.position
         packets: list[tuple[str, bytes]] = []
         has_content = False

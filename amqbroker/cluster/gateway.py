@@ -20,10 +20,13 @@ from amqbroker.cluster.definitions.deletions import Deletions
 from amqbroker.cluster.departure import Departure
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.handover import Handovers
+from amqbroker.cluster.membership.lag import CATCHING_UP
+from amqbroker.cluster.membership.laggards import Laggards
 from amqbroker.cluster.membership.slow_disks import SlowDisks
 from amqbroker.cluster.membership.status import StatusExchange, read_status
 from amqbroker.cluster.new_leader import NewLeader
 from amqbroker.cluster.rebalance import Rebalancer
+from amqbroker.cluster.replication.catch_up_waits import CatchUpWaits
 from amqbroker.cluster.replication.horizon_reports import on_horizon_report, report_revoked_seal
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.lost_writes import LostWrites
@@ -77,6 +80,8 @@ class ClusterGateway(ClusterApi):
         self.incarnation = nodes.election.incarnation
         self.statuses = StatusExchange(broker, nodes)
         self.slow_disks = SlowDisks(broker, nodes)
+        self.laggards = Laggards(broker, nodes)
+        self._catch_up_waits = CatchUpWaits(nodes, self.laggards)
         self.node_loads = NodeLoads(broker)
         self.lost_writes = LostWrites(broker, nodes, recovered.sequence)
         self.replica_states = ReplicaStates(nodes)
@@ -87,30 +92,30 @@ class ClusterGateway(ClusterApi):
         self.publish_numbers = PublishNumbers(
             broker.journal, recovered.numbers, source_id(nodes.own_id, self.incarnation)
         )
-        self.queue_leaders = QueueLeaders(broker, nodes, self.placements, self.publish_numbers)
-        self._upkeep = LeaderUpkeep(broker, self.queue_leaders)
+        led = self.queue_leaders = QueueLeaders(
+            broker, nodes, self.placements, self.publish_numbers
+        )
+        self._upkeep = LeaderUpkeep(broker, led)
         self.mirrored_queues = MirroredQueues(
-            broker, nodes, self.repairs, self.publish_numbers, self.queue_leaders
+            broker, nodes, self.repairs, self.publish_numbers, led
         )
         self.sessions = RemoteSessions(broker, nodes)
         self.forwarding = Forwarding(
-            broker, nodes, self.queue_leaders, self.publish_numbers, self.sessions
+            broker, nodes, led, self.publish_numbers, self.sessions, self._catch_up_waits
         )
-        self.queue_leaders.replica_count_listener = self.forwarding
+        led.replica_count_listener = self.forwarding
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
         self.deletions = Deletions(
             broker, nodes, self.placements.window, self.placements.latest_placement
         )
-        self.new_leader = NewLeader(
-            broker, nodes, self.queue_leaders, self.forwarding, self.sessions
-        )
+        self.new_leader = NewLeader(broker, nodes, led, self.forwarding, self.sessions)
         self.claims = Claims(broker, nodes, self.new_leader)
         self.failover = Failover(
             broker,
             nodes,
-            self.queue_leaders,
+            led,
             self.mirrored_queues,
             self.repairs,
             self.forwarding,
@@ -118,18 +123,19 @@ class ClusterGateway(ClusterApi):
             self.claims,
         )
         self.handovers = Handovers(
-            broker, nodes, self.queue_leaders, self.placements, self.node_loads, self.failover
+            broker, nodes, led, self.placements, self.node_loads, self.failover
         )
         self.rebalancer = Rebalancer(broker, nodes, self.placements, self.handovers)
         self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)
         self._answered_publishes = AnsweredPublishes(broker, nodes)
-        self._reports = ReplicationReports(broker, nodes, self.queue_leaders)
+        self._reports = ReplicationReports(broker, nodes, led)
         self._replaced_node_reports = ReplacedNodeReports(broker, nodes, self.placements)
         # Whether an administrator is draining this node. A draining node should lead no queues.
         self.is_draining = False
         # True until this node has applied its first snapshot of the definitions.
         self.awaits_first_snapshot = True
         self._position_advanced = False
+        self._last_applied: i64 = POSITION_MAX
         self._control_messages: list[ControlMessage] = []
         self._handlers = self._build_handlers()
 
@@ -166,6 +172,8 @@ class ClusterGateway(ClusterApi):
         """
         return {
             protocol.DELETE_REQUEST: self.deletions.on_delete_request,
+            protocol.DELETED: self.deletions.on_deleted,
+            protocol.LAG_REPORT: self.laggards.on_lag_report,
             protocol.SESSION: self.sessions.on_session,
             protocol.SESSION_CREDIT: self.sessions.on_session_credit,
             protocol.SESSION_PREFETCH: self.sessions.on_session_prefetch,
@@ -236,9 +244,11 @@ class ClusterGateway(ClusterApi):
 
     def only_mirrors(self) -> bool:
         """Return whether this node has no clients, and leads neither the cluster nor a replicated
-        queue.
+        queue. A demoted node has more to do: it must apply definitions while its disk is busy.
         """
-        return not (self._broker.clients or self.nodes.is_controller or self.queue_leaders.queues)
+        return not self.is_demoted(self.node_id) and not (
+            self._broker.clients or self.nodes.is_controller or self.queue_leaders.queues
+        )
 
     def is_up(self, node: str) -> bool:
         return self.nodes.is_up(node)
@@ -264,14 +274,48 @@ class ClusterGateway(ClusterApi):
 
     def _on_disk_speed(self, node: str, unpacker: Unpacker) -> None:
         self.slow_disks.update(node, unpacker.number())
-        self._adapt_to_slow_disks()
+        self._adapt_to_slow_nodes()
 
-    def _adapt_to_slow_disks(self) -> None:
-        self.forwarding.separate_queues(self.slow_disks.may_delay_confirms())
+    def _adapt_to_slow_nodes(self) -> None:
+        slow, demoted = self.slow_disks.slow_nodes, self.nodes.demoted()
+        self.forwarding.separate_queues(
+            self.slow_disks.may_delay_confirms()
+            or self.laggards.may_delay_confirms()
+            or bool(self._catch_up_waits.deadlines)
+        )
         if self.forwarding.queue_acks is None:
             self.confirmable_position = -1
-        self._upkeep.set_slow_nodes(self.slow_disks.slow_nodes)
-        self.placements.window.has_slow_disk = bool(self.slow_disks.slow_nodes)
+        self._upkeep.set_slow_nodes(slow, demoted)
+        self.placements.window.has_slow_disk = bool(slow or demoted)
+        demotions, wanted = self.nodes.election.demotions, self.laggards.nodes_to_demote()
+        if wanted != demotions.wanted:
+            demotions.wanted = wanted
+            if self.nodes.is_controller:
+                self.cluster.run_election(self._broker.now)
+
+    def _tend_slow_nodes(self, now: float) -> None:
+        for node in self.queue_leaders.joining_nodes:
+            self.laggards.report(node, CATCHING_UP)
+        self.queue_leaders.joining_nodes.clear()
+        self.slow_disks.tick(now)
+        self._catch_up_waits.tick(now)
+        self._adapt_to_slow_nodes()
+        self.handovers.drain_slow_nodes(self.laggards.nodes_to_drain(), now)
+
+    def is_demoted(self, node: str) -> bool:
+        return node in self.nodes.demoted()
+
+    def replica_lag_s(self) -> float:
+        meter, now = self.laggards.meter, self._broker.now
+        return max(
+            [0.0, *[each.lag_s(now) for each in meter.timings.values() if each is not meter.own]]
+        )
+
+    def is_resigning(self) -> bool:
+        return self.nodes.election.is_resigning
+
+    def applied_position(self) -> i64:
+        return min(self._applied_up_to(), self._broker.journal.position - 1)
 
     def why_abandoned(self, position: i64) -> str:
         return self.uncommitted_changes.why_abandoned(position)
@@ -331,6 +375,8 @@ class ClusterGateway(ClusterApi):
             # The previous controller's decision may be uncommitted, so it must be proposed again.
             self.placements.propose_again(queue, placement)
         else:
+            if placement is not None:
+                self._catch_up_waits.placement_changes(queue, placement, self._broker.now)
             self.node_loads.count(queue, -1)
             self.failover.apply_placement(queue, leader, placement)
             self.placements.forget_applied_decision(queue)
@@ -420,6 +466,9 @@ class ClusterGateway(ClusterApi):
         placement = queue.placement
         has_too_few = placement is not None and len(placement.in_sync) < required_in_sync(queue)
         return not has_too_few and self.can_have_leader(queue)
+
+    def awaits_catch_up(self, queue: Queue) -> bool:
+        return self._catch_up_waits.is_waiting(queue)
 
     def check_commit(self, committer: Committer, parts: list[CommitPart]) -> None:
         """Ask the leaders of these queues whether a transaction can be committed."""
@@ -538,8 +587,7 @@ class ClusterGateway(ClusterApi):
             self.cluster.commits.replicate_changes()
             self._broker.journal.advance_position()
             self._position_advanced = True
-        self.slow_disks.tick(now)
-        self._adapt_to_slow_disks()
+        self._tend_slow_nodes(now)
         self.mirrored_queues.tick()
         self._upkeep.tick()
         self.forwarding.tick(now)
@@ -582,6 +630,7 @@ class ClusterGateway(ClusterApi):
         # Lower `acked_position` now. Otherwise the local disk could store this turn, and release
         # its confirms, before the peers' acknowledgements are next checked.
         self.acked_position = min(self.acked_position, self._acked_up_to())
+        self._last_applied = min(self._last_applied, self._applied_up_to())
         if self.confirmable_position >= 0:
             self.confirmable_position = min(self.confirmable_position, self._confirmable_up_to())
         if self.nodes.pace.is_used_up():
@@ -594,8 +643,15 @@ class ClusterGateway(ClusterApi):
         """Continue paced work, process acknowledgements from peers, and return whether waiting work
         can continue.
         """
+        self.laggards.measure(self._broker.now)
+        if self.laggards.has_news:
+            self.laggards.has_news = False
+            self._adapt_to_slow_nodes()
         self._resume_backlogs()
         self._process_acks()
+        applied = self._applied_up_to()
+        self._position_advanced = self._position_advanced or applied > self._last_applied
+        self._last_applied = applied
         before = self.acked_position
         self.acked_position = self._acked_up_to()
         if self.acked_position > before:
@@ -641,7 +697,10 @@ class ClusterGateway(ClusterApi):
         """
         position = min_position(POSITION_MAX, self.queue_leaders.confirmed_up_to())
         position = min_position(position, self.forwarding.acked_up_to())
-        position = min_position(position, self.deletions.completed_up_to())
+        return min(position, self._applied_up_to())
+
+    def _applied_up_to(self) -> i64:
+        position = min_position(POSITION_MAX, self.deletions.completed_up_to())
         return min_position(position, self.cluster.commits.applied_up_to())
 
     def _process_acks(self) -> None:
@@ -651,6 +710,8 @@ class ClusterGateway(ClusterApi):
             self.forwarding.acknowledge(each.id, each.peer_done_position)
             self.forwarding.resume(each)
             self.claims.acknowledge(each.id, each.peer_done_position)
+        last = self._broker.journal.position - 1
+        self.deletions.report_applied(min_position(last, self.cluster.commits.applied_up_to()))
         controller = self.nodes.connections.get(self.nodes.election.controller())
         self.deletions.drop_completed(controller, self.cluster.done_position())
 
@@ -694,6 +755,7 @@ class ClusterGateway(ClusterApi):
         self.failover.end_handshake(node)
         self.statuses.update(node, None)
         self.slow_disks.connection_lost(node)
+        self.laggards.meter.track_members()
         self._control_messages.append(ControlMessage(node, protocol.CONNECTION_LOST, b""))
         # Retry waiting commands, because another node may have become the controller.
         self.retry_waiting()

@@ -47,6 +47,8 @@ PLANNING_PASSES_MAX: Final = 3
 # Draining dead letters times out after this long without progress. The timeout allows for
 # concurrent handovers of the target queues.
 DEAD_LETTER_WAIT_S: Final = 10.0
+# The interval between searches for the queues that a slow node still leads.
+DRAIN_INTERVAL_S: Final = 10.0
 
 
 @final
@@ -144,6 +146,7 @@ class Handovers:
         self._planned_leaders: dict[int, str] = {}
         self._resign_requests: dict[int, int] = {}
         self._resigned_leaders: dict[int, tuple[str, int]] = {}
+        self._next_drain_at = broker.now
 
     def resume(self) -> None:
         """Continue with the backlogs."""
@@ -215,6 +218,13 @@ class Handovers:
 
     def is_in_progress(self, queue: Queue) -> bool:
         return queue.id in self._handovers
+
+    def drain_slow_nodes(self, nodes: list[str], now: float) -> None:
+        """Move the leaders off the nodes whose disks stay slow."""
+        self._placements.slow_leaders = nodes
+        if nodes and self._nodes.is_controller and now >= self._next_drain_at:
+            self._next_drain_at = now + DRAIN_INTERVAL_S
+            self.rebalance(only_draining=True)
 
     def _start_planned_moves(self) -> None:
         pace = self._nodes.pace

@@ -50,13 +50,16 @@ class Ticker(TimerTarget):
     def __init__(self, broker: Broker, gateway: ClusterGateway) -> None:
         self._broker = broker
         self._gateway = gateway
+        self._due_at = broker.now
         self.on_timer(0, broker.now)
 
     def on_timer(self, kind: int, now: float) -> None:
         """Run one tick and schedule the next."""
+        self._gateway.laggards.tick(now, now - self._due_at)
+        self._due_at = now + TICK_S
         self._gateway.cluster.tick(now)
         self._gateway.tick(now)
-        self._broker.timers.set(now + TICK_S, self, kind)
+        self._broker.timers.set(self._due_at, self, kind)
 
 
 def join(

@@ -248,6 +248,15 @@ class Broker:
         """
         return position <= self.durable_position()
 
+    def is_applied(self, position: i64) -> bool:
+        """Return whether the definition change at `position` has taken effect on all nodes.
+
+        Unlike `is_durable`, this waits for no disk if a cluster changes a transient definition.
+        """
+        if self.cluster is None:
+            return self.is_durable(position)
+        return position <= self.cluster.applied_position()
+
     def durable_position(self) -> i64:
         """Return the highest journal position that is durable on this node and all required
         nodes.

@@ -121,6 +121,16 @@ class ClusterApi(Forwarder):
         """Return whether this node is the controller, which decides on definition changes."""
         raise NotImplementedError
 
+    def is_resigning(self) -> bool:
+        """Return whether this node is handing over the controller's role."""
+        raise NotImplementedError
+
+    def applied_position(self) -> i64:
+        """Return the journal position up to which all members have applied the definition changes
+        that this node has made or requested.
+        """
+        raise NotImplementedError
+
     def controller(self) -> str:
         """Return the controller's node id, or "" if it is unknown."""
         raise NotImplementedError
@@ -272,6 +282,18 @@ class ClusterApi(Forwarder):
         """Return whether a client has too many publishes that are waiting for a slow disk."""
         raise NotImplementedError
 
+    def is_demoted(self, node: str) -> bool:
+        """Return whether the cluster has stopped waiting for a member because it lags."""
+        raise NotImplementedError
+
+    def replica_lag_s(self) -> float:
+        """Return how long the slowest other member currently takes to store this node's writes."""
+        raise NotImplementedError
+
+    def awaits_catch_up(self, queue: Queue) -> bool:
+        """Return whether a queue's publishes wait for a lagging mirror to return."""
+        raise NotImplementedError
+
     def has_slow_disk(self, node: str) -> bool:
         """Return whether a node's disk writes take seconds."""
         raise NotImplementedError
@@ -329,7 +351,7 @@ class ClusterApi(Forwarder):
 
 def require_controller(cluster: ClusterApi | None) -> None:
     """Raise `Redirect` unless this node may change definitions."""
-    if cluster is not None and not cluster.is_controller():
+    if cluster is not None and (not cluster.is_controller() or cluster.is_resigning()):
         raise Redirect(CONTROLLER)
 
 

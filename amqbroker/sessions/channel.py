@@ -83,6 +83,7 @@ class Channel(Holder):
         "credit",
         "deferred_bytes",
         "deferred_commands",
+        "deletion_position",
         "delivery_times",
         "detached_consumers",
         "effects_position",
@@ -147,8 +148,9 @@ class Channel(Holder):
         # node the object that divides it.
         self.credit: PrefetchCredit | None = None
         self.shared_prefetch: SharedPrefetch | None = None
-        # The journal position, and the ids of the queues, that close-ok awaits (remote/closes.py).
+        # The journal positions, and the ids of the queues, that close-ok awaits (remote/closes.py).
         self.effects_position: i64 = 0
+        self.deletion_position: i64 = 0
         self.awaited_queues: dict[int, None] | None = None
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
@@ -210,17 +212,26 @@ class Channel(Holder):
             raise journal_failed_error()
         self.suspend(Wait(position, self.client.encode(self.number, frame), is_commit=is_commit))
 
-    def reply_to_change(self, position: i64, frame: Frame, nowait: bool) -> None:
+    def reply_to_change(
+        self, position: i64, frame: Frame, nowait: bool, is_durable: bool = True
+    ) -> None:
         """Answer a command that has changed definitions at `position`.
 
         No-wait commands can share one commit. The next reply or confirm must follow that commit.
+        The reply to a transient change waits for no disk.
         """
-        if not nowait:
+        broker = self.client.broker
+        if nowait:
+            if self.confirms is not None:
+                self.wait_until_replicated(position, is_durable)
+            elif broker.cluster is not None:
+                self.effects_position = max(self.effects_position, position)
+        elif is_durable or broker.journal.broken:
             self.reply_when_durable(position, frame)
-        elif self.confirms is not None:
-            self.wait_until_replicated(position)
-        elif self.client.broker.cluster is not None:
-            self.effects_position = max(self.effects_position, position)
+        elif broker.is_applied(position):
+            self.send(frame)
+        else:
+            self.suspend(Wait(position, self.client.encode(self.number, frame), is_transient=True))
 
     def await_no_wait_changes(self, frame: Frame) -> bool:
         """Suspend the channel if `frame` could be answered before earlier no-wait commands have
@@ -233,7 +244,7 @@ class Channel(Holder):
             self.effects_position = 0
         return self.wait is not None
 
-    def wait_until_replicated(self, position: i64) -> None:
+    def wait_until_replicated(self, position: i64, is_durable: bool = True) -> None:
         """Defer later commands until the journal is durable up to `position` across the cluster.
 
         This is used after no-wait commands, and does nothing on a standalone broker.
@@ -241,7 +252,7 @@ class Channel(Holder):
         broker = self.client.broker
         is_replicated = broker.cluster is None or broker.is_durable(position)
         if not is_replicated and not broker.journal.broken:
-            self.suspend(Wait(position))
+            self.suspend(Wait(position, is_transient=not is_durable))
 
     def suspend(self, wait: Wait, command: object = None) -> None:
         """Defer all commands until `wait` ends. `command`, if given, is then executed again."""
@@ -544,7 +555,7 @@ class Channel(Holder):
         count = self.client.broker.budget.take_share(len(consumers), LEFT_QUEUE_COST)
         for consumer in consumers[:count]:
             deletion = self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
-            self.effects_position = max(self.effects_position, deletion)
+            self.deletion_position = max(self.deletion_position, deletion)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:

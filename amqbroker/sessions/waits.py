@@ -19,7 +19,7 @@ class Wait:
     `is_for_messages`, which are being read, committed or released, causes no connection.blocked.
     """
 
-    __slots__ = ("is_commit", "is_for_messages", "position", "reply")
+    __slots__ = ("is_commit", "is_for_messages", "is_transient", "position", "reply")
 
     def __init__(
         self,
@@ -28,8 +28,11 @@ class Wait:
         *,
         is_commit: bool = False,
         is_for_messages: bool = False,
+        is_transient: bool = False,
     ) -> None:
         self.position: i64 = position
         self.reply = reply
+        # Whether `position` is that of a change which only has to be applied on all nodes.
+        self.is_transient = is_transient
         self.is_commit = is_commit
         self.is_for_messages = is_for_messages

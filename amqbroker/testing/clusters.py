@@ -284,6 +284,8 @@ def _node_settings(
         "data_dir": stack.enter_context(temporary_data_dir()),
         "cluster": {
             "name": "testing",
+            # The nodes share one interpreter, whose pauses would demote them at random.
+            "demote_lagging_nodes": False,
             **section,
             "node": f"node-{number}",
             "bind": "127.0.0.1:0",

@@ -24,6 +24,8 @@ The main kinds of run:
                   forced recoveries (streams/); `streams` is the same workload as a part
     slow-disks, one-slow-disk
                   writes that take seconds, with and without other faults (slow_disks/)
+    lag, one-laggard, equal-lag, demotions
+                  slow disks and frozen nodes, for milliseconds or seconds (lag/)
     shovels, failing-destinations, failing-sources, federation, homes
                   two clusters that are joined by links, with faults in and between them (sites/)
     damaged-files, io-errors, lost-writes, bad-disk-outages, bad-disks, good-disks
@@ -68,6 +70,7 @@ from tests.sim import (
 )
 from tests.sim.bad_disks import runs as disk_runs
 from tests.sim.features import runs
+from tests.sim.lag import runs as lag_runs
 from tests.sim.sites import runs as site_runs
 from tests.sim.slow_disks import runs as slow_disk_runs
 from tests.sim.streams import runs as stream_runs
@@ -89,7 +92,7 @@ RUNS |= {name: partial(mixed.play, name) for name in (*mixed.PARTS, "mixed")}
 RUNS |= {name: partial(runs.play, name) for name in runs.KINDS}
 RUNS |= {name: partial(stream_runs.play, name) for name in stream_runs.KINDS}
 RUNS |= {name: partial(site_runs.play, name) for name in site_runs.KINDS}
-RUNS |= slow_disk_runs.KINDS
+RUNS |= slow_disk_runs.KINDS | lag_runs.KINDS
 RUNS |= {name: partial(disk_runs.play, name) for name in disk_runs.KINDS}
 RUNS |= moving_replicas.KINDS
 RUNS["paced"] = paced.play
@@ -148,7 +151,7 @@ def explore(options):
                 broken += not options.hashes
                 print(f"{kind}, seed {seed}: {problem}", flush=True)
     for kind in options.protocol:
-        what = "answered changes" if kind == "members" else "confirmed messages"
+        what = "answered changes" if kind in ("members", "demotions") else "confirmed messages"
         print(f"{kind}: {done[kind]} runs, {promised[kind]} {what}")
     print(f"{time.monotonic() - started:.0f} s, {broken} broken promises")
     return broken > 0

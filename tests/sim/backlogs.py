@@ -19,6 +19,7 @@ PERSISTENT = Basic.Properties(delivery_mode=2)
 def play(seed):
     """Play a whole run, and return the number of unmarked jobs."""
     cluster = SlowCluster(seed, "abc")
+    cluster.allow_demotions(False)
     random = cluster.random
     cluster.speed = lambda what: 0.7
     cluster.is_busy = False

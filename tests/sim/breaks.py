@@ -28,6 +28,7 @@ from tests.sim import fan_outs, jobs, local_clients, members, messages, mixed, o
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.features import runs
 from tests.sim.features import runs as feature_runs
+from tests.sim.lag import breaks as lag_breaks
 from tests.sim.scripted import SCRIPTED
 from tests.sim.sites import breaks as link_breaks
 from tests.sim.slow_disks import breaks as slow_disk_breaks
@@ -566,6 +567,7 @@ BREAKS = {
     "fan-out-settles-early": _fan_out_settles_early,
     **UNIQUE_BREAKS,
     **slow_disk_breaks.BREAKS,
+    **lag_breaks.BREAKS,
     **stream_breaks.BREAKS,
     **link_breaks.BREAKS,
     **disk_breaks.BREAKS,
@@ -636,6 +638,8 @@ def find(name, seeds):
         play = partial(mixed.play, PARTS[name])
     elif name in slow_disk_breaks.BREAKS:
         play = slow_disk_breaks.RUNS[name]
+    elif name in lag_breaks.BREAKS:
+        play = lag_breaks.RUNS[name]
     elif name in stream_breaks.BREAKS:
         play = stream_breaks.RUNS[name]
     elif name in link_breaks.BREAKS:

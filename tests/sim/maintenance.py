@@ -93,6 +93,7 @@ class Publisher:
 class Run:
     def __init__(self, seed):
         self.cluster = cluster = SlowCluster(seed, "abc")
+        cluster.allow_demotions(False)
         cluster.speed = lambda what: 0.7
         cluster.is_busy = False
         cluster.front.is_draining = cluster.front.node.broker.cluster.is_draining = False

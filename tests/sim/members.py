@@ -276,7 +276,7 @@ class World:
             (register for register, _ in known if register), key=lambda each: each.write_count
         )
         for _, election in known:
-            if election.own_member.id == max(newest.members):
+            if election.own_member.id == max(newest.full_members()):
                 election.on_register_read(newest, self.now)
                 election.restore_register(self.now)
 

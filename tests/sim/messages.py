@@ -30,6 +30,7 @@ class SlowCluster(MemoryCluster):
 
     # Possible durations of one step, in seconds.
     ticks = (0.0, 0.001, 0.01, 0.05)
+    demotes_lagging_nodes = True
 
     def __init__(self, seed, names, *, is_encrypted=False):
         self.random = random.Random(seed)
@@ -125,8 +126,18 @@ class SlowCluster(MemoryCluster):
         is_delayed = not self.is_well and self.random.random() > self.speed(node.name)
         return is_delayed and node.node.broker.cluster.slow_disks.timer.write_s < WRITE_DELAY_MAX_S
 
+    def allow_demotions(self, is_allowed):
+        """Disks and connections differ in speed, so a cluster may be whole only without
+        demotions.
+        """
+        self.demotes_lagging_nodes = is_allowed
+        for node in self.nodes.values():
+            node.node.broker.cluster.laggards.is_enabled = is_allowed
+
     def has_slow_disk(self):
-        """Return whether some node still considers its own disk slow."""
+        """Return whether some node still considers its own disk slow, or is demoted."""
+        if self.register is not None and self.register.demoted:
+            return True
         return any(node.node.broker.cluster.slow_disks.timer.speed == SLOW for node in self.up())
 
     def deliver(self, wire):

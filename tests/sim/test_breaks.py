@@ -72,6 +72,8 @@ SEEDS = {
     "slow-ignores-silence": 0,
     "slow-never-probed": 0,
     "slow-no-backoff": 0,
+    "lag-reinstates-early": 7,
+    "lag-absolute": 0,
     "drop-before-declaration": 0,
     "stream-uncommitted": 0,
     "stream-claim-without-start": 3,

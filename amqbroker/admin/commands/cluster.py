@@ -118,6 +118,7 @@ class ClusterCommands:
                     "memory_alarm": status.memory_is_low,
                     "disk_alarm": status.disk_is_low,
                     "disk_hangs": status.disk_hangs,
+                    "demoted": self._gateway.is_demoted(member.id),
                     "disk_slow": self._gateway.has_slow_disk(member.id),
                     "replaced": member.id in replaced,
                     "plaintext": member.id in plaintext,

@@ -550,6 +550,28 @@ NODE_METRIC_SPECS: Final = (
     ),
     MetricSpec(
         None,
+        "node_demoted",
+        GAUGE,
+        "1 if the node lags so much that its cluster does not wait for it",
+        _column_source("is_demoted"),
+    ),
+    MetricSpec(
+        None,
+        "replica_lag_seconds",
+        GAUGE,
+        "Time that the slowest other node takes to store this node's writes",
+        _column_source("replica_lag_s"),
+    ),
+    MetricSpec(None, "io_sync_ops", COUNTER, "Synced journal writes", _column_source("sync_count")),
+    MetricSpec(
+        None,
+        "io_sync_time_seconds",
+        COUNTER,
+        "Total duration of synced journal writes",
+        _column_source("sync_s"),
+    ),
+    MetricSpec(
+        None,
         "plaintext_nodes",
         GAUGE,
         "Unencrypted nodes that have an empty key source or encrypted peers",

@@ -38,7 +38,8 @@ def cluster_status() -> None:
     for member in members:
         alarms = [name for name in ("memory", "disk") if member[f"{name}_alarm"]]
         alarms += ["disk hangs"] if member["disk_hangs"] else []
-        # Brokers before 0.5.0 do not report these three.
+        # Older brokers do not report these.
+        alarms += ["demoted"] if member.get("demoted") else []
         alarms += ["disk slow"] if member.get("disk_slow") else []
         alarms += ["replaced"] if member.get("replaced") else []
         alarms += ["plaintext"] if member.get("plaintext") else []

@@ -27,6 +27,7 @@ from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import RESENDS_PER_STEP
+from amqbroker.cluster.replication.catch_up_waits import CatchUpWaits
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders, ReplicaCountListener
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers, source_id
 from amqbroker.cluster.transport import protocol
@@ -95,7 +96,9 @@ class Forwarding(ReplicaCountListener):
         led: QueueLeaders,
         numbers: PublishNumbers,
         sessions: RemoteSessions,
+        catch_up_waits: CatchUpWaits,
     ) -> None:
+        self._catch_up_waits = catch_up_waits
         self._sessions = sessions
         self._broker = broker
         self._nodes = nodes
@@ -679,9 +682,22 @@ class Forwarding(ReplicaCountListener):
         """Notify all nodes, including the local node, whether a locally led queue has too few
         in-sync replicas to confirm publishes.
         """
+        if has_few and self._catch_up_waits.is_waiting(queue):
+            self._recall_publishes(queue)
         self.set_too_few_replicas(self._nodes.own_id, queue.id, has_few=has_few)
         for connection in self._nodes.connections.values():
             self._send_integers(connection.id, protocol.TOO_FEW_REPLICAS, queue.id, i64(has_few))
+
+    def _recall_publishes(self, queue: Queue) -> None:
+        """Have a queue's unacknowledged publishes sent again, so that they wait like new ones.
+        Those of transactions would otherwise be refused.
+        """
+        self._buffer_for(self._nodes.own_id).hold_back_queue(queue.id)
+        self._deferred_queues[queue.id] = self._needs_resend = True
+        for node, incoming in self._incoming_by_node.items():
+            if incoming.started_queues.get(queue.id, False):
+                del incoming.started_queues[queue.id]
+                self._send_integers(node, protocol.RESEND_REQUIRED, queue.id)
 
     def stop_accepting(self, queue: Queue) -> None:
         """Stop accepting publishes for a queue that is moving to another leader.
@@ -740,6 +756,8 @@ class Forwarding(ReplicaCountListener):
         # A first attempt from a local client cannot be a duplicate.
         is_new = publisher != NO_PUBLISHER and flags & RESENT == 0
         led = self._queue_leaders.queues.get(queue.id)
+        if led is not None and led.is_below_min_in_sync and self._catch_up_waits.is_waiting(queue):
+            return DEFERRED
         if not is_new and self._publish_numbers.has_received(queue.id, source, number):
             return _handle_duplicate(led)
         if queue.is_closed:

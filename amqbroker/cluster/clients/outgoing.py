@@ -14,7 +14,7 @@ the refusal. Otherwise the next leader would mistake the refused publish for a d
 
 Acknowledgements are cumulative positions, so one stalled publish delays the confirms of all later
 ones. If its leader is unreachable, is silent for a second or has too few replicas, the publish is
-detached from this ordering and confirmed individually. While some node has a slow disk, all
+detached from this ordering and confirmed individually. While some node lags, all
 publishes are detached, and leaders also acknowledge them queue by queue (queue_acks.py).
 
 PUBLISH contains a number, the queue, flags and the message. With SAME_MESSAGE, the message is
@@ -299,6 +299,10 @@ class PublishBuffer:
             return
         self._marked_queues[queue_id] = True
         self._started_queues.pop(queue_id, None)
+        self.hold_back_queue(queue_id)
+
+    def hold_back_queue(self, queue_id: i64) -> None:
+        """Mark a queue's publishes as unsent."""
         for publish in self.publishes_to(queue_id):
             self._hold_back(publish)
 

@@ -1,8 +1,8 @@
 """Acknowledges publishes queue by queue, so that a slow disk delays only the queues that it holds.
 
 Acknowledgements are normally cumulative journal positions. They cost almost nothing, but a publish
-that waits for a slow mirror delays all later ones. While some node has a slow disk
-(membership/slow_disks.py), each leader therefore also tracks every queue by itself:
+that waits for a slow mirror delays all later ones. While some node lags
+(membership/laggards.py, slow_disks.py), each leader therefore also tracks every queue by itself:
 
     queue   replicas   publishes by position   stored by all replicas up to   acknowledged
     orders  a, b, c    40: no. 7, 43: no. 9    39, because c is slow          none

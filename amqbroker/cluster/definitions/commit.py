@@ -1,7 +1,9 @@
 """The commit protocol for definition changes.
 
 The controller sends each change to the log (log.py) of every member, and tracks which versions each
-member has stored and applied. It commits a version once all in-sync members have stored it.
+member has stored and applied. It commits a version once all in-sync members have stored it,
+apart from demoted ones (membership/demotions.py). A restart discards transient definitions, so a
+change to those alone counts as stored as soon as the changes before it are.
 
 Many changes are committed and applied in *installments*, one per turn.
 """
@@ -21,6 +23,7 @@ from amqbroker.cluster.definitions.log import (
     DefinitionLog,
     LogEntry,
     Version,
+    are_transient,
     read_version,
 )
 from amqbroker.cluster.membership.nodes import Nodes
@@ -182,14 +185,17 @@ class CommitProtocol:
         """Replicate the changes that the controller has applied locally since the last call."""
         changes = [] if self.controller is None else self._host.take_changes()
         if changes:
-            self._replicate_entry(self.log.log_applied_changes(changes))
+            self._replicate_entry(self.log.log_applied_changes(changes), are_transient(changes))
 
-    def _replicate_entry(self, entry: LogEntry) -> None:
+    def _replicate_entry(self, entry: LogEntry, is_transient: bool = False) -> None:
         assert self.controller is not None
         position = int(self._journal.position)
         self.controller.unapplied_changes.append((entry.version, position))
-        self._await_stored(position, entry.version)
+        # The end of a turn reports it: a commit must not precede the change.
+        self._versions_being_stored.append((0 if is_transient else position, entry.version))
         for connection in self._nodes.connections.values():
+            if not is_transient and connection.id in self.controller.members:
+                connection.expected_position = position
             self._send_missing_changes(connection)
         self._journal.advance_position()
 
@@ -260,6 +266,21 @@ class CommitProtocol:
                     found[node] = neighbour.member
         return found
 
+    def report_progress(self) -> None:
+        """Tell the election which members may be reinstated, or may succeed this controller."""
+        controller, demotions = self.controller, self._nodes.election.demotions
+        if controller is None:
+            return
+        demotions.is_idle = not (
+            controller.unapplied_changes or self._journal.definitions_to_replicate
+        )
+        demotions.up_to_date = [
+            node
+            for node, progress in controller.members.items()
+            if progress.stored_version.epoch == controller.epoch
+            and not progress.stored_version.is_before(controller.committed_version)
+        ]
+
     def on_stored(self, connection: PeerLink, unpacker: Unpacker) -> None:
         """Record the version that a member has stored."""
         controller = self.controller
@@ -289,7 +310,10 @@ class CommitProtocol:
         controller, in_sync = self.controller, self._nodes.election.in_sync
         if controller is None or in_sync is None or controller.has_backlog:
             return
-        committed = controller.newest_committable_version(in_sync.all_nodes())
+        election, committed = self._nodes.election, controller.committed_version
+        if election.register is not None and election.register.has_witness():
+            awaited = in_sync.all_nodes() - election.demotions.exempt
+            committed = controller.newest_committable_version(awaited)
         assert not committed.is_before(controller.committed_version), (
             "the committed version decreased"
         )

@@ -22,6 +22,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.topology.deletion_jobs import pace_queue_deletion
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
+from amqbroker.releases import DELETED_RELEASE
 
 # The term of an unconditional request.
 ANY_TERM: Final = -1
@@ -48,7 +49,8 @@ class Deletions:
 
     A request is complete only when the peer has acknowledged it on the same connection and the
     queue has been deleted locally. An acknowledgement alone proves nothing, because a node that is
-    not the controller also acknowledges the packet.
+    not the controller also acknowledges the packet. An acknowledgement also waits for the
+    controller's disk, so the controller sends DELETED as well.
     """
 
     def __init__(
@@ -64,6 +66,10 @@ class Deletions:
         self._requests: deque[DeletionRequest] = deque()
         # The number of pending requests, by queue id.
         self._request_counts: dict[int, int] = {}
+        # The ids of the queues with pending requests that the controller has reported as deleted.
+        self._reported_queues: dict[int, None] = {}
+        # The (epoch, journal position, requesting node, queue id) of each deletion to report.
+        self._unreported: deque[tuple[int, int, str, int]] = deque()
         self._window = window
         # The backlog of the ids of transient queues whose node has left or restarted.
         self._abandoned_queues: dict[int, None] = {}
@@ -119,6 +125,8 @@ class Deletions:
         count = self._request_counts.pop(request.queue_id)
         if count > 1:
             self._request_counts[request.queue_id] = count - 1
+        else:
+            self._reported_queues.pop(request.queue_id, None)
 
     def completed_up_to(self) -> i64:
         """Return the position up to which all requests are complete, or -1 if none is pending."""
@@ -133,13 +141,35 @@ class Deletions:
         while self._requests:
             request = self._requests[0]
             done = own_position
-            if not self._nodes.is_controller:
+            if request.queue_id in self._reported_queues:
+                done = request.sent_position
+            elif not self._nodes.is_controller:
                 if controller is None or request.connection is not controller:
                     return
                 done = controller.peer_done_position
             if request.sent_position > done or request.queue_id in self._broker.queues_by_id:
                 return
             self._count_ended(self._requests.popleft())
+
+    def report_applied(self, position: i64) -> None:
+        """Report the deletions up to `position`, which all members have applied."""
+        nodes = self._nodes
+        while self._unreported and self._unreported[0][1] <= position:
+            epoch, _, node, queue_id = self._unreported.popleft()
+            connection = nodes.connection_to(node)
+            if epoch != nodes.epoch:
+                continue
+            if node == nodes.own_id:
+                self._note_deleted(queue_id)
+            elif connection is not None and nodes.release_of(node) >= DELETED_RELEASE:
+                connection.send(protocol.DELETED, pack_integers(queue_id))
+
+    def on_deleted(self, _node: str, unpacker: Unpacker) -> None:
+        self._note_deleted(unpacker.number())
+
+    def _note_deleted(self, queue_id: int) -> None:
+        if queue_id in self._request_counts:
+            self._reported_queues[queue_id] = None
 
     def cancel_outdated(self) -> list[int]:
         """Cancel the requests whose term has ended, and return their journal positions."""
@@ -184,11 +214,16 @@ class Deletions:
         queue = self._broker.queues_by_id.get(queue_id)
         if queue is None or queue.vhost is None or not self._nodes.is_controller:
             return
+        if self._nodes.election.is_resigning:
+            # The request is sent again.
+            return
         if term != ANY_TERM and not _is_valid(self._latest_placement(queue), node, term):
             return
         vhost = self._broker.vhosts[queue.vhost.name]
         if pace_queue_deletion(self._broker, vhost, queue, if_empty=term != ANY_TERM) is None:
             self._broker.drop_queue(vhost, queue)
+            position = int(self._broker.journal.position)
+            self._unreported.append((self._nodes.epoch, position, node, int(queue_id)))
 
     def _send(self, request: DeletionRequest) -> None:
         request.sent_position = self._broker.journal.position

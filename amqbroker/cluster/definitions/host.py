@@ -76,6 +76,9 @@ class ClusterHost:
         """React to a change of the member list."""
         raise NotImplementedError
 
+    def register_changed(self) -> None:
+        """React to a new version of the register."""
+
     def membership_interrupted(self) -> None:
         """Handle this node's removal from the cluster, or its readmission."""
         raise NotImplementedError

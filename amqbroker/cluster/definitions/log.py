@@ -93,6 +93,11 @@ class Change:
         self.is_transient = is_transient
 
 
+def are_transient(changes: list[Change]) -> bool:
+    """Return whether there are changes, and a restart would discard them all."""
+    return len(changes) > 0 and all(change.is_transient for change in changes)
+
+
 def pack_changes(changes: list[Change]) -> bytes:
     """Encode changes for a message or a disk record."""
     packer = Packer()
@@ -257,7 +262,7 @@ class DefinitionLog:
         elif self._needs_snapshot or not self.newest_version.is_same(after):
             return -1
         self.newest_version = pending.version
-        return self._add_pending(pending)
+        return self._add_pending(pending, may_defer=True)
 
     def _discard_pending(self) -> None:
         for old in self.pending_entries:
@@ -276,18 +281,23 @@ class DefinitionLog:
             self.pending_entries and self.pending_entries[0].is_snapshot
         )
 
-    def _add_pending(self, pending: LogEntry) -> i64:
+    def _add_pending(self, pending: LogEntry, may_defer: bool = False) -> i64:
         self.pending_entries.append(pending)
-        self._definitions.on_pending(pending.decode(), pending.is_snapshot)
-        return self._persist(pending)
+        changes = pending.decode()
+        self._definitions.on_pending(changes, pending.is_snapshot)
+        can_wait = may_defer and not pending.is_snapshot and are_transient(changes)
+        position = self._persist(pending, can_wait)
+        return 0 if can_wait else position
 
-    def _persist(self, pending: LogEntry) -> i64:
+    def _persist(self, pending: LogEntry, can_wait: bool = False) -> i64:
         packer = Packer()
         pending.version.pack(packer)
         packer.number(1 if pending.is_snapshot else 0)
         packer.blob_size(pending.changes)
         record = packer.take() + pending.changes
-        return self._definitions.write_local_record(_record_name(pending), record)
+        return self._definitions.write_local_record(
+            _record_name(pending), record, can_wait=can_wait
+        )
 
     def commit(self, version: Version) -> bool:
         """Apply the pending changes up to a committed version, and return whether there were

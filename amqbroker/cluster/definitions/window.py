@@ -12,7 +12,8 @@ from typing import Final, final
 
 from amqbroker.cluster.definitions.commit import CommitProtocol
 from amqbroker.cluster.definitions.log import Change, Version
-from amqbroker.cluster.pace import WINDOW_TURNS, Pace
+from amqbroker.cluster.membership.nodes import Nodes
+from amqbroker.cluster.pace import WINDOW_TURNS
 
 # The size of the window while a disk is slow, as a multiple of a turn's budget. Each commit then
 # takes so long that a failover must need few.
@@ -23,9 +24,10 @@ SLOW_DISK_WINDOW_TURNS: Final = 64
 class ChangeWindow:
     """The paced changes that some member has not applied yet."""
 
-    def __init__(self, commits: CommitProtocol, pace: Pace) -> None:
+    def __init__(self, commits: CommitProtocol, nodes: Nodes) -> None:
         self._commits = commits
-        self._pace = pace
+        self._nodes = nodes
+        self._pace = nodes.pace
         self.has_slow_disk = False
         # The version and the number of changes of each batch, oldest first.
         self._batches: deque[tuple[Version, int]] = deque()
@@ -34,7 +36,7 @@ class ChangeWindow:
     def next_batch(self, backlog: Collection[int]) -> list[int]:
         """Like `Pace.next_batch`, for as many queues as the window has space for."""
         controller = self._commits.controller
-        if controller is None:
+        if controller is None or self._nodes.election.is_resigning:
             return []
         unapplied = controller.unapplied_changes
         while self._batches and (not unapplied or self._batches[0][0].is_before(unapplied[0][0])):

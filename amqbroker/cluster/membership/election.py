@@ -15,12 +15,16 @@ Otherwise two nodes that cannot reach each other would keep replacing each other
 
 If the controller can reach two members that cannot reach each other, it removes one of them until
 they reconnect. A node that has restarted needs a witness to become the controller (witnesses.py).
+
+The controller also demotes lagging members (demotions.py). To demote itself, it *resigns*: it
+accepts no more changes, finishes those in progress, and names its successor in the register.
 """
 
 from __future__ import annotations
 
 from typing import Final, final
 
+from amqbroker.cluster.membership.demotions import Demotions
 from amqbroker.cluster.membership.in_sync import InSyncSet
 from amqbroker.cluster.membership.register import (
     RESTORE_EPOCH_SKIP,
@@ -28,6 +32,7 @@ from amqbroker.cluster.membership.register import (
     Register,
 )
 from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, Witnesses
+from amqbroker.releases import DEMOTION_RELEASE, release_of
 
 # A member serves clients only if it has heard from the controller within this time.
 CONTACT_TIMEOUT_S: Final = 2.0
@@ -50,6 +55,9 @@ STARTUP_DELAY_S: Final = 1.0
 MINORITY_DELAY_S: Final = 1.5
 # The time to wait for a proposed register to be written before checking for a stall.
 PROPOSAL_TIMEOUT_S: Final = 0.5
+# A controller that cannot finish its resignation in this time gives up, and tries again later.
+RESIGNATION_TIMEOUT_S: Final = 6.0
+RESIGNATION_RETRY_S: Final = 30.0
 
 
 @final
@@ -122,6 +130,11 @@ class Election:
         # on disk.
         self.lacks_definitions = False
         self.witnesses = Witnesses(me.id)
+        self.demotions = Demotions()
+        self.is_resigning = False
+        self._resignation_began_at = now - RESIGNATION_RETRY_S
+        # Whether the cluster can go on without `proposal`.
+        self._is_proposal_optional = False
         # The verdict (witnesses.py) on which this node last proposed itself as the controller.
         self.last_verdict = ELECT
         # Whether that verdict was REPLACE, and this node knew every delivered stream offset.
@@ -320,6 +333,12 @@ class Election:
             # The stalled controller has been replaced.
             self.controller_is_stuck = False
             self._controller_vacant_since = -1.0
+            self.is_resigning = False
+            if register.controller != self.own_member.id:
+                # This node may be named as a successor, which needs no verdict.
+                self.last_verdict = ELECT
+        if before is None or before.write_count < register.write_count:
+            self.demotions.register_changed(register)
         self.register = register
         self.cluster_id = register.cluster_id
         for member in register.members.values():
@@ -370,7 +389,7 @@ class Election:
             self.own_member.id, self.own_member.with_number(register.next_member_number)
         )
         proposal = register.next(members, self.own_member.id, self.incarnation)
-        if self.is_cut_off(now):
+        if self.is_cut_off(now) or self.own_member.id in register.demoted:
             proposal.force_recovery(self.witnesses.own_version)
         else:
             proposal.skip_epochs(RESTORE_EPOCH_SKIP)
@@ -432,6 +451,9 @@ class Election:
             # This node cannot store changes. If it is the controller, another node must take over.
             self.is_stuck = self.in_sync is not None
             return
+        if self._is_proposal_optional and now - self._proposed_at > PROPOSAL_TIMEOUT_S:
+            # Decide again. The write may still succeed, but then the next one fails.
+            self.proposal = None
         self.is_stuck = self.is_stuck and self.proposal is not None
         if self.proposal is not None:
             if now - self._proposed_at > PROPOSAL_TIMEOUT_S:
@@ -449,11 +471,12 @@ class Election:
         is_running = register.controller in self.witnesses.peer_versions and not (
             self.neighbours[register.controller].is_other_incarnation(register.incarnation)
         )
-        if not self._must_become_controller(register, now) or (is_running and not self.is_member()):
+        is_full_member = self.is_member() and self.own_member.id not in register.demoted
+        if not self._must_become_controller(register, now) or (is_running and not is_full_member):
             self.witnesses.awaited_nodes = None
             return
         verdict = self.witnesses.verdict(
-            register,
+            register.without_demoted(),
             self.replaced_nodes(),
             now - self._controller_vacant_since,
             has_restarted=self.lacks_definitions,
@@ -473,7 +496,7 @@ class Election:
             return
         self.last_verdict = verdict
         self.knows_all_offsets = verdict == REPLACE and not register.has_unshared_offsets
-        self.replaces_intact_node = self.witnesses.have_definitions(list(register.members))
+        self.replaces_intact_node = self.witnesses.have_definitions(list(register.full_members()))
         self._controller_vacant_since = -1.0
         self.witnesses.awaited_nodes = None
 
@@ -498,6 +521,7 @@ class Election:
                 member.id not in register.members
                 and member.id not in self.leaving_nodes
                 and not self.neighbours[member.id].disk_hangs
+                and not (register.demoted and release_of(member.version) < DEMOTION_RELEASE)
                 and not self._count_partitioned(member.id, members, now)
             ):
                 # Commits must wait for the new member from now on, even if the register write
@@ -509,8 +533,37 @@ class Election:
         if has_moved or is_forgotten or must_warn or members.keys() != register.members.keys():
             in_sync.propose(frozenset(members))
             proposal = register.next(members, forgotten=self.leaving_nodes)
-            proposal.has_unshared_offsets |= must_warn and len(members) == 1
+            proposal.has_unshared_offsets |= must_warn and len(proposal.full_members()) == 1
             self._propose(proposal, now)
+        else:
+            self._update_demotions(register, now)
+
+    def _update_demotions(self, register: Register, now: float) -> None:
+        demotions, own_id = self.demotions, self.own_member.id
+        is_optional = register.has_witness()
+        if is_optional and now - self._register_read_at > CONTACT_TIMEOUT_S:
+            # ZooKeeper is unreachable.
+            self.is_resigning = False
+            return
+        allowed = demotions.allowed(register)
+        if own_id in allowed and now - self._resignation_began_at >= RESIGNATION_RETRY_S:
+            self._resignation_began_at = now
+        self.is_resigning = (
+            own_id in allowed and now - self._resignation_began_at < RESIGNATION_TIMEOUT_S
+        )
+        demoted = demotions.next_demoted(register, allowed)
+        successors = [
+            node
+            for node in register.full_members()
+            if node in demotions.up_to_date and node not in demoted
+        ]
+        own, members = frozenset([own_id]), dict(register.members)
+        if self.is_resigning and demotions.is_idle and successors:
+            incarnation = self.neighbours[successors[0]].incarnation
+            proposal = register.next(members, successors[0], incarnation, demoted=demoted)
+            self._propose(proposal, now, is_optional)
+        elif demoted - own != register.demoted or allowed - own != demotions.exempt:
+            self._propose(register.next(members, demoted=demoted), now, is_optional)
 
     def _resolve_partitions(self, members: dict[str, Member], now: float) -> None:
         """Remove entries from `members` until the remaining members can all reach each other.
@@ -635,8 +688,9 @@ class Election:
         self.controller_is_stuck = False
         self._propose(register.next(members, self.own_member.id, self.incarnation), now)
 
-    def _propose(self, register: Register, now: float) -> None:
+    def _propose(self, register: Register, now: float, is_optional: bool = False) -> None:
         self.proposal = register
+        self._is_proposal_optional = is_optional
         self._proposed_at = now
 
     def _is_silent(self, member_id: str, now: float) -> bool:

@@ -43,6 +43,11 @@ class Nodes:
         register = self.election.register
         return register is not None and node in register.members
 
+    def demoted(self) -> frozenset[str]:
+        """Return the ids of the members that are demoted because they lag (demotions.py)."""
+        register = self.election.register
+        return frozenset() if register is None else register.demoted
+
     def absent_nodes(self) -> list[str]:
         """Return the sorted ids of the former members that may rejoin."""
         register = self.election.register

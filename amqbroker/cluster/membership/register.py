@@ -6,6 +6,9 @@ each write. When a lost register is recreated, `version` restarts at 1 but `coun
 A member is identified by the id in its data directory, not by its name, so a node with a new disk
 is a new member. The controller is one specific incarnation (process run) of a member, and each
 election starts a new epoch.
+
+No commit waits for the disk of a *demoted* member, so it can be neither the controller nor a
+witness. It is stored among the absent nodes, so that releases before 0.6 do not trust it either.
 """
 
 from __future__ import annotations
@@ -80,7 +83,8 @@ class Register:
         self.members = members
         self.absent_members = absent or {}
         self.next_member_number = next_number
-        # While there is only one member, the nodes that left last. They are its witnesses.
+        self.demoted: frozenset[str] = frozenset()
+        # While there is only one full member, the nodes that left last. They are its witnesses.
         self.last_left: list[str] = []
         # Whether that member may have delivered stream offsets that its witnesses do not know of.
         self.has_unshared_offsets = False
@@ -90,6 +94,7 @@ class Register:
 
     def encode(self) -> bytes:
         """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
+        full = self.without_demoted()
         value = {
             "format": FORMAT,
             "cluster": self.cluster_id,
@@ -98,13 +103,38 @@ class Register:
             "controller": self.controller,
             "life": self.incarnation,
             "next_number": self.next_member_number,
-            "members": _encode_members(self.members),
-            "away": _encode_members(self.absent_members),
+            "members": _encode_members(full.members),
+            "away": _encode_members(full.absent_members),
+            "demoted": sorted(self.demoted),
             "last_left": self.last_left,
             "unshared_offsets": self.has_unshared_offsets,
             "recoveries": [[epoch, base[0], base[1]] for epoch, base in self.recoveries.items()],
         }
         return json.dumps(value, indent=1).encode()
+
+    def full_members(self) -> dict[str, Member]:
+        """Return the members that are not demoted."""
+        return {node: each for node, each in self.members.items() if node not in self.demoted}
+
+    def has_witness(self) -> bool:
+        """Return False if the controller is the only full member, although there are others."""
+        return not self.demoted or len(self.members) - len(self.demoted) > 1
+
+    def without_demoted(self) -> Register:
+        """Return a view of the membership in which the demoted members are absent."""
+        view = Register(
+            self.version,
+            self.cluster_id,
+            self.epoch,
+            self.controller,
+            self.incarnation,
+            self.full_members(),
+            self.next_member_number,
+            self.write_count,
+            {**self.absent_members, **{node: self.members[node] for node in sorted(self.demoted)}},
+        )
+        view.last_left = self.last_left
+        return view
 
     def next(
         self,
@@ -112,6 +142,7 @@ class Register:
         controller: str | None = None,
         incarnation: int = 0,
         forgotten: Container[str] = (),
+        demoted: frozenset[str] | None = None,
     ) -> Register:
         """Return the next version of the register. Passing `controller` starts a new epoch."""
         is_elected = controller is not None
@@ -131,9 +162,13 @@ class Register:
             self.write_count + 1,
             absent,
         )
-        if len(members) == 1:
+        kept = self.demoted if demoted is None else demoted
+        register.demoted = frozenset(
+            [node for node in members if node in kept and node != register.controller]
+        )
+        if len(register.full_members()) == 1:
             register.last_left = [
-                node for node in [*self.last_left, *self.members] if node in absent
+                node for node in [*self.last_left, *self.full_members()] if node in absent
             ]
             register.has_unshared_offsets = self.has_unshared_offsets
         register.recoveries = self.recoveries
@@ -212,6 +247,10 @@ def decode(data: bytes, version: int) -> Register:
             _require_count(value["count"]),
             _decode_members(value["away"]),
         )
+        demoted = [_require_string(node) for node in value.get("demoted", [])]
+        register.demoted = frozenset(demoted)
+        for member_id in demoted:
+            members[member_id] = register.absent_members.pop(member_id)
         register.last_left = [_require_string(node) for node in value.get("last_left", [])]
         register.has_unshared_offsets = value.get("unshared_offsets") is True
         for epoch, base_epoch, base_number in value.get("recoveries", []):

@@ -1,6 +1,8 @@
 """Detects that the local disk is slow, and tracks which other nodes have reported a slow disk.
 
 Each node times its own journal writes, so a slow network or a busy process is not blamed on a disk.
+These absolute limits also work where no member can be demoted (laggards.py): with two nodes or two
+replicas, with older releases, and without ZooKeeper.
 
     FAST --one write of 0.5 s--> SUSPECT --two writes of 1 s--> SLOW
 
@@ -54,6 +56,20 @@ REPORT_S: Final = 1.0
 
 
 @final
+class Backoff:
+    """The time for which a slow node must be fast before it counts as recovered."""
+
+    def __init__(self, now: float) -> None:
+        self.wait_s = RECOVERY_S
+        self.recovered_at = now - RELAPSE_S
+
+    def degrade(self, now: float) -> None:
+        """Double the wait after a relapse, and otherwise reset it."""
+        is_relapse = now - self.recovered_at < RELAPSE_S
+        self.wait_s = min(2 * self.wait_s, RECOVERY_MAX_S) if is_relapse else RECOVERY_S
+
+
+@final
 class DiskTimer:
     """Classifies the local disk by watching the journal at every tick, at no cost per write."""
 
@@ -68,8 +84,7 @@ class DiskTimer:
         self._slow_write_count = 0
         self._long_write_at = now
         self._probed_at = now
-        self._recovery_s = RECOVERY_S
-        self._recovered_at = now - RELAPSE_S
+        self._backoff = Backoff(now)
 
     def tick(self, now: float) -> None:
         """Update `speed`."""
@@ -82,9 +97,9 @@ class DiskTimer:
             self._degrade(now)
         elif self.speed == SUSPECT and now - self._long_write_at >= RECOVERY_S:
             self._recover()
-        elif self.speed == SLOW and now - self._long_write_at >= self._recovery_s:
+        elif self.speed == SLOW and now - self._long_write_at >= self._backoff.wait_s:
             self._recover()
-            self._recovered_at = now
+            self._backoff.recovered_at = now
         elif self.speed == SLOW and now - max(self._probed_at, self._long_write_at) >= (
             PROBE_INTERVAL_S
         ):
@@ -107,9 +122,7 @@ class DiskTimer:
             self.speed = SUSPECT
         elif self.speed != SLOW:
             self.speed = SLOW
-            is_relapse = now - self._recovered_at < RELAPSE_S
-            doubled = min(2 * self._recovery_s, RECOVERY_MAX_S)
-            self._recovery_s = doubled if is_relapse else RECOVERY_S
+            self._backoff.degrade(now)
 
     def _recover(self) -> None:
         self.speed = FAST
@@ -161,8 +174,7 @@ class SlowDisks:
             self._broker.log(
                 log.WARNING,
                 f"{disk} is slow: its writes take more than {SLOW_WRITE_S:.0f} s. Its mirrors "
-                "leave the in-sync set of each queue that has enough other replicas. The queues "
-                "that it leads, and changes to definitions, are delayed",
+                "leave the in-sync set of each queue that has enough other replicas",
                 event="disk_slow",
             )
         elif speed != SLOW and was_slow:

@@ -11,9 +11,9 @@ A mirror joins in four steps:
 Confirms wait for a recorded mirror until the controller removes it (membership/in_sync.py), even if
 it is unresponsive, because it could become the leader.
 
-If a mirror's disk is slow (membership/slow_disks.py) and the queue has enough other replicas, the
-leader asks the controller to remove that mirror, and then stops sending to it. The mirror joins
-again when its disk is fast, or as soon as the queue needs it.
+If a mirror is demoted (membership/laggards.py) or its disk is slow (membership/slow_disks.py), and
+the queue has enough other replicas, the leader asks the controller to remove that mirror, and then
+stops sending to it. The mirror joins again when it has recovered, or as soon as the queue needs it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from amqbroker.cluster.replication.catch_up import (
 )
 from amqbroker.cluster.replication.follow import FollowReply
 from amqbroker.cluster.replication.placement import Placements
-from amqbroker.cluster.replication.policies import required_in_sync
+from amqbroker.cluster.replication.policies import required_in_sync, required_without_demoted
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.recent_origins import PublishOrigins, RecentOrigins
 from amqbroker.cluster.replication.spread import movable_count
@@ -135,7 +135,6 @@ class QueueLeader(Replicator):
         "_requested_at",
         "_settled_ranges",
         "_source_id",
-        "_spared_nodes",
         "awaits_connection",
         "early_resends",
         "exact_since_term",
@@ -151,6 +150,7 @@ class QueueLeader(Replicator):
         "placement",
         "publish_origins",
         "queue",
+        "spared_nodes",
     )
 
     def __init__(self, led_queues: QueueLeaders, queue: Queue, placement: Placement) -> None:
@@ -200,8 +200,8 @@ class QueueLeader(Replicator):
         # The source id (originating process) and number of the publish that `admit` is adding.
         self._source_id: i64 = 0
         self._publish_number: i64 = 0
-        # The replicas with slow disks that the queue can do without.
-        self._spared_nodes: frozenset[str] = frozenset()
+        # The slow replicas that the queue can do without.
+        self.spared_nodes: frozenset[str] = frozenset()
 
     def admit(self, message: Message, publisher: int, flags: i64, source: i64, number: i64) -> i64:
         """Add a publish to the queue, and send it to the mirrors with its source id and number.
@@ -448,7 +448,7 @@ class QueueLeader(Replicator):
             self._catch_up_end_position = self._led_queues.position()
             for connection in self._in_sync_connections:
                 self._request_storage_ack(connection)
-        self._spared_nodes = self._nodes_to_spare()
+        self.spared_nodes = self._nodes_to_spare()
         if self.is_fully_replicated():
             self._led_queues.under_replicated_queues.pop(self.queue.id, None)
         else:
@@ -456,20 +456,26 @@ class QueueLeader(Replicator):
         self._led_queues.required_nodes_changed = True
 
     def _nodes_to_spare(self) -> frozenset[str]:
-        """Return the mirrors with slow disks, if confirms would be faster without all of them and
-        enough connected replicas remain in sync.
+        """Return the demoted mirrors and those with slow disks, if confirms would be faster without
+        them and enough connected replicas remain in sync.
         """
-        slow, own_id = self._led_queues.slow_nodes, self._led_queues.own_id
-        if not slow or self.is_async or own_id in slow:
-            return frozenset()
+        slow, demoted = self._led_queues.slow_nodes, self._led_queues.demoted_nodes
+        if demoted and self._can_spare(
+            slow | demoted, required_without_demoted(self.queue, self.placement)
+        ):
+            return (slow | demoted) & frozenset(self.placement.replicas)
+        if slow and self._can_spare(slow, required_in_sync(self.queue)):
+            return slow & frozenset(self.placement.replicas)
+        return frozenset()
+
+    def _can_spare(self, slow: frozenset[str], required: int) -> bool:
+        own_id = self._led_queues.own_id
         fast = [
             node
             for node in self.in_sync.recorded_nodes - slow
             if node == own_id or self._has_all_messages(node)
         ]
-        if len(fast) < required_in_sync(self.queue):
-            return frozenset()
-        return slow & frozenset(self.placement.replicas)
+        return len(fast) >= required and not self.is_async and own_id not in slow
 
     def has_too_few_replicas(self) -> bool:
         """Return whether too few replicas are in sync to confirm publishes that were already
@@ -555,6 +561,8 @@ class QueueLeader(Replicator):
     def request_horizon_acks(self) -> None:
         for connection in self._connections:
             connection.send(protocol.STORAGE_ACK_REQUEST, b"")
+        for connection in self._in_sync_connections:
+            connection.expected_position = self._led_queues.position()
 
     def stored_up_to(self, limit: i64) -> i64:
         """Return the position, at most `limit`, up to which all in-sync mirrors have stored all
@@ -591,7 +599,7 @@ class QueueLeader(Replicator):
         """Return whether all assigned replicas have been sent all messages and are recorded as in
         sync, and none is about to leave.
         """
-        if self._spared_nodes:
+        if self.spared_nodes:
             return False
         return len(self.in_sync.recorded_nodes) == len(self.placement.replicas) and all(
             node == self._led_queues.own_id or self._has_all_messages(node)
@@ -607,7 +615,7 @@ class QueueLeader(Replicator):
             # A node proposed as in sync has left the cluster, but the proposal could still succeed.
             # Request a new placement version to invalidate the proposal.
             self._propose_in_sync(now, self.placement.in_sync)
-        spared = self._spared_nodes
+        spared = self.spared_nodes
         if spared & self.in_sync.all_nodes():
             remaining = [node for node in self.placement.in_sync if node not in spared]
             self._propose_in_sync(now, remaining)
@@ -616,6 +624,8 @@ class QueueLeader(Replicator):
             if node == nodes.own_id:
                 continue
             mirror = self.mirrors.get(node)
+            if mirror is not None and node not in self.in_sync.recorded_nodes:
+                self._led_queues.joining_nodes[node] = None
             if node in spared and node not in self.in_sync.recorded_nodes:
                 # Without backpressure, its unwritten messages could exhaust its memory.
                 if not self.confirms_wait_for(node):
@@ -824,6 +834,9 @@ class QueueLeaders:
         self.required_nodes_changed = False
         # The nodes whose disks are slow, which may include this one.
         self.slow_nodes: frozenset[str] = frozenset()
+        self.demoted_nodes: frozenset[str] = frozenset()
+        # The nodes that had a mirror on its way into an in-sync set since the last tick.
+        self.joining_nodes: dict[str, None] = {}
 
     def confirmed_up_to(self) -> i64:
         """Return the position up to which publishes may be confirmed, or -1 for no limit.

@@ -36,6 +36,7 @@ from amqbroker.cluster.replication.policies import (
     configured_replicas,
     first_leader,
     lowered_peak,
+    required_without_demoted,
 )
 from amqbroker.cluster.replication.replacements import Replacements, single_replica_placement
 from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
@@ -73,7 +74,7 @@ class Placements:
         self._broker = broker
         self._nodes = nodes
         self._commits = commits
-        self.window = ChangeWindow(commits, nodes.pace)
+        self.window = ChangeWindow(commits, nodes)
         self._statuses = statuses
         self.loads = loads
         self._states = states
@@ -93,6 +94,8 @@ class Placements:
         self._in_sync_proposals: dict[int, tuple[str, int, list[str]]] = {}
         self._uncommitted_placements: dict[int, Placement] = {}
         self._must_check_all_queues = True
+        # The nodes that hand over their queues because their disks stay slow.
+        self.slow_leaders: list[str] = []
         self._absent_since: dict[str, float] = {}
         # The earliest time at which the replicas of an absent node must be moved to other nodes.
         self._next_replacement_at = NEVER
@@ -272,9 +275,13 @@ class Placements:
         nodes = self._fill_with_absent(spec, nodes, [])
         # The queue is empty, so all reachable replicas are in sync.
         in_sync = [node for node in nodes if self._nodes.incarnation_of(node) != 0]
-        return Placement(
+        placement = Placement(
             1, 0, leader, self._nodes.incarnation_of(leader), in_sync, nodes, len(nodes)
         )
+        fast = [node for node in in_sync if node == leader or node not in self._nodes.demoted()]
+        if len(fast) < len(in_sync) and len(fast) >= required_without_demoted(queue, placement):
+            placement.in_sync = fast
+        return placement
 
     # Requests from leaders and mirrors.
 
@@ -489,14 +496,15 @@ class Placements:
 
     def may_receive(self, node: str) -> bool:
         """Return whether a node is fit to take more replicas."""
-        return self._nodes.is_member(node) and self.may_lead(node) and not self.is_low_on_disk(node)
+        is_full_member = self._nodes.is_member(node) and node not in self._nodes.demoted()
+        return is_full_member and self.may_lead(node) and not self.is_low_on_disk(node)
 
     def is_low_on_disk(self, node: str) -> bool:
         return self._statuses.status_of(node).disk_is_low
 
     def is_draining(self, node: str) -> bool:
-        """Return whether a node has reported that it is being drained."""
-        return self._statuses.status_of(node).is_draining
+        """Return whether a node has reported that it is being drained, or is too slow to lead."""
+        return node in self.slow_leaders or self._statuses.status_of(node).is_draining
 
     def _next_placement(
         self, queue: Queue, members: list[str], loads: Loads, now: float

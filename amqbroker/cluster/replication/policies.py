@@ -99,6 +99,13 @@ def required_in_sync_for(queue: Queue, placement: Placement) -> int:
     return min(required, int(placement.peak_in_sync))
 
 
+def required_without_demoted(queue: Queue, placement: Placement) -> int:
+    """Return the number of replicas that must stay in sync for a demoted one to leave. Mere lag is
+    no reason to depend on one disk.
+    """
+    return max(required_in_sync_for(queue, placement), 2)
+
+
 def first_leader(
     queue: Queue, client_node: str, eligible: list[str], loads: Callable[[], dict[str, int]]
 ) -> str:

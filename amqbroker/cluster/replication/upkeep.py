@@ -39,11 +39,12 @@ class LeaderUpkeep:
         for led in self._leaders.under_replicated_queues.values():
             led.awaits_connection = False
 
-    def set_slow_nodes(self, nodes: frozenset[str]) -> None:
-        """Record the nodes whose disks are slow, and reconsider each queue's mirrors."""
-        if nodes != self._leaders.slow_nodes:
-            self._leaders.slow_nodes = nodes
-            self._to_refresh.update(dict.fromkeys(self._leaders.queues))
+    def set_slow_nodes(self, slow: frozenset[str], demoted: frozenset[str]) -> None:
+        """Record the nodes with slow disks and the demoted ones, and reconsider all mirrors."""
+        leaders = self._leaders
+        if slow != leaders.slow_nodes or demoted != leaders.demoted_nodes:
+            leaders.slow_nodes, leaders.demoted_nodes = slow, demoted
+            self._to_refresh.update(dict.fromkeys(leaders.queues))
             self._refresh_queues()
 
     def tick(self) -> None:
@@ -84,6 +85,7 @@ class LeaderUpkeep:
     def _refresh_queues(self) -> None:
         for led in self._take_batch(self._to_refresh):
             led.refresh()
+            self._to_tick[led.queue.id] = None
 
     def _tick_queues(self) -> None:
         if self._to_disconnect:
@@ -94,13 +96,13 @@ class LeaderUpkeep:
             led.awaits_connection = self._has_nothing_to_request(led)
 
     def _has_nothing_to_request(self, led: QueueLeader) -> bool:
-        """Return whether each of a queue's replicas is either unreachable or an in-sync mirror."""
-        if led.in_sync.proposed_nodes or self._leaders.slow_nodes:
+        """Return whether each of a queue's replicas is unreachable, spared or an in-sync mirror."""
+        if led.in_sync.proposed_nodes or led.spared_nodes & led.in_sync.recorded_nodes:
             return False
         for node in led.placement.replicas:
             if node in led.mirrors:
                 if node not in led.in_sync.recorded_nodes:
                     return False
-            elif self._nodes.connection_to(node) is not None:
+            elif node not in led.spared_nodes and self._nodes.connection_to(node) is not None:
                 return False
         return True

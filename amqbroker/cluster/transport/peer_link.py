@@ -67,6 +67,11 @@ class PeerLink:
         self.peer_done_position: i64 = 0
         # The local journal position that the peer must store before publishes can be confirmed.
         self.required_position: i64 = 0
+        # The local journal position that the peer must store for a commit or a delivery.
+        self.expected_position: i64 = 0
+        # The awaited position that is being timed (membership/lag.py), or 0, and when it was sent.
+        self.timed_position: i64 = 0
+        self.timed_at = 0.0
         # The latest peer position that this node has processed.
         self.seen_position: i64 = 0
         # The latest peer position whose effects are on the local disk.
@@ -211,6 +216,9 @@ class PeerLink:
             self.seen_position,
         )
         self.flush_changes()
+        awaited = max(self.required_position, self.expected_position)
+        if self.timed_position == 0 and awaited > self.peer_stored_position:
+            self.timed_position, self.timed_at = awaited, now
         self.last_sent_at = now
         self.ack_due = False
         self._unacked_bytes = 0

@@ -47,6 +47,8 @@ APPLIED: Final = 6
 # Asks the controller to delete a queue (definitions/deletions.py). Fields: queue id, and the leader
 # term in which the request is valid or -1. Release 0.4.0 neither sends nor reads the term.
 DELETE_REQUEST: Final = 8
+# Answers DELETE_REQUEST once all members have applied the deletion. Field: queue id. Since 0.6.
+DELETED: Final = 71
 
 # Node status, broadcast without involving the controller (membership/status.py).
 
@@ -54,6 +56,8 @@ DELETE_REQUEST: Final = 8
 STATUS: Final = 9
 # Reports the speed of the sender's disk (membership/slow_disks.py). Ignored by older nodes.
 DISK_SPEED: Final = 30
+# Announces a verdict on a member (membership/lag.py). Fields: its id, the verdict. Since 0.6.
+LAG_REPORT: Final = 70
 # Reports the progress of the sender's clean stop (departure.py). Field: the stage. Ignored by older
 # nodes.
 STOPPING: Final = 28

@@ -57,8 +57,9 @@ _VARIANTS_BY_REASON: Final = {
     HOLDS_DEAD_LETTERS_REASON: DEAD_LETTERS,
     HOLDS_REPLIES_REASON: "replies",
 }
-# The `reason` of a BEHIND finding if the mirrors have left because of the node's disk.
+# The `reason` of a BEHIND finding if the mirrors have left because the node is slow.
 SLOW_DISK_REASON: Final = "the node's disk is slow"
+DEMOTED_REASON: Final = "the node lags behind the others"
 # The `reason` of a PLAINTEXT finding.
 EMPTY_KEY_SOURCE_REASON: Final = "its key source is empty"
 MIXED_CLUSTER_REASON: Final = "other nodes are encrypted"

@@ -97,7 +97,8 @@ class Findings:
             lagging[each.variant] += each.size
         if cluster := self._broker.cluster:
             for node, count in lagging.items():
-                reason = kinds.SLOW_DISK_REASON if cluster.has_slow_disk(node) else ""
+                reason = kinds.DEMOTED_REASON if cluster.is_demoted(node) else ""
+                reason = kinds.SLOW_DISK_REASON if cluster.has_slow_disk(node) else reason
                 name = cluster.name_of(node)
                 found.append([kinds.BEHIND, "", name, count, 0.0, 0.0, reason, "", ""])
         return found

@@ -570,6 +570,8 @@ class Runner:
             # A batch can still be in flight when the node is halted. Ignore its result.
             return
         if error is None:
+            if batch.sync:
+                self.node.count_sync(self.now)
             self.node.journal_synced(batch.position)
         elif isinstance(error, DiskFullError):
             self.node.journal_refused(str(error), self.now)

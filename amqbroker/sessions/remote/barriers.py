@@ -32,11 +32,14 @@ BARRIER_TIMEOUT_S: Final = 5.0
 
 
 class Barrier(TimerTarget):
-    """Waits for a journal position and a number of answers, and then calls `on_end` once."""
+    """Waits for a durable journal position, an applied deletion and a number of answers, and then
+    calls `on_end` once.
+    """
 
-    def __init__(self, broker: Broker, position: i64) -> None:
+    def __init__(self, broker: Broker, position: i64, deletion: i64 = 0) -> None:
         self._broker = broker
         self.position: i64 = position
+        self._deletion: i64 = deletion
         self._awaited = 0
         self._timer: Timer | None = None
         self.has_ended = False
@@ -45,8 +48,10 @@ class Barrier(TimerTarget):
             broker.barriers_awaiting_journal[self] = None
 
     def is_stored(self) -> bool:
-        """Return whether the position is durable on all nodes, or never will be."""
-        return self._broker.is_durable(self.position) or self._broker.journal.broken
+        """Return whether both positions are reached on all nodes, or never will be."""
+        broker = self._broker
+        is_reached = broker.is_durable(self.position) and broker.is_applied(self._deletion)
+        return is_reached or broker.journal.broken
 
     def expect(self) -> None:
         """Wait for one more call of `on_answer`."""
@@ -114,8 +119,8 @@ class LeadersWait(Wait):
 class CommandBarrier(Barrier):
     """A barrier that suspends a channel, and sends `reply` unless that is None."""
 
-    def __init__(self, channel: Channel, wait: Wait, position: i64, reply: Frame | None) -> None:
-        super().__init__(channel.client.broker, position)
+    def __init__(self, channel: Channel, wait: Wait, deletion: i64, reply: Frame | None) -> None:
+        super().__init__(channel.client.broker, 0, deletion)
         self._channel = channel
         self._wait = wait
         self._reply = reply

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 class CloseBarrier(Barrier):
     """The barrier of a closed channel, or of the connection's exclusive queues if `number` is 0."""
 
-    def __init__(self, closes: Closes, number: int, position: i64) -> None:
-        super().__init__(closes.client.broker, position)
+    def __init__(self, closes: Closes, number: int, position: i64, deletion: i64) -> None:
+        super().__init__(closes.client.broker, position, deletion)
         self._closes = closes
         self.number = number
         self.frames: list[Frame] = []
@@ -115,7 +115,7 @@ class Closes:
         if number in self._barriers:
             self._barriers[number].frames.extend(frames)
             return
-        barrier = CloseBarrier(self, number, channel.effects_position)
+        barrier = CloseBarrier(self, number, channel.effects_position, channel.deletion_position)
         barrier.frames = frames
         for session in self.client.remote_sessions.values():
             closing = session.closing_channels.get(number)
@@ -124,7 +124,7 @@ class Closes:
                 barrier.expect()
         if channel.awaited_queues and SettlingClose(channel, barrier).ask_leaders():
             barrier.expect()
-        channel.effects_position = 0
+        channel.effects_position = channel.deletion_position = 0
         channel.awaited_queues = None
         self._start(barrier)
 
@@ -145,10 +145,10 @@ class Closes:
             raise MustWait(self._earlier_commands.ended)
 
     def reply_to_connection_close(self, position: i64) -> None:
-        """Send connection.close-ok when all barriers have ended, and `position` is durable."""
+        """Send connection.close-ok when all barriers have ended, and `position` is applied."""
         self._unanswered_closes += 1
         if 0 not in self._barriers:
-            self._start(CloseBarrier(self, 0, position))
+            self._start(CloseBarrier(self, 0, 0, position))
 
     def _start(self, barrier: CloseBarrier) -> None:
         self._barriers[barrier.number] = barrier

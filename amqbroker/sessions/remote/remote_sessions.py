@@ -893,7 +893,8 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
     if queue.role == REMOTE_LEADER:
         channel.client.last_publish_node = queue.leader
         # close-ok waits for the publish, but for its storage only if the client wants confirms.
-        if confirms is not None:
+        # While a node lags, a publish has no position.
+        if confirms is not None and position != 0:
             channel.effects_position = max(channel.effects_position, position)
         elif channel.transaction is None:
             await_leader(channel, queue)

@@ -198,7 +198,7 @@ def _finish_declare(channel: Channel, queue: Queue, nowait: bool, position: int)
     channel.client.broker.mark_queue_used(channel.vhost, queue)
     count = 0 if nowait else int(queue.unclaimed_count())
     frame = m.QueueDeclareOk(queue.name, count, len(queue.consumers.all))
-    channel.reply_to_change(position, frame, nowait)
+    channel.reply_to_change(position, frame, nowait, queue.durable)
 
 
 def _declare_reply_queue(channel: Channel, name: str, nowait: bool) -> None:
@@ -237,7 +237,7 @@ def bind(channel: Channel, frame: Frame) -> None:
     position = vhost.bind(exchange, binding)
     if is_new:
         events.queue_changed(channel, "bind", queue, {"source": source, "routing_key": key})
-    channel.reply_to_change(position, m.QueueBindOk(), method.nowait)
+    channel.reply_to_change(position, m.QueueBindOk(), method.nowait, queue.durable)
 
 
 def unbind(channel: Channel, frame: Frame) -> None:
@@ -261,7 +261,7 @@ def unbind(channel: Channel, frame: Frame) -> None:
             events.queue_changed(channel, "unbind", queue, {"source": source, "routing_key": key})
         else:
             position = vhost.last_change_position(binding_key(vhost.name, source, binding))
-    channel.reply_when_durable(position, m.QueueUnbindOk())
+    channel.reply_to_change(position, m.QueueUnbindOk(), False, queue is None or queue.durable)
 
 
 def _check_binding(channel: Channel, queue: str, exchange: str, key: str) -> tuple[str, str, str]:
@@ -350,13 +350,15 @@ def delete(channel: Channel, frame: Frame) -> None:
     try:
         count, position = client.broker.delete_queue(vhost, queue, if_empty=method.if_empty)
         events.queue_removed(channel, DELETE_QUEUE, queue, count)
-        _finish_delete(channel, method.nowait, count, position)
+        _finish_delete(channel, method.nowait, count, position, queue.durable)
     finally:
         client.cancel_notifier.flush()
 
 
-def _finish_delete(channel: Channel, nowait: bool, count: int, position: int) -> None:
+def _finish_delete(
+    channel: Channel, nowait: bool, count: int, position: int, is_durable: bool = True
+) -> None:
     if nowait:
-        channel.wait_until_replicated(position)
+        channel.wait_until_replicated(position, is_durable)
     else:
-        channel.reply_when_durable(position, m.QueueDeleteOk(count))
+        channel.reply_to_change(position, m.QueueDeleteOk(count), False, is_durable)

@@ -183,7 +183,10 @@ def _remote_checks(
     # A transaction with a single publish needs no capacity check, because a rejection cannot leave
     # it partly committed.
     is_single = len(parts) == 1 and len(parts[0].messages) == 1
-    if not is_single and not all(cluster.accepts_publishes(part.queue) for part in parts):
+    if not is_single and not all(
+        cluster.accepts_publishes(part.queue) or cluster.awaits_catch_up(part.queue)
+        for part in parts
+    ):
         raise partial_commit_error()
     uncertain = {
         int(part.queue.id): part

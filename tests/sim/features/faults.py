@@ -50,11 +50,13 @@ class Faults:
 
     def recovery(self):
         """Wait until all nodes are members again and all replicas are in sync."""
+        self.cluster.allow_demotions(False)
         yield from self.wait_for(lambda: not self.cluster.has_slow_disk(), RECOVERY_MAX_S)
         yield from self.wait_for(self.is_whole, RECOVERY_S, LONG_TICKS)
         assert self.is_whole(), f"the cluster has not recovered after {RECOVERY_S} s"
         yield from self.wait(0.5)
         self.over, self.calm_since = self.count, self.cluster.now
+        self.cluster.allow_demotions(True)
 
     def is_whole(self):
         nodes = self.cluster.nodes.values()

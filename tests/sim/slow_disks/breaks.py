@@ -2,7 +2,7 @@
 
 from amqbroker.cluster import gateway
 from amqbroker.cluster.clients import definition_waits, deleted_queues, forwarding, queue_acks
-from amqbroker.cluster.membership import slow_disks
+from amqbroker.cluster.membership import laggards, slow_disks
 from amqbroker.cluster.replication import leader
 from amqbroker.core.cluster_api import POSITION_MAX
 from tests.sim.slow_disks import runs, scripted_confirms, scripted_mirrors
@@ -11,6 +11,7 @@ from tests.sim.slow_disks import runs, scripted_confirms, scripted_mirrors
 def _never_separate(patch):
     """Confirms stay cumulative while a disk is slow, instead of being sent individually."""
     patch(slow_disks.SlowDisks, "may_delay_confirms", lambda self: False)
+    patch(laggards.Laggards, "may_delay_confirms", lambda self: False)
 
 
 def _ignore_mirrors(patch):
@@ -71,6 +72,7 @@ def _never_probe(patch):
 def _ignore_silence(patch):
     """A silent peer, whose event loop is blocked in a write, is not suspected of a slow disk."""
     patch(slow_disks, "SILENCE_S", float("inf"))
+    patch(laggards.Laggards, "may_delay_confirms", lambda self: False)
 
 
 def _never_back_off(patch):

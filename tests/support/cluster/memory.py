@@ -54,6 +54,7 @@ class ClusterNode(NodeBroker):
             Identity(Member(self.name, f"node-{self.name}", self.name, 0), self.incarnation()),
         )
         self.node.broker.cluster.is_draining = self.is_draining
+        self.node.broker.cluster.laggards.is_enabled = self.cluster.demotes_lagging_nodes
 
     def incarnation(self):
         """Return a number that this node has never used, whatever its disk contains."""
@@ -128,6 +129,8 @@ class MemoryCluster(Broker):
     """Simulates a cluster's nodes, network, register and clock. Clients connect to `front`."""
 
     in_memory = True
+    # Scripted tests hold back a disk or a connection to arrange a race, which a demotion would end.
+    demotes_lagging_nodes = False
 
     def __init__(self, names="abc", front="c", *, is_encrypted=False):
         self.is_encrypted = is_encrypted

@@ -39,6 +39,8 @@ const ACTIONS = {
   messages_lost: ["Messages lost", "critical", "critical"],
   move_ended: ["Move finished", "info", "move"],
   move_messages: ["Messages moved", "info", "move"],
+  node_demoted: ["Lagging node demoted", "warning", "server"],
+  node_reinstated: ["Node reinstated", "ok", "server"],
   node_cut_off: ["Node cut off from the cluster", "critical", "server"],
   node_rejoined: ["Node rejoined the cluster", "ok", "server"],
   node_started: ["Node started", "ok", "server"],

@@ -1,0 +1,22 @@
+"""A lagging node loses nothing, and soon delays nobody."""
+
+import pytest
+
+from tests.sim.lag import demotions, runs
+
+
+def test_no_confirmed_message_is_lost_with_lag_and_other_faults():
+    assert runs.with_other_faults(0, steps=500) > 0
+
+
+@pytest.mark.parametrize("seed", range(4), ids=["mirror", "leader", "controller", "both"])
+def test_latencies_return_to_normal_despite_a_slow_disk(seed):
+    assert runs.one_laggard(seed) > 0
+
+
+def test_nobody_is_demoted_if_all_nodes_are_slow():
+    assert runs.equal_lag(0) > 0
+
+
+def test_every_full_member_has_every_acknowledged_change():
+    assert sum(demotions.play(seed) for seed in range(3)) > 0
