@@ -98,7 +98,7 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
 
 @contextmanager
 def _stopping_on_signals() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that no shovel runs on without supervision."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the run ends in an orderly way."""
     numbers = [n for n in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(n) == signal.SIG_DFL]
     for number in numbers:
         signal.signal(number, signal.default_int_handler)

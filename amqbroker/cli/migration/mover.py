@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final, NamedTuple, final
 
 from amqbroker.cli.client import EXIT_USAGE, BrokerError
@@ -149,6 +150,18 @@ class Mover:
             self._shovels.delete(vhost, name)
         return not any(queue.has_shovel for queue in self.queues.values())
 
+    def guard(self, queues: Iterable[QueueProgress], now: float) -> list[QueueKey]:
+        """Give the urgent queues shovels for a time without polls, and return those queues.
+
+        Call this after `stop_all`. The shovels yield, in case the consumers return to the source.
+        """
+        urgent = [queue for queue in queues if queue.is_urgent and not queue.is_at_delivery_limit]
+        urgent.sort(key=lambda queue: (not queue.source.messages, -queue.busy_at))
+        del urgent[self._options.shovels_max :]
+        for queue in urgent:
+            self._start(queue, now, yields=True)
+        return [queue.key for queue in urgent]
+
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
 
@@ -166,7 +179,7 @@ class Mover:
                 self._stop(replaceable.pop(), now)
             else:
                 break
-            self._start(queue, now)
+            self._start(queue, now, yields=self._must_yield(queue))
 
     def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
         # A consumer may yet attach at the source, or be waiting there for the dead letters.
@@ -229,7 +242,7 @@ class Mover:
             if (lacks_places and queue.is_stuck(now)) or (lacks_connections and queue.is_idle):
                 self._stop(queue, now)
 
-    def _start(self, queue: QueueProgress, now: float) -> None:
+    def _start(self, queue: QueueProgress, now: float, *, yields: bool) -> None:
         key, record = queue.key, self._record
         record.put(LEDGERS, key, queue.account.ledger)
         record.save()
@@ -243,7 +256,7 @@ class Mover:
         is_here = not self._shovels.is_rollback
         if is_here and (queue.destination or queue.source).has_any("message-deduplication"):
             keys["dest-accept-known-ids"] = True
-        queue.yields = self._must_yield(queue)
+        queue.yields = yields
         queue.forwarded, queue.moved_at_start = 0, queue.moved
         queue.is_idle, queue.started_at, queue.busy_at = False, now, now
         self._shovels.start(key, queue.source, queue.yields, keys)

@@ -89,6 +89,12 @@ class QueueProgress:
         return not self.end.is_required or not (self.moved or self.source.stream_length)
 
     @property
+    def is_urgent(self) -> bool:
+        """Whether the source would drop messages for which the destination's consumers wait."""
+        is_consumed = self.destination is not None and self.destination.consumers > 0
+        return is_consumed and self.source.needs_consumer and not self.obstacle
+
+    @property
     def needs_shovel(self) -> bool:
         has_work = self.source.ready != 0 or self._needs_check
         return has_work and not (self.obstacle or self.has_shovel or self.has_passed_end)

@@ -21,7 +21,7 @@ from amqbroker.cli.migration.handover import Handover, link_warnings
 from amqbroker.cli.migration.link_values import running_links
 from amqbroker.cli.migration.links import Links
 from amqbroker.cli.migration.mover import Mover, MoverOptions
-from amqbroker.cli.migration.plan import Plan
+from amqbroker.cli.migration.plan import Plan, name_some
 from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.queue_progress import QueueProgress
 from amqbroker.cli.migration.queues import QueueKey, Queues
@@ -40,6 +40,10 @@ LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
 # The start of the connection name of a link's local end, in RabbitMQ and in amqbroker.
 _LINK_END: Final = re.compile(r"<|link-")
+_GUARDED: Final = (
+    "shovels keep moving {} until the next run, because a TTL or a length limit would drop "
+    "messages at the source. To abandon the migration, delete them with clear_parameter"
+)
 _NO_STATISTICS: Final = (
     "whether RabbitMQ has consumers, and the lengths of its streams: its statistics are disabled"
 )
@@ -115,10 +119,14 @@ class Migration:
     def _migrate(self, survey: Survey) -> None:
         options, plan = self._options, survey.plan
         self._routes = RouteWatch(plan.routes, running_links(plan.definitions))
+        guarded: list[QueueKey] = []
         try:
             self._import(survey, dry_run=False)
             self._add_queues(plan, plan.source_queues)
             self._stop_shovels()
+            # Moving the links takes time, in which they still feed the source.
+            resumed = [queue for queue in self._mover.queues.values() if queue.was_left_running]
+            self._mover.guard(resumed, monotonic())
             self._check_routes(plan.source_queues, plan.routes)
             links = self._direction.links(plan.definitions)
             self._handover.begin(
@@ -129,13 +137,25 @@ class Migration:
                 if options.follow:
                     print_warnings(["ready: switch the consumers, and then the publishers"])
                 self._move()
+            if options.follow:
+                guarded = self._leave_shovels()
         finally:
             # After SIGHUP, the terminal is gone.
             with suppress(OSError):
                 self._display.clear()
-            self._clean_up()
+            if not guarded:
+                self._clean_up()
         self._handover.finish(self._mover.queues)
+        if guarded:
+            print_warnings([_GUARDED.format(name_some(guarded))])
+        else:
+            self._list_queues()
+
+    def _leave_shovels(self) -> list[QueueKey]:
+        """Take the final counts, and restart the shovels that are needed until the next run."""
+        self._stop_shovels()
         self._list_queues()
+        return self._mover.guard(self._mover.queues.values(), monotonic())
 
     def _survey(self, plan: Plan) -> Survey:
         vhost = self._options.vhost
@@ -261,7 +281,8 @@ class Migration:
         try:
             if (start := monotonic()) >= self._list_queues_at:
                 self._list_queues()
-                pause_s = min((monotonic() - start) * LISTING_PAUSE_FACTOR, LISTING_PAUSE_MAX_S)
+                factor = 1 if self._must_watch_closely() else LISTING_PAUSE_FACTOR
+                pause_s = min((monotonic() - start) * factor, LISTING_PAUSE_MAX_S)
                 self._list_queues_at = monotonic() + pause_s
             self._mover.poll(monotonic())
         except BrokerError as error:
@@ -271,6 +292,14 @@ class Migration:
             self._mover.check_again()
             return False
         return True
+
+    def _must_watch_closely(self) -> bool:
+        """Return whether a queue would drop messages if it got its shovel late."""
+        return any(
+            queue.is_urgent or (queue.source.consumers and queue.source.needs_consumer)
+            for queue in self._mover.queues.values()
+            if not (queue.has_shovel or queue.obstacle)
+        )
 
     def _list_queues(self) -> None:
         """Update the counts, and import what applications have declared meanwhile."""

@@ -329,6 +329,30 @@ def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
     assert (rows["delay"]["left"], rows["bounded"]["left"]) == (3, 3)
 
 
+def test_a_bounded_queue_keeps_its_shovel_between_follow_and_the_last_run(
+    running, source, channel, monkeypatch
+):
+    for name in ("bounded", "unconsumed"):
+        fill(channel, name, 0, arguments={"x-max-length": 1})
+    fill(channel, "plain", 0)
+    with connect(running) as connection:
+        here = connection.channel()
+
+        def switch_consumers():
+            for name in ("bounded", "plain"):
+                here.basic_consume(name, lambda *_: None)
+            raise KeyboardInterrupt
+
+        on_poll(monkeypatch, switch_consumers)
+        result, _ = migrate(running, source, "--follow")
+        assert "shovels keep moving queue 'bounded'" in result.output
+        assert parameters(running) == ["migrate: bounded"]
+        channel.basic_publish("", "bounded", b"late")
+        wait_until(lambda: source.queues()["bounded"] == 0, "the message is moved")
+        result, rows = migrate(running, source)
+    assert (result.exit_code, rows["bounded"]["messages"], parameters(running)) == (0, 1, [])
+
+
 def test_a_loss_fails_every_run_until_it_is_accepted(running, source, channel):
     fill(channel, "q")
     invoke(running, "set_policy", "short", "^q$", '{"max-length": 1}')
