@@ -45,13 +45,14 @@ def try_estate(estate: Estate, home: servers.Server[Node], other: servers.Server
     """Print and return the outcome. `other` holds the remote site and the control deployment."""
     moved = Deployment(estate, "moved", home, other)
     control = Deployment(estate, "control", other, other)
-    with servers.amqbroker("target") as ours, ExitStack() as stack:
-        trial = Trial(moved, control, ours, stack)
+    with ExitStack() as stack:
+        trial = Trial(moved, control, stack)
         try:
+            ours = stack.enter_context(servers.amqbroker("target"))
             for each in (moved, control):
                 stack.callback(each.delete)
                 each.declare()
-            trial.run()
+            trial.run(ours)
         except Exception as error:
             reason = str(error) if isinstance(error, FailedError) else traceback.format_exc()
             outcome, details = _FAILED, "\n    ".join([reason, *trial.transcript()])

@@ -128,8 +128,8 @@ class _Builder:
             return self._shovel(point)
         steps = [self._shovel]
         # Federation drops a message that returns to a site, so a route is federated only once.
-        # RabbitMQ 3.13 cannot federate from a queue whose name is not Latin-1.
-        if "federation" not in point.route and (point.noun != "queue" or max(point.name) <= "\xff"):
+        # RabbitMQ cannot federate from a name that is not Latin-1.
+        if "federation" not in point.route and max(point.name) <= "\xff":
             steps.append(self._federate)
         if point.site != REMOTE and point.noun == "queue":
             steps += [self._shovel, self._expire, self._reject]

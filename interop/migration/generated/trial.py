@@ -39,12 +39,10 @@ _COMMAND_S: Final = 180
 class Trial:
     """One estate under traffic. `stack` ends its clients and commands."""
 
-    def __init__(
-        self, moved: Deployment, control: Deployment, ours: Server[BrokerProcess], stack: ExitStack
-    ) -> None:
+    def __init__(self, moved: Deployment, control: Deployment, stack: ExitStack) -> None:
         #: The migrations that the command refused to do under live traffic.
         self.offline: list[str] = []
-        self._moved, self._control, self._ours, self._stack = moved, control, ours, stack
+        self._moved, self._control, self._stack = moved, control, stack
         estate = self._estate = moved.estate
         self._late = [each for each in estate.consumers if each.kind in (LATE, READER)]
         self._steady = [each for each in estate.consumers if each not in self._late]
@@ -60,8 +58,9 @@ class Trial:
         self._next_round_at = 0.0
         self._log: list[tuple[str, list[str]]] = []
 
-    def run(self) -> None:
+    def run(self, ours: Server[BrokerProcess]) -> None:
         """Migrate in both directions. Raises FailedError."""
+        self._ours = ours
         moved, control = self._moved, self._control
         for each in (moved, control):
             self._await_links(each, self._estate.links)
