@@ -10,7 +10,7 @@ from production.client import Client, Window, message
 from production.run import Row, Run
 
 # By this time, a node with a slow disk has handed over its roles.
-HANDOVER_S = 15
+HANDOVER_S = 8
 TASK_S = 0.020
 REPLY_TIMEOUT_S = 3.0
 
