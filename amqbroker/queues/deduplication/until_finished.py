@@ -151,13 +151,22 @@ class UnfinishedIds:
             for other in self._digests[1:]:
                 self._set_original(other, None)
             self._set_original(digest, original)
-        elif self._original_in_queue(digest) is None:
+        elif not self._has_newer_original(digest, line, index):
             # A catch-up has sent an old message. It holds its id until the leader's table arrives.
             self._originals[digest[0] % SHARD_COUNT][digest] = original
         else:
             return False
         write_record(out, UNTIL_FINISHED, index, priority, digest)
         return True
+
+    def _has_newer_original(self, digest: bytes, line: Line, index: i64) -> bool:
+        """Return whether an id's holder is known to be newer than a message of a catch-up."""
+        original = self._original_in_queue(digest)
+        if original is None:
+            return False
+        if self._line_with(original) is line:
+            return _index_of(original) > index
+        return digest in self._synced_originals[digest[0] % SHARD_COUNT]
 
     def find_messages(self) -> None:
         """Determine anew which messages the queue has."""
