@@ -67,7 +67,7 @@ class Rehearsal:
         self._fill(theirs.address, "cutover")
         self._follow(ours.address, self._has_bridge)
         self._finish(lambda: not check(theirs.api.ask("GET", "parameters/shovel")))
-        assert ours.api.ask("GET", f"queues/%2F/{estate.SUBSCRIBER}").status == 404
+        assert ours.api.ask("GET", f"queues/%2F/{estate.UNUSED}").status == 200
         self._verify(ours.address)
 
     def roll_back(self) -> None:

@@ -29,7 +29,8 @@ LIVE: Final[dict[str, dict[str, Any]]] = {
     AUDIT: {},
     OUTBOX: {},
 }
-SUBSCRIBER: Final = "web-7f3a"
+#: An auto-delete queue that waits for its first consumer.
+UNUSED: Final = "reports"
 _USER: Final = "app"
 _VHOST: Final = "shop/eu"
 _QUIET_S: Final = 5
@@ -90,7 +91,7 @@ def declare(rabbitmq: Server[Any], nodes: list[Address], site: Server[Any]) -> N
             channel.queue_declare(queue.name, durable=True, arguments=queue.arguments)
             channel.queue_bind(queue.name, "amq.direct", f"to {queue.name}")
     with channel_to(rabbitmq.address) as channel:
-        channel.queue_declare(SUBSCRIBER, durable=True, auto_delete=True)
+        channel.queue_declare(UNUSED, durable=True, auto_delete=True)
         channel.exchange_declare(EVENTS, "fanout", durable=True)
         channel.queue_bind(AUDIT, EVENTS)
     with channel_to(site.address) as channel:

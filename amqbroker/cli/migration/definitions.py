@@ -10,6 +10,7 @@ from amqbroker.cli.migration.exclusion import CLAIM_PREFIX
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER
 from amqbroker.cli.migration.record import PARAMETERS
+from amqbroker.cli.migration.routes import routes_of
 from amqbroker.cli.migration.shovels import PREFIXES
 from amqbroker.config.hashes import check_hash
 from amqbroker.exchanges.registry import FEDERATION_UPSTREAM
@@ -48,10 +49,14 @@ def with_actual_queues(definitions: Item, queues: Queues) -> Item:
     """Give each queue its actual type, and leave out the auto-delete queues.
 
     RabbitMQ 3.13 exports no type for a queue that was declared without one. The copy of an
-    auto-delete queue would fill forever if its subscriber came back under another name.
+    auto-delete queue would fill forever if its subscriber came back under another name. One that
+    is durable and has neither a binding nor a consumer is kept, because publishers address it by
+    name.
     """
+    bound = {route.queue for route in routes_of(definitions.get("bindings", []))}
+    kept = {key for key, queue in queues.items() if queue.awaits_consumer} - bound
     temporary = {key_of(item) for item in definitions["queues"] if item.get("auto_delete") is True}
-    definitions = without(definitions, temporary, set())
+    definitions = without(definitions, temporary - kept, set())
     definitions["queues"] = [
         {**item, "type": queues[key_of(item)].type} if key_of(item) in queues else item
         for item in definitions["queues"]
@@ -94,6 +99,38 @@ def sparing_links(definitions: Item, existing: Item) -> Item:
     }
 
 
+def inexact_bindings(definitions: Item) -> dict[str, Item]:
+    """Return the headers bindings with a void or binary value, which JSON does not preserve.
+
+    The keys compare equal between the brokers.
+    """
+    exchanges = {
+        key_of(item)
+        for item in definitions["exchanges"]
+        if (item.get("arguments") or {}).get("x-delayed-type", item.get("type")) == "headers"
+    }
+    found = {}
+    for item in definitions.get("bindings", []):
+        arguments, source = item.get("arguments") or {}, item.get("source")
+        blanks = {name: None for name, value in arguments.items() if _is_inexact(value)}
+        is_used = source in ("amq.headers", "amq.match") or (item.get("vhost"), source) in exchanges
+        if blanks and is_used:
+            found[repr(routes_of([item | {"arguments": arguments | blanks}]))] = item
+    return found
+
+
+def _is_inexact(value: object) -> bool:
+    is_binary = isinstance(value, str) and (value.startswith("Not UTF-8, ") or "\ufffd" in value)
+    return is_binary or value in (None, "undefined")
+
+
+def without_inexact_bindings(definitions: Item) -> Item:
+    """Leave out the bindings that only an AMQP client can create."""
+    inexact = list(inexact_bindings(definitions).values())
+    bindings = [item for item in definitions.get("bindings", []) if item not in inexact]
+    return definitions | {"bindings": bindings}
+
+
 def has_unusable_hash(user: Item) -> bool:
     """Return whether an import would reject a user's password hash."""
     stored = user.get("password_hash")
@@ -107,8 +144,8 @@ def has_unusable_hash(user: Item) -> bool:
 
 
 def topology_of(definitions: Item) -> Item:
-    """Return only the virtual hosts, exchanges, queues and bindings of the definitions."""
-    sections = ("vhosts", "exchanges", "queues", "bindings")
+    """Return the definitions without users, permissions and global parameters."""
+    sections = ("vhosts", "exchanges", "queues", "bindings", "policies", "parameters")
     return {section: definitions.get(section, []) for section in sections}
 
 

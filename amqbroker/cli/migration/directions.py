@@ -17,23 +17,29 @@ from amqbroker.cli.migration.definitions import (
     topology_of,
     with_names,
     without,
+    without_inexact_bindings,
 )
 from amqbroker.cli.migration.link_values import (
     UPSTREAM,
     describe,
     from_stream_end,
+    is_running,
     links_in,
     local_stream,
     stream_start,
     with_local_ends,
 )
 from amqbroker.cli.migration.links import needs_protection
+from amqbroker.cli.migration.peers import Peers
 from amqbroker.cli.migration.plan import Plan
+from amqbroker.cli.migration.policies import PolicyTable
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
+from amqbroker.cli.migration.shovels import ROLLBACK_PREFIX
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.definitions.rollback import Rollback as AdaptedDefinitions
+from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 
 _EVERYTHING: Final = dict.fromkeys(("configure", "write", "read"), ".*")
 
@@ -62,7 +68,7 @@ class Direction(Protocol):
         """Import definitions into the destination, and return warnings."""
 
     def import_topology(self, definitions: Item) -> None:
-        """Import the queues, exchanges and bindings that applications have declared meanwhile."""
+        """Import the queues, exchanges, bindings and policies that the source has gained."""
 
     def links(self, definitions: Item) -> list[Item]:
         """Return the links with the settings that they get at the destination."""
@@ -72,6 +78,12 @@ class Direction(Protocol):
 
     def source_bindings(self) -> list[Item]:
         """Return all bindings of the source."""
+
+    def source_settings(self) -> list[Item]:
+        """Return the policies and parameters of the source."""
+
+    def login_problem(self, vhost: str) -> str:
+        """Return the reason why the shovels of a virtual host could not reach RabbitMQ, or ""."""
 
     def source_connections(self) -> list[Item]:
         """Return the `vhost` and the `name` of each connection to the source."""
@@ -90,6 +102,7 @@ class Cutover:
     def __init__(self, rabbitmq: RabbitMQ, amqp_url: SplitResult | None) -> None:
         self.amqp_url = rabbitmq.amqp_url(amqp_url)
         self.reader = unquote(self.amqp_url.username or "")
+        self._peers = Peers(rabbitmq)
         self._rabbitmq = rabbitmq
 
     def source_queues(self) -> Queues:
@@ -101,6 +114,8 @@ class Cutover:
     def definitions(self, vhost: str) -> Item:
         document = self._rabbitmq.definitions()
         links, addresses = links_in(document), self._rabbitmq.own_addresses(self.amqp_url)
+        selected = [link for link in links if vhost in ("", link.get("vhost"))]
+        addresses |= self._peers.aliases(selected, addresses)
         document["parameters"] = [
             with_local_ends(item, addresses, vhost) if item in links else item
             for item in document["parameters"]
@@ -111,7 +126,7 @@ class Cutover:
         return {item.get("type") for item in definitions["exchanges"]} - set(EXCHANGE_TYPES)
 
     def import_definitions(self, plan: Plan, *, dry_run: bool) -> list[str]:
-        definitions = dict(plan.definitions)
+        definitions = without_inexact_bindings(plan.definitions)
         links = links_in(definitions)
         definitions["users"] = [
             user | {"password_hash": ""} if has_unusable_hash(user) else user
@@ -129,6 +144,10 @@ class Cutover:
         except BrokerError as error:
             text = with_names(error.plain_explanation, definitions)
             raise BrokerError(error.code, error.exit_code, text) from None
+        for item in definitions["parameters"]:
+            # The import pauses sets too, but the handover controls their links by upstream.
+            if item.get("component") == UPSTREAM_SET and is_running(item) and not dry_run:
+                request("resume_link", component=UPSTREAM_SET, **key_of(item)._asdict())
         for lines in (result["notes"], result["losses"]):
             assert isinstance(lines, list), result
             warnings += [with_names(line, definitions) for line in lines]
@@ -138,10 +157,15 @@ class Cutover:
             for link in links
             if needs_protection(link)
         ]
+        if plan.user:
+            warnings.append(
+                f"user '{plan.user}' is imported too: if it exists only for the migration, delete "
+                "it in both brokers after the last run"
+            )
         return warnings
 
     def import_topology(self, definitions: Item) -> None:
-        local.import_definitions(topology_of(definitions))
+        local.import_definitions(topology_of(without_inexact_bindings(definitions)))
 
     def links(self, definitions: Item) -> list[Item]:
         return list(map(_without_history, links_in(definitions)))
@@ -151,6 +175,12 @@ class Cutover:
 
     def source_bindings(self) -> list[Item]:
         return self._rabbitmq.bindings()
+
+    def source_settings(self) -> list[Item]:
+        return self._rabbitmq.settings()
+
+    def login_problem(self, vhost: str) -> str:
+        return self._peers.login_problem(self.amqp_url, vhost)
 
     def source_connections(self) -> list[Item]:
         return self._rabbitmq.connections()
@@ -180,6 +210,7 @@ class Rollback:
     def __init__(self, rabbitmq: RabbitMQ, amqp_url: SplitResult | None) -> None:
         self.amqp_url = rabbitmq.amqp_url(amqp_url)
         self.reader = ""
+        self._given_url = self.amqp_url
         self._rabbitmq = rabbitmq
         # Only an impersonator may publish messages with the `user_id` of others.
         self._password = ""
@@ -226,6 +257,7 @@ class Rollback:
         document["parameters"] = [item for item in document["parameters"] if item not in links]
         if self._password:
             warnings.append(f"the shovels log in to RabbitMQ as a temporary user, {ROLLBACK_USER}")
+        warnings += _federation_warnings(plan)
         if not dry_run:
             self._import(document)
         return warnings
@@ -241,6 +273,14 @@ class Rollback:
 
     def source_bindings(self) -> list[Item]:
         return local.bindings()
+
+    def source_settings(self) -> list[Item]:
+        return local.settings()
+
+    def login_problem(self, vhost: str) -> str:
+        problem = Peers(self._rabbitmq).login_problem(self._given_url, vhost)
+        # The import creates the virtual host and the permissions.
+        return "" if problem.startswith("NOT_ALLOWED") else problem
 
     def source_connections(self) -> list[Item]:
         return local.rows("list_connections", columns=["vhost", "name"])
@@ -266,7 +306,7 @@ class Rollback:
         return adapted
 
     def _import(self, document: Item) -> None:
-        document = sparing_links(document, self._rabbitmq.definitions())
+        document = sparing_links(without_inexact_bindings(document), self._rabbitmq.definitions())
         try:
             self._rabbitmq.send("POST", "definitions", document)
         except BrokerError as error:
@@ -282,6 +322,21 @@ class Rollback:
             for vhost in document["vhosts"]:
                 path = f"permissions/{quote(vhost['name'], safe='')}/{ROLLBACK_USER}"
                 self._rabbitmq.send("PUT", path, _EVERYTHING)
+
+
+def _federation_warnings(plan: Plan) -> list[str]:
+    policies = PolicyTable(plan.definitions.get("policies", []), [])
+    vhosts = {
+        key.vhost
+        for key in plan.source_queues
+        for option in policies.exchange_definition(key._replace(name=ROLLBACK_PREFIX + key.name))
+        if option.startswith("federation-")
+    }
+    return [
+        f"a policy in vhost '{vhost}' also federates the exchanges '{ROLLBACK_PREFIX}QUEUE', which "
+        f"leaves unused queues at its upstreams: start its pattern with ^(?!{ROLLBACK_PREFIX})"
+        for vhost in sorted(vhosts)
+    ]
 
 
 def _without_history(link: Item) -> Item:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 from typing import Final
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import SplitResult, quote, unquote, urlsplit
 
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues
 from amqbroker.management.definitions.export import PAUSED_FIELD
@@ -100,10 +100,16 @@ def with_local_ends(link: Item, addresses: Set[tuple[str, int]], vhost: str) -> 
     return {**link, "value": value | ends}
 
 
+def remote_uris(link: Item, keys: tuple[str, ...] = _URI_KEYS) -> list[SplitResult]:
+    """Return the URIs of a link that name a host, each with its virtual host."""
+    path = "/" + quote(str(link.get("vhost")) if "uri" in value_of(link) else "/", safe="")
+    return [uri._replace(path=uri.path or path) for uri in _uris(link, keys) if uri.hostname]
+
+
 def remote_addresses(links: list[Item]) -> list[str]:
     """Return `HOST:PORT` for every other broker to which the links connect."""
-    uris = [uri for link in links for uri in _uris(link, _URI_KEYS)]
-    return sorted({"{}:{}".format(*address_of(uri)) for uri in uris if uri.hostname})
+    uris = [uri for link in links for uri in remote_uris(link)]
+    return sorted({"{}:{}".format(*address_of(uri)) for uri in uris})
 
 
 def stream_start(link: Item) -> object:

@@ -8,7 +8,16 @@ from collections import Counter
 from dataclasses import replace
 
 from amqbroker.cli.client import Response, request_long_running, request_rows
-from amqbroker.cli.migration.queues import CONSUMER_TAG, Item, QueueKey, Queues, QueueState, key_of
+from amqbroker.cli.migration.policies import OPERATOR_POLICY
+from amqbroker.cli.migration.queues import (
+    CONSUMER_TAG,
+    Item,
+    QueueKey,
+    Queues,
+    QueueState,
+    count_gets,
+    key_of,
+)
 
 
 def rows(command: str, **arguments: object) -> list[Item]:
@@ -27,8 +36,8 @@ def import_definitions(document: Item, *, dry_run: bool = False) -> Response:
 def queues() -> Queues:
     """Return all queues. Their consumer counts include the shovels of a rollback."""
     columns = ["vhost", "name", "type", "state", "exclusive", "auto_delete", "consumers", "ledger"]
-    columns += ["messages", "messages_ready", "messages_delayed", "message_bytes"]
-    columns += ["messages_scheduled", "arguments", "effective_policy_definition"]
+    columns += ["messages", "messages_ready", "messages_delayed", "message_bytes", "durable"]
+    columns += ["messages_scheduled", "arguments", "effective_policy_definition", "message_stats"]
     return {key_of(row): _read_queue(row) for row in rows("list_queues", columns=columns)}
 
 
@@ -60,6 +69,13 @@ def bindings() -> list[Item]:
     return [{fields.get(name, name): value for name, value in row.items()} for row in found]
 
 
+def settings() -> list[Item]:
+    """Return the policies, the operator policies and the parameters."""
+    operator = [row | {"component": OPERATOR_POLICY} for row in rows("list_operator_policies")]
+    parameters = rows("list_parameters", columns=["vhost", "component", "name", "value"])
+    return rows("list_policies") + parameters + operator
+
+
 def unroutable_counts() -> Counter[QueueKey]:
     """Return the number of messages that each exchange has dropped because it had no route."""
     counts: Counter[QueueKey] = Counter()
@@ -88,6 +104,7 @@ def _read_queue(row: Item) -> QueueState:
         type=row["type"],
         is_exclusive=row["exclusive"],
         is_auto_delete=row["auto_delete"],
+        is_durable=row["durable"],
         is_paused=row["state"] == "paused",
         waiting_retries=row["messages_delayed"] or 0,
         scheduled=row["messages_scheduled"] or 0,
@@ -96,6 +113,7 @@ def _read_queue(row: Item) -> QueueState:
         size_bytes=row["message_bytes"] or 0,
         stream_length=row["messages"] if is_up and not is_counted else None,
         consumers=row["consumers"] or 0,
+        gets=count_gets(row),
         arguments=row["arguments"],
         policy=row["effective_policy_definition"] or {},
         # The proof notices a restart by the counts that start again.

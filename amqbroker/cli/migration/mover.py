@@ -3,6 +3,8 @@
 Every queue with ready messages needs a shovel. While other queues are waiting, a shovel that has
 caught up yields its slot to the queue that has waited longest. Queues are visited repeatedly,
 because consumers requeue messages and dead-lettering moves them between the queues of the source.
+A queue that would drop messages while it waits has a *standing* shovel instead, which needs no
+slot.
 """
 
 from __future__ import annotations
@@ -130,7 +132,13 @@ class Mover:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
         # A stream with publishers may never catch up, so streams have separate shovel slots.
-        queues = self._movable()
+        queues = []
+        lacks_connections = self._lacks_connections()
+        for queue in self._movable():
+            if not queue.needs_standing_shovel:
+                queues.append(queue)
+            elif self._is_waiting(queue, now) and (queue.has_work or not lacks_connections):
+                self._start(queue, now, yields=False)
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
 
@@ -157,7 +165,9 @@ class Mover:
         """
         urgent = [queue for queue in queues if queue.is_urgent and not queue.is_at_delivery_limit]
         urgent.sort(key=lambda queue: (not queue.source.messages, -queue.busy_at))
-        del urgent[self._options.shovels_max :]
+        others = [queue for queue in urgent if not queue.needs_standing_shovel]
+        urgent = [queue for queue in urgent if queue.needs_standing_shovel]
+        urgent += others[: self._options.shovels_max]
         for queue in urgent:
             self._start(queue, now, yields=True)
         return [queue.key for queue in urgent]
@@ -171,6 +181,8 @@ class Mover:
         waiting.sort(key=lambda queue: (queue.busy_at, not queue.source.ready))
         active = [queue for queue in queues if queue.has_shovel and queue.stopped_at is None]
         replaceable = [queue for queue in active if queue.has_caught_up]
+        if self._options.follow and any(queue.lacks_history for queue in waiting):
+            replaceable = [queue for queue in active if not queue.lacks_history]
         free_count = self._options.shovels_max - len(active)
         for queue in waiting:
             if free_count > 0:
@@ -209,7 +221,8 @@ class Mover:
                 queue.observe(status, now)
                 queue.note_failure(status)
                 is_running = status["state"] == "running"
-                if queue.source.is_stream and is_running and not self._options.follow:
+                needs_end = queue.end.is_required or queue.lacks_history
+                if queue.source.is_stream and is_running and needs_end:
                     queue.end.search(self._shovels, queue.key, statuses, now)
                 if self._should_stop(queue, status):
                     self._stop(queue, now)
@@ -237,10 +250,13 @@ class Mover:
         """Stop stuck or idle shovels if other queues need their slots or connections."""
         active = [queue for queue in self.queues.values() if queue.has_shovel]
         lacks_places = any(self._is_waiting(queue, now) for queue in self._movable())
-        lacks_connections = any(CONNECTION_LIMIT_TEXT in queue.error for queue in self._movable())
+        lacks_connections = self._lacks_connections()
         for queue in active:
             if (lacks_places and queue.is_stuck(now)) or (lacks_connections and queue.is_idle):
                 self._stop(queue, now)
+
+    def _lacks_connections(self) -> bool:
+        return any(CONNECTION_LIMIT_TEXT in queue.error for queue in self._movable())
 
     def _start(self, queue: QueueProgress, now: float, *, yields: bool) -> None:
         key, record = queue.key, self._record
@@ -256,7 +272,7 @@ class Mover:
         is_here = not self._shovels.is_rollback
         if is_here and (queue.destination or queue.source).has_any("message-deduplication"):
             keys["dest-accept-known-ids"] = True
-        queue.yields = yields
+        queue.yields, queue.is_connected = yields, False
         queue.forwarded, queue.moved_at_start = 0, queue.moved
         queue.is_idle, queue.started_at, queue.busy_at = False, now, now
         self._shovels.start(key, queue.source, queue.yields, keys)

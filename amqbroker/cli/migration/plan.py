@@ -6,6 +6,7 @@ import math
 import re
 from collections.abc import Mapping, Sequence, Set
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Final
 
 from amqbroker.cli.common import format_count
@@ -55,6 +56,12 @@ class Plan:
     other_links: Sequence[Item] = ()
     force: bool = False
     follow: bool = False
+    # Whether warnings name all of their queues.
+    is_verbose: bool = False
+
+    @cached_property
+    def _shovel_queues(self) -> dict[QueueKey, str]:
+        return shovel_queues(self.source_queues, self.routes, running_links(self.definitions))
 
     def obstacle(self, key: QueueKey) -> str:
         """Return the reason why a queue is not moved, or "" if it is."""
@@ -62,6 +69,9 @@ class Plan:
         if queue.delayed_exchange:
             lacks_plugin = DELAYED_TYPE in self.missing_types
             return "RabbitMQ lacks the plugin for delayed messages" if lacks_plugin else ""
+        if queue.is_exclusive and key in self._shovel_queues:
+            shovel = self._shovel_queues[key]
+            return f"it is the backlog of shovel '{shovel}'; let that catch up at the source"
         if queue.is_exclusive:
             return "it is exclusive"
         if queue.is_auto_delete:
@@ -70,7 +80,7 @@ class Plan:
             return "it cannot be imported; let its consumers empty it, or delete it"
         if queue.is_paused:
             return "it is paused; resume_queue lets it be moved"
-        if not self._may_read(key):
+        if not self.may_read(key):
             return f"user '{self.user}' has no permission to read it"
         if self.force:
             return ""
@@ -129,7 +139,7 @@ class Plan:
             if (limit := queues[key].delivery_limit) is not None:
                 limited.setdefault(limit, []).append(key)
         lines += [
-            f"the delivery limit is {limit} in {name_some(keys)}. A crash or a lost connection "
+            f"the delivery limit is {limit} in {self._name(keys)}. A crash or a lost connection "
             "costs the messages in flight one attempt; the command stops before it exceeds the "
             "limit, but cannot protect a message whose consumers have used up its attempts"
             for limit, keys in sorted(limited.items())
@@ -144,7 +154,10 @@ class Plan:
         throttled = [
             key for key in movable if queues[key].has_any("delivery-rate", "group-delivery-rate")
         ]
-        feeding = shovel_queues(queues, self.routes, running_links(self.definitions))
+        provided = {*map(key_of, self.definitions.get("queues", []))} & {
+            key for key in queues if queues[key].awaits_consumer
+        }
+        provided.update(self._shovel_queues)
         rivalry = "consumers at the source compete with the migration in"
         if self.follow:
             rivalry = "messages stay with the source's consumers until the destination has one in"
@@ -157,13 +170,16 @@ class Plan:
             (throttled, "a delivery rate limit also applies to the migration in"),
             (dropping, "--follow moves nothing until the destination has a consumer in"),
             (
-                [key for key in queues if queues[key].is_temporary and key not in feeding],
+                [key for key in queues if queues[key].is_temporary and key not in provided],
                 "subscribers miss messages during their switch, and must themselves declare",
             ),
         ):
             if keys:
-                lines.append(f"{text} {name_some(keys)}")
+                lines.append(f"{text} {self._name(keys)}")
         return lines
+
+    def _name(self, keys: list[QueueKey]) -> str:
+        return ", ".join(map(str, keys)) if self.is_verbose else name_some(keys)
 
     def _hash_warnings(self) -> list[str]:
         return [
@@ -205,9 +221,9 @@ class Plan:
             )
         ]
         texts = {_TRIMMED: trimmed, _UNLIMITED: unlimited, _BLOCKING: blocking, _FULL: full}
-        return [text.format(name_some(found)) for text, found in texts.items() if found]
+        return [text.format(self._name(found)) for text, found in texts.items() if found]
 
-    def _may_read(self, key: QueueKey) -> bool:
+    def may_read(self, key: QueueKey) -> bool:
         """Return False if the permissions are known to forbid consuming from a queue."""
         if not self.user:
             return True

@@ -15,6 +15,8 @@ from amqbroker.cli.migration.stream_end import StreamEnd
 IDLE_S: Final = 2.0
 # The age at which a failing shovel is stopped, so that a waiting queue can use its slot.
 FAILURE_PATIENCE_S: Final = 10.0
+# A queue with more headroom than this can wait for its turn.
+STANDING_HEADROOM_MAX: Final = 1000
 # The text in the status of a shovel whose destination queue is full.
 _REJECTED: Final = "the destination rejects messages"
 
@@ -33,6 +35,8 @@ class QueueProgress:
     known_length: int = 0
     account: Account = field(default_factory=lambda: Account({}, None))
     has_shovel: bool = False
+    # Whether the shovel was running at the last poll.
+    is_connected: bool = False
     # Whether a killed run has left a shovel, which may have been interrupted since.
     was_left_running: bool = False
     # The time at which the shovel was told to stop, or None.
@@ -63,6 +67,8 @@ class QueueProgress:
     # For a stream, the first offset that has not been copied.
     offset: int | None = None
     checksum: str | None = None
+    # Whether the messages that a stream had at the start have been copied.
+    has_history: bool = False
     end: StreamEnd = field(default_factory=StreamEnd)
 
     @property
@@ -72,6 +78,10 @@ class QueueProgress:
     @property
     def has_passed_end(self) -> bool:
         """Whether a growing stream has been copied beyond the end that it had at the start."""
+        return self.end.is_required and self._is_beyond_end
+
+    @property
+    def _is_beyond_end(self) -> bool:
         return self.end.upper_bound is not None and (self.offset or 0) >= self.end.upper_bound
 
     @property
@@ -91,13 +101,32 @@ class QueueProgress:
     @property
     def is_urgent(self) -> bool:
         """Whether the source would drop messages for which the destination's consumers wait."""
-        is_consumed = self.destination is not None and self.destination.consumers > 0
-        return is_consumed and self.source.needs_consumer and not self.obstacle
+        if self.destination is None or self.obstacle or not self.source.needs_consumer:
+            return False
+        # It takes two looks to notice a client that polls.
+        return self.destination.consumers > 0 or (
+            self.was_left_running and self.destination.gets > 0
+        )
+
+    @property
+    def needs_standing_shovel(self) -> bool:
+        """Whether the queue keeps a shovel even while it is empty, without using a slot."""
+        return self.is_urgent and self.source.headroom <= STANDING_HEADROOM_MAX
+
+    @property
+    def lacks_history(self) -> bool:
+        """Whether a stream's consumers would get old messages as new ones if they switched now."""
+        is_read = self.source.is_stream and self.source.may_have_consumers
+        return is_read and not (self.obstacle or self.has_history)
+
+    @property
+    def has_work(self) -> bool:
+        return self.source.ready != 0 or self._needs_check
 
     @property
     def needs_shovel(self) -> bool:
-        has_work = self.source.ready != 0 or self._needs_check
-        return has_work and not (self.obstacle or self.has_shovel or self.has_passed_end)
+        is_wanted = self.has_work or self.needs_standing_shovel
+        return is_wanted and not (self.obstacle or self.has_shovel or self.has_passed_end)
 
     @property
     def has_caught_up(self) -> bool:
@@ -209,7 +238,7 @@ class QueueProgress:
         """Account for the status of the queue's shovel."""
         count = self.count_forwarded(status["forwarded"])
         self.pending = status["pending"]
-        is_running = status["state"] == "running"
+        is_running = self.is_connected = status["state"] == "running"
         is_healthy = is_running or status["state"] == "starting"
         self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"
         self.account.was_interrupted |= status["state"] == "terminated"
@@ -226,3 +255,4 @@ class QueueProgress:
             self.is_at_end |= self.is_idle if self.source.is_stream else status["backlog"] == 0
             if self.is_at_end:
                 self.interruptions = 0
+        self.has_history |= self._is_beyond_end or self.is_complete

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -10,6 +11,8 @@ Item = dict[str, Any]
 
 # The tag by which the migration's consumers are told apart from applications.
 CONSUMER_TAG: Final = "amqbroker-migrate"
+# The lowest limits with which a queue can go unread while its shovel starts or is replaced.
+LIMITS_MIN: Final = {"message-ttl": 5000, "max-length": 10, "max-length-bytes": 10_000}
 
 
 class QueueKey(NamedTuple):
@@ -29,6 +32,7 @@ class QueueState:
     type: str = "classic"
     is_exclusive: bool = False
     is_auto_delete: bool = False
+    is_durable: bool = True
     is_paused: bool = False
     ready: int | None = 0
     # The number of messages, including unacknowledged ones.
@@ -42,6 +46,8 @@ class QueueState:
     # The number of consumers, without the migration's own.
     consumers: int = 0
     are_consumers_known: bool = True
+    # The number of `basic.get` requests so far.
+    gets: int = 0
     arguments: Mapping[str, object] = field(default_factory=dict)
     policy: Mapping[str, object] = field(default_factory=dict)
     # The number of interrupted deliveries that a message survives; None if they cost nothing.
@@ -73,6 +79,12 @@ class QueueState:
         return self.is_exclusive or self.is_auto_delete
 
     @property
+    def awaits_consumer(self) -> bool:
+        """Whether the queue is auto-delete, but is kept indefinitely for its first consumer."""
+        is_kept = self.is_durable and not (self.is_exclusive or self.has_any("expires"))
+        return self.is_auto_delete and is_kept and not (self.consumers or self.gets)
+
+    @property
     def rejects_overflow(self) -> bool:
         return set(self._values("overflow")) == {"reject-publish"}
 
@@ -89,6 +101,13 @@ class QueueState:
     def needs_consumer(self) -> bool:
         """Whether a limit of the queue removes messages that a consumer would have received."""
         return not self.is_stream and (self._overflows or self.has_any("message-ttl", "expires"))
+
+    @property
+    def headroom(self) -> float:
+        """The tightest limit that drops unread messages, as a multiple of `LIMITS_MIN`."""
+        options = list(LIMITS_MIN) if self._overflows else ["message-ttl"]
+        ratios = [n / LIMITS_MIN[each] for each in options if (n := self.limit(each)) is not None]
+        return min(ratios) if ratios and not self.is_stream else math.inf
 
     @property
     def _overflows(self) -> bool:
@@ -124,3 +143,9 @@ Queues = dict[QueueKey, QueueState]
 def key_of(item: Item) -> QueueKey:
     """Return the virtual host and the name of a definition or a row."""
     return QueueKey(str(item.get("vhost")), str(item.get("name")))
+
+
+def count_gets(row: Item) -> int:
+    """Return the number of `basic.get` requests in a queue's statistics."""
+    counters = row.get("message_stats") or {}
+    return sum(counters.get(name, 0) for name in ("get", "get_no_ack", "get_empty"))

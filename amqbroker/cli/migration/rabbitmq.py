@@ -16,8 +16,16 @@ from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
 from amqbroker.cli.migration.link_values import address_of
-from amqbroker.cli.migration.policies import PolicyTable
-from amqbroker.cli.migration.queues import CONSUMER_TAG, Item, QueueKey, Queues, QueueState, key_of
+from amqbroker.cli.migration.policies import OPERATOR_POLICY, PolicyTable
+from amqbroker.cli.migration.queues import (
+    CONSUMER_TAG,
+    Item,
+    QueueKey,
+    Queues,
+    QueueState,
+    count_gets,
+    key_of,
+)
 
 # The temporary user as which the shovels of a rollback log in.
 ROLLBACK_USER: Final = "amqbroker-rollback"
@@ -33,7 +41,7 @@ _QUEUES: Final = "queues?disable_stats=true"
 # is seconds old. It silently omits the queues that do not respond, such as those still recovering.
 _QUEUE_TOTALS: Final = f"{_QUEUES}&enable_queue_totals=true"
 _POLICY: Final = "effective_policy_definition"
-_QUEUE_STATISTICS: Final = f"queues?columns=vhost,name,{_POLICY},message_bytes"
+_QUEUE_STATISTICS: Final = f"queues?columns=vhost,name,{_POLICY},message_bytes,message_stats"
 
 
 def split_url(text: str, schemes: tuple[str, str], label: str) -> SplitResult:
@@ -138,6 +146,23 @@ class RabbitMQ:
             key: self._read_queue(row, statistics[key], None if listed is None else consumers[key])
             for key, row in rows.items()
         }
+
+    def has_queue(self, key: QueueKey) -> bool:
+        """Return whether a queue exists."""
+        return key in self._by_name(_QUEUES)
+
+    def objects(self) -> dict[tuple[str, QueueKey], Item]:
+        """Return the row of each "queue" and "exchange", which names its policies."""
+        return {
+            (kind, key): row
+            for kind in ("queue", "exchange")
+            for key, row in self._by_name(f"{kind}s?disable_stats=true").items()
+        }
+
+    def settings(self) -> list[Item]:
+        """Return the policies, the operator policies and the parameters."""
+        operator = [row | {"component": OPERATOR_POLICY} for row in self._rows("operator-policies")]
+        return self._rows("policies") + self.parameters() + operator
 
     def has_statistics(self) -> bool:
         """Return whether RabbitMQ reports consumers and the sizes of queues."""
@@ -290,12 +315,14 @@ class RabbitMQ:
             type=kind,
             is_exclusive=row.get("exclusive") is True,
             is_auto_delete=row.get("auto_delete") is True,
+            is_durable=row.get("durable") is True,
             ready=count("messages_ready"),
             messages=count("messages"),
             size_bytes=statistics.get("message_bytes"),
             stream_length=row.get("messages") if is_up and kind == "stream" else None,
             consumers=consumers or 0,
             are_consumers_known=consumers is not None,
+            gets=count_gets(statistics),
             arguments=row.get("arguments") or {},
             policy=statistics[_POLICY] or {},
         )

@@ -13,7 +13,11 @@ from typing import NamedTuple, final
 
 from amqbroker.cli.migration.link_values import local_source, value_of
 from amqbroker.cli.migration.queues import Item, QueueKey, Queues
-from amqbroker.core.unroutable import needs_no_listener
+from amqbroker.core.unroutable import (
+    CELERY_CONTROL_SUFFIX,
+    CELERY_EVENT_EXCHANGE,
+    needs_no_listener,
+)
 
 
 class Route(NamedTuple):
@@ -50,21 +54,20 @@ def routes_of(bindings: Iterable[Item]) -> set[Route]:
     }
 
 
-def shovel_queues(queues: Queues, routes: Set[Route], links: list[Item]) -> set[QueueKey]:
-    """Return the exclusive queues through which the source's own shovels read its exchanges.
+def shovel_queues(queues: Queues, routes: Set[Route], links: list[Item]) -> dict[QueueKey, str]:
+    """Map the exclusive queues through which shovels read the source's exchanges to the shovels.
 
     A queue does not name its shovel, so each shovel accounts for one queue with its binding.
     """
-    expected = Counter(
-        (local_source(link, "exchange"), value_of(link).get("src-exchange-key", ""))
-        for link in links
-    )
-    found = set()
+    expected = defaultdict(list)
+    for link in links:
+        binding = (local_source(link, "exchange"), value_of(link).get("src-exchange-key", ""))
+        expected[binding].append(str(link.get("name")))
+    found = {}
     for key, (route, *others) in _temporary_routes(queues, routes).items():
         is_anonymous = queues[key].is_exclusive and key.name.startswith("amq.gen")
-        if is_anonymous and not others and expected[route.exchange, route.key] > 0:
-            expected[route.exchange, route.key] -= 1
-            found.add(key)
+        if is_anonymous and not others and expected[route.exchange, route.key]:
+            found[key] = expected[route.exchange, route.key].pop()
     return found
 
 
@@ -75,10 +78,15 @@ def subscriber_queues(queues: Queues, routes: Set[Route], links: list[Item]) -> 
     def is_needed(key: QueueKey) -> bool:
         if key in bound:
             return not all(needs_no_listener(each.exchange.name, each.key) for each in bound[key])
-        return queues[key].is_exclusive or queues[key].may_have_consumers
+        # A listing can catch Celery's queues before they are bound, or after they are unbound.
+        if key.name.startswith(f"{CELERY_EVENT_EXCHANGE}.") or key.name.endswith(
+            CELERY_CONTROL_SUFFIX
+        ):
+            return False
+        return queues[key].may_have_consumers or not queues[key].awaits_consumer
 
     needed = {key for key, queue in queues.items() if queue.is_temporary and is_needed(key)}
-    return needed - shovel_queues(queues, routes, links)
+    return needed - shovel_queues(queues, routes, links).keys()
 
 
 def _temporary_routes(queues: Queues, routes: Set[Route]) -> dict[QueueKey, list[Route]]:

@@ -21,15 +21,18 @@ from amqbroker.cli.migration.handover import Handover, link_warnings
 from amqbroker.cli.migration.link_values import running_links
 from amqbroker.cli.migration.links import Links
 from amqbroker.cli.migration.mover import Mover, MoverOptions
+from amqbroker.cli.migration.peers import may_read_remote_stream
 from amqbroker.cli.migration.plan import Plan, name_some
+from amqbroker.cli.migration.pollers import Pollers
 from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.queue_progress import QueueProgress
-from amqbroker.cli.migration.queues import QueueKey, Queues
+from amqbroker.cli.migration.queues import QueueKey, Queues, key_of
 from amqbroker.cli.migration.rabbitmq import RabbitMQ
 from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, ROUTE_LOSSES, Record
 from amqbroker.cli.migration.report import Report
 from amqbroker.cli.migration.routes import Route, RouteWatch, routes_of
 from amqbroker.cli.migration.safety import LIVE, Risk, Survey, offline_steps, refusal
+from amqbroker.cli.migration.settings import Setting, Settings, differing, settings_of, with_only
 from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
 from amqbroker.cli.output import escape_controls, is_quiet, print_rows, print_warnings
 
@@ -84,11 +87,14 @@ class Migration:
         self._links = Links(rabbitmq, self._record, options.vhost, addresses, options.force)
         self._handover = Handover(self._links, self._record, self._report, options.rollback)
         self._routes = RouteWatch(set(), [])
+        self._pollers = Pollers()
+        self._settings: Settings = {}
+        self._risks: set[Risk] = set()
 
     def show_plan(self) -> None:
         """Validate the import, and print each queue and every other object that is not live."""
-        plan = self._make_plan()
-        survey = self._survey(plan)
+        plan = replace(self._make_plan(), is_verbose=True)
+        survey = self._ask_peers(self._survey(plan), checks_logins=True)
         self._import(survey, dry_run=True)
         risks = survey.risks()
         print_warnings([f"{risk.safety}: {risk}" for risk in risks] + offline_steps(risks))
@@ -105,7 +111,9 @@ class Migration:
                 raise BrokerError("bad-argument", EXIT_USAGE, text)
             record.load()
             self._links.remove_old_bridges()
+            self._settings = self._source_settings()
             survey = self._survey(self._make_plan(is_first_look=True))
+            survey = self._ask_peers(survey, checks_logins=options.follow)
             self._refuse_if_unsafe(survey.risks())
             if options.accept_losses:
                 for table in (LOSSES, ROUTE_LOSSES):
@@ -132,10 +140,14 @@ class Migration:
             self._handover.begin(
                 links, plan.source_queues, moves=options.move_links, follow=options.follow
             )
+            # The handover has changed the source's links.
+            current = self._source_settings()
+            self._settings = {each: v for each, v in self._settings.items() if each.is_policy}
+            self._settings |= {each: v for each, v in current.items() if not each.is_policy}
             # Ctrl-C ends only this step normally: the report would not show unfinished links.
             with suppress(KeyboardInterrupt):
-                if options.follow:
-                    print_warnings(["ready: switch the consumers, and then the publishers"])
+                if options.follow and (streams := self._streams_without_history()):
+                    print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
                 self._move()
             if options.follow:
                 guarded = self._leave_shovels()
@@ -168,10 +180,24 @@ class Migration:
             rabbitmq_shovels=self._rabbitmq.shovels(),
             has_statistics=self._rabbitmq.has_statistics(),
             delayed_counts=self._delayed_in_rabbitmq(),
+            rabbitmq_objects=self._rabbitmq.objects(),
+        )
+
+    def _ask_peers(self, survey: Survey, *, checks_logins: bool) -> Survey:
+        """Add the facts that need AMQP connections."""
+        plan = survey.plan
+        vhosts = {key.vhost for key in plan.source_queues if checks_logins and plan.may_read(key)}
+        problems = {vhost: self._direction.login_problem(vhost) for vhost in vhosts}
+        shovels = filter(may_read_remote_stream, running_links(plan.definitions))
+        return replace(
+            survey,
+            login_problems={vhost: text for vhost, text in problems.items() if text},
+            remote_stream_shovels=set(map(key_of, shovels)),
         )
 
     def _refuse_if_unsafe(self, risks: list[Risk]) -> None:
         options = self._options
+        self._risks = set(risks)
         if risks and not options.force:
             has_clients = not options.clients_stopped and self._source_has_clients()
             if lines := refusal(risks, follow=options.follow, has_clients=has_clients):
@@ -217,6 +243,9 @@ class Migration:
             for key, queue in self._direction.source_queues().items()
             if self._options.vhost in ("", key.vhost) and not key.name.startswith(PROBE_PREFIX)
         }
+
+    def _source_settings(self) -> Settings:
+        return settings_of(self._direction.source_settings(), self._options.vhost)
 
     def _source_routes(self) -> set[Route]:
         routes = routes_of(self._direction.source_bindings())
@@ -268,6 +297,8 @@ class Migration:
                 changed_at = now
             if counts != previous or not is_complete:
                 incomplete_at = now
+            if options.follow and has_polled:
+                self._announce()
             if not options.follow:
                 if is_complete and now - incomplete_at >= options.settle_s:
                     return
@@ -275,6 +306,18 @@ class Migration:
                     self._display.warn(f"no message has moved for {options.give_up_s:g} s")
                     return
             sleep(POLL_S)
+
+    def _streams_without_history(self) -> list[QueueKey]:
+        return [key for key, queue in self._mover.queues.items() if queue.lacks_history]
+
+    def _announce(self) -> None:
+        """Tell the operator which clients may switch or stop. The display prints each line once."""
+        if not self._streams_without_history():
+            self._display.warn("ready: switch the consumers, and then the publishers")
+        for key, queue in self._mover.queues.items():
+            is_read = queue.has_shovel and queue.is_connected and not queue.yields
+            if is_read and queue.needs_standing_shovel:
+                self._display.warn(f"covered: the source's consumers of {key} may stop")
 
     def _try_to_poll(self) -> bool:
         """Poll both brokers, and return whether they responded. Either one may be restarting."""
@@ -307,15 +350,38 @@ class Migration:
         known = self._mover.queues
         # Applications declare temporary queues all the time, and those are never moved.
         has_new = any(key not in known and not queue.is_temporary for key, queue in queues.items())
-        if has_new or self._routes.added(queues, routes):
+        settings = self._source_settings()
+        changed = differing(self._settings, settings)
+        if has_new or changed or self._routes.added(queues, routes):
             plan = self._make_plan()
-            self._direction.import_topology(plan.definitions)
+            policies = {each for each in changed if each.is_policy and each in settings}
+            self._direction.import_topology(with_only(plan.definitions, policies))
+            self._report_changes(self._survey(plan).risks(), policies, changed - policies)
+            self._settings = settings
             queues, routes = plan.source_queues, set(plan.routes)
             self._add_queues(plan, queues.keys() - known.keys())
         self._check_routes(queues, routes)
         self._mover.update_source(queues)
         destination = self._handover.without_early_consumers(self._direction.destination_queues())
-        self._mover.update_destination(destination, monotonic())
+        now = monotonic()
+        self._mover.update_destination(self._pollers.as_consumers(destination, now), now)
+
+    def _report_changes(
+        self, risks: list[Risk], imported: Set[Setting], others: Set[Setting]
+    ) -> None:
+        """Report what the classification at the start did not cover, now and at the end."""
+        doubts = [f"that no message missed the change of {each}" for each in sorted(imported)]
+        doubts += [f"now {risk.safety}: {risk}" for risk in risks if risk not in self._risks]
+        failures = [
+            f"{each} has changed at the source only: switch no more clients, run this command "
+            "again, and read its warnings"
+            for each in sorted(others)
+        ]
+        self._risks.update(risks)
+        self._report.doubts += doubts
+        self._report.failures += failures
+        for line in (*(f"not verified: {text}" for text in doubts), *failures):
+            self._display.warn(line)
 
     def _check_routes(self, queues: Queues, routes: Set[Route]) -> None:
         losses = self._routes.update(queues, routes, self._direction.unroutable_counts())
@@ -355,7 +421,8 @@ def _print_plan(plan: Plan, risks: list[Risk]) -> None:
         action = f"skip: {obstacle}" if obstacle else "copy" if queue.is_stream else "move"
         queue_type = "delayed" if queue.delayed_exchange else queue.type
         name = queue.delayed_exchange or key.name
-        verdict = verdicts.pop(("queue", key), [LIVE, ""])
+        unreachable = verdicts.get(("vhost", QueueKey("", key.vhost)))
+        verdict = verdicts.pop(("queue", key), unreachable or [LIVE, ""])
         rows.append([key.vhost, name, queue_type, queue.messages, action, "queue", *verdict])
     rows += [[*key, "", None, "", kind, *verdict] for (kind, key), verdict in verdicts.items()]
     print_rows(["vhost", "name", "type", "messages", "action", "kind", "safety", "reason"], rows)

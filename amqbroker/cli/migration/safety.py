@@ -7,17 +7,18 @@ setting is unsupported, and an object whose safety depends on missing data is no
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+import shlex
+from collections.abc import Iterator, Mapping, Set
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from amqbroker.cli.migration import link_values
-from amqbroker.cli.migration.definitions import has_unusable_hash
+from amqbroker.cli.migration.definitions import has_unusable_hash, inexact_bindings
 from amqbroker.cli.migration.link_values import SHOVEL, local_source, running_links, value_of
 from amqbroker.cli.migration.plan import Plan
-from amqbroker.cli.migration.policies import read_policy
-from amqbroker.cli.migration.queues import Item, QueueKey, key_of
-from amqbroker.cli.migration.routes import subscriber_queues
+from amqbroker.cli.migration.policies import OPERATOR_POLICY, PolicyTable, read_policy
+from amqbroker.cli.migration.queues import Item, QueueKey, QueueState, key_of
+from amqbroker.cli.migration.routes import routes_of, subscriber_queues
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.link_providers import PROVIDERS
@@ -29,6 +30,8 @@ UNSUPPORTED: Final = "unsupported"
 
 # The runs that a risk refuses: all, those with clients, those with --follow, or none.
 ALWAYS, WITH_CLIENTS, WITH_FOLLOW, NEVER = "always", "with clients", "with --follow", "never"
+# Refuses --follow, which would strand switched consumers. Other runs fail without harm.
+NO_ACCESS: Final = "no access"
 
 _STEPS: Final = (
     "these objects can be migrated with the clients stopped:",
@@ -61,6 +64,7 @@ class Risk(NamedTuple):
 def refusal(risks: list[Risk], *, follow: bool, has_clients: bool) -> list[str]:
     """Return the lines with which a run is refused, or none if it may start."""
     applies = {ALWAYS: True, WITH_CLIENTS: follow or has_clients, WITH_FOLLOW: follow, NEVER: False}
+    applies[NO_ACCESS] = follow
     found = [risk for risk in risks if applies[risk.refuses]]
     if not found:
         return []
@@ -85,11 +89,21 @@ class Survey:
     rabbitmq_shovels: list[Item] | None
     has_statistics: bool
     delayed_counts: Mapping[QueueKey, int | None]
+    # RabbitMQ's queues and exchanges, by kind and key.
+    rabbitmq_objects: Mapping[tuple[str, QueueKey], Item] = field(default_factory=dict)
+    # The reason why shovels cannot log in to RabbitMQ, by virtual host.
+    login_problems: Mapping[str, str] = field(default_factory=dict)
+    remote_stream_shovels: Set[QueueKey] = frozenset()
 
     def risks(self) -> list[Risk]:
         """Return all objects that are not live."""
         parts = (self._queues, self._exchanges, self._links, self._policies, self._users)
-        return [risk for part in parts for risk in part()]
+        return [risk for part in (*parts, self._bindings, self._logins) for risk in part()]
+
+    def _logins(self) -> Iterator[Risk]:
+        for vhost, problem in sorted(self.login_problems.items()):
+            text = f"cannot log in to RabbitMQ over AMQP: {problem}; check --amqp and the user"
+            yield Risk("vhost", QueueKey("", vhost), NO_ACCESS, text)
 
     def _queues(self) -> Iterator[Risk]:
         plan = self.plan
@@ -112,6 +126,13 @@ class Survey:
             elif queue.arguments.get(INTERNAL_PURPOSE) == "federation":
                 text = "its federation link reads an exchange in only one broker at a time"
                 yield Risk("queue", key, WITH_CLIENTS, text)
+            elif not plan.may_read(key):
+                words = shlex.join(["-p", key.vhost, plan.user, ".*", ".*", ".*"])
+                text = f"{plan.obstacle(key)}; run: rabbitmqctl set_permissions {words}"
+                yield Risk("queue", key, NO_ACCESS, text)
+            elif queue.headroom < 1 and _may_be_read(queue):
+                text = "its TTL or length limit is too low for it to go unread for a few seconds"
+                yield Risk("queue", key, WITH_FOLLOW, text)
             elif key in late:
                 text = (
                     "it shares its upstream with an exchange, and the restart that moves the "
@@ -121,7 +142,9 @@ class Survey:
             elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
                 text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
                 yield Risk("queue", key, WITH_FOLLOW, text)
-            elif queue.needs_consumer and queue.consumers and not self.has_statistics:
+            elif (
+                queue.needs_consumer and (queue.consumers or queue.gets) and not self.has_statistics
+            ):
                 text = (
                     "it drops messages once its consumers leave, and without statistics, RabbitMQ "
                     "does not report their arrival"
@@ -143,6 +166,17 @@ class Survey:
             elif self.delayed_counts.get(key, 0) is None:
                 text = "RabbitMQ does not report its delayed messages; wait until all are due"
                 yield Risk("exchange", key, WITH_CLIENTS, text)
+
+    def _bindings(self) -> Iterator[Risk]:
+        existing = inexact_bindings(self.destination_definitions)
+        for identity, item in inexact_bindings(self.plan.definitions).items():
+            if identity not in existing:
+                [route] = routes_of([item])
+                text = (
+                    f"{route} has a void or binary value, which no export preserves "
+                    f"({route.arguments}); declare it at the destination with an AMQP client first"
+                )
+                yield Risk("exchange", route.exchange, ALWAYS, text)
 
     def _routing_targets(self) -> set[QueueKey]:
         """Return the exchanges to which the broker itself passes messages."""
@@ -195,7 +229,8 @@ class Survey:
                 "feed the stream drain"
             )
             return text if self.is_rollback else ""
-        if link_values.stream_start(link) is not None:
+        is_found = link["component"] == SHOVEL and key_of(link) in self.remote_stream_shovels
+        if is_found or link_values.stream_start(link) is not None:
             return "its position in another broker's stream cannot be handed over"
         if "src-exchange" in value_of(link) and not local_source(link, "exchange"):
             return "its backlog is in an exclusive queue of another broker, and ends with it"
@@ -206,13 +241,32 @@ class Survey:
         operator_policies = [
             item | value_of(item)
             for item in definitions["parameters"]
-            if item.get("component") == "operator_policy"
+            if item.get("component") == OPERATOR_POLICY
         ]
         for item in (*definitions.get("policies", []), *operator_policies):
             try:
                 read_policy(item)
             except ValueError:
                 yield Risk("policy", key_of(item), ALWAYS, "its pattern is unsupported; rewrite it")
+        yield from self._ties(PolicyTable(definitions.get("policies", []), operator_policies))
+
+    def _ties(self, policies: PolicyTable) -> Iterator[Risk]:
+        plan, rows = self.plan, self.rabbitmq_objects
+        exchanges = {*map(key_of, plan.definitions["exchanges"])}
+        exchanges |= {route.exchange for route in plan.routes if route.exchange.name}
+        objects: list[tuple[str, QueueKey, str | None]] = [
+            ("queue", key, queue.type)
+            for key, queue in sorted(plan.source_queues.items())
+            if plan.can_import(key) and not queue.delayed_exchange
+        ]
+        objects += [("exchange", key, None) for key in sorted(exchanges)]
+        for kind, key, queue_type in objects:
+            if tie := next(policies.ties(key, queue_type, rows.get((kind, key), {})), None):
+                text = (
+                    "amqbroker applies policy '{}', but RabbitMQ may apply '{}', which has the "
+                    "same priority; give them different priorities"
+                )
+                yield Risk(kind, key, ALWAYS, text.format(*tie))
 
     def _users(self) -> Iterator[Risk]:
         for user in self.plan.definitions["users"]:
@@ -223,6 +277,12 @@ class Survey:
             elif self.is_rollback and NATIVE_HASH_FIELD in user:
                 text = "RabbitMQ cannot read its password hash; set its password there"
                 yield Risk("user", key, NEVER, text)
+
+
+def _may_be_read(queue: QueueState) -> bool:
+    """Without statistics, a queue with a dead-letter exchange is taken to be a delay queue."""
+    is_unknown = not (queue.are_consumers_known or queue.has_any("dead-letter-exchange"))
+    return bool(queue.consumers or queue.gets) or is_unknown
 
 
 def _routing(exchange: Item) -> tuple[object, object]:

@@ -33,6 +33,11 @@ def translate_users(translation: Translation, has_internal_logins: bool) -> None
     if not _translate_import(translation):
         _disable_default_user(translation, "RabbitMQ creates no default user here")
         translation.warn("no user can log in until you add one, or import RabbitMQ's definitions")
+    elif has_internal_logins and FirstStart().user not in loopback_users:
+        translation.warn(
+            f"if the definitions file has the user {FirstStart().user!r}, it can log in from any "
+            "host: remove it from the file, or check that its password is not the default"
+        )
 
 
 def _disable_default_user(translation: Translation, reason: str) -> None:

@@ -34,7 +34,7 @@ PASSWORD_BYTES_MAX: Final = 65_536
 logger = logging.getLogger("amqbroker")
 
 
-class _ConnectError(Exception):
+class ConnectError(Exception):
     """A connection could not be opened. The message is the reason to report."""
 
 
@@ -83,9 +83,9 @@ class LinkSocket(asyncio.BufferedProtocol):
             try:
                 password, context = None, None
                 if uri.password_file or uri.tls:
-                    password, context = await anyio.to_thread.run_sync(_read_files, uri)
+                    password, context = await anyio.to_thread.run_sync(read_uri_files, uri)
                 await self._open(await self._addresses(), context)
-            except _ConnectError as error:
+            except ConnectError as error:
                 connection.on_lost(str(error))
             else:
                 connection.on_connected(password)
@@ -97,12 +97,12 @@ class LinkSocket(asyncio.BufferedProtocol):
         try:
             found = await self._runner.loop.getaddrinfo(uri.host, uri.port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
-            raise _ConnectError(f"cannot resolve the host: {_describe(error)}") from None
+            raise ConnectError(f"cannot resolve the host: {_describe(error)}") from None
         addresses = [str(address[0]) for *_, address in found]
         if allowed is not None:
             addresses = [each for each in addresses if is_allowed_address(allowed, each, uri.port)]
         if not addresses:
-            raise _ConnectError("only administrators may use this host: it is not in links.allowed")
+            raise ConnectError("only administrators may use this host: it is not in links.allowed")
         return addresses
 
     async def _open(self, addresses: list[str], context: ssl.SSLContext | None) -> None:
@@ -120,7 +120,7 @@ class LinkSocket(asyncio.BufferedProtocol):
                 reason = _describe(error)
             else:
                 return
-        raise _ConnectError(f"cannot connect: {reason}")
+        raise ConnectError(f"cannot connect: {reason}")
 
     def flush(self) -> None:
         """Write the connection's output if possible, and resume reading if allowed."""
@@ -178,7 +178,7 @@ class LinkSocket(asyncio.BufferedProtocol):
         self._runner.end_turn()
 
 
-def _read_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:
+def read_uri_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:
     """Return the password from the URI's `password_file` and its TLS context, where they apply.
 
     The files are read for every connection, so that they can be replaced without a restart.
@@ -190,11 +190,11 @@ def _read_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:
                 password = file.read(PASSWORD_BYTES_MAX).decode().rstrip("\r\n")
         return password, None if uri.tls is None else make_link_context(uri.tls)
     except TlsError as error:
-        raise _ConnectError("; ".join(text for _, text in error.problems)) from None
+        raise ConnectError("; ".join(text for _, text in error.problems)) from None
     except UnicodeDecodeError:
-        raise _ConnectError(f"{uri.password_file} is not UTF-8 text") from None
+        raise ConnectError(f"{uri.password_file} is not UTF-8 text") from None
     except OSError as error:
-        raise _ConnectError(f"cannot read {uri.password_file}: {_describe(error)}") from None
+        raise ConnectError(f"cannot read {uri.password_file}: {_describe(error)}") from None
 
 
 def _describe(error: Exception) -> str:

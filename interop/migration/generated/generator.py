@@ -53,6 +53,7 @@ _CONSUMED_OPTIONS: Final[list[Table]] = [
     {"max-length": 25},
     {"single-active-consumer": True},
 ]
+_TIGHT_OPTIONS: Final[list[Table]] = [{"message-ttl": 3000}]
 _ONLY_ARGUMENTS: Final = {"max-priority", "single-active-consumer"}
 #: A link repeats the messages that were in flight when it stopped.
 _DUPLICATES_PER_LINK: Final = 4
@@ -109,6 +110,8 @@ class _Builder:
     def __init__(self, estate: Estate, random: Random) -> None:
         self._estate = estate
         self._random = random
+        # Such an estate has upstream sets, stream shovels without an offset, and tight limits.
+        self._is_unusual = estate.seed % 4 == 3
         self._numbers = count(1)
         self._policies: dict[str, Table] = {}
 
@@ -187,7 +190,7 @@ class _Builder:
         }
         if point.noun == "exchange":
             value["src-exchange-key"] = "#"
-        elif point.type == "stream":
+        elif point.type == "stream" and not self._is_unusual:
             value["src-consumer-args"] = {"x-stream-offset": self._random.choice(("first", "next"))}
         self._link(owner, SHOVEL, value)
         return target._replace(keys=(target.name,)) if target.noun == "queue" else target
@@ -203,7 +206,12 @@ class _Builder:
         upstream = self._link(
             site, UPSTREAM, {"uri": self._uri(point.site), point.noun: point.name}
         )
-        self._policy(target)["federation-upstream"] = upstream
+        if self._is_unusual:
+            component, members = f"{UPSTREAM}-set", [{"upstream": upstream}]
+            self._add("parameters", site, component=component, name=upstream, value=members)
+            self._policy(target)[component] = upstream
+        else:
+            self._policy(target)[UPSTREAM] = upstream
         return target
 
     # Consumers.
@@ -229,7 +237,7 @@ class _Builder:
         if point.type == "stream":
             kind = model.READER
         elif kind == model.STEADY and point.name not in self._policies:
-            choices = choices + _CONSUMED_OPTIONS
+            choices = choices + _CONSUMED_OPTIONS + (_TIGHT_OPTIONS if self._is_unusual else [])
         options = self._random.choice(choices)
         self._configure(point, options)
         self._consume(kind, point._replace(route=f"{point.route} {options or ''}".rstrip()))

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -333,7 +334,7 @@ def test_a_bounded_queue_keeps_its_shovel_between_follow_and_the_last_run(
     running, source, channel, monkeypatch
 ):
     for name in ("bounded", "unconsumed"):
-        fill(channel, name, 0, arguments={"x-max-length": 1})
+        fill(channel, name, 0, arguments={"x-max-length": 10})
     fill(channel, "plain", 0)
     with connect(running) as connection:
         here = connection.channel()
@@ -592,12 +593,14 @@ def test_access_and_bindings_that_only_the_destination_has_are_named(running, so
     destination = source if options else running
     invoke(destination, "add_user", "former", "s3cret")
     invoke(destination, "set_permissions", "former", ".*", ".*", ".*")
+    invoke(destination, "set_policy", "old", "^none$", '{"max-length": 5}')
     with connect(destination) as connection:
         fill(connection.channel(), "tap", 0)
     lines = migrate(running, source, *options)[0].stderr.splitlines()
     assert [line.split(": ")[1] for line in lines if "only the destination" in line] == [
         "only the destination has a permission of user 'former' in vhost '/'",
         "only the destination has user 'former'",
+        "only the destination has policy 'old' in vhost '/'",
         "only the destination has the binding from exchange 'amq.direct' to queue 'tap' with key "
         "'to.tap' in vhost '/'",
     ]
@@ -631,6 +634,106 @@ def test_a_switched_consumer_gets_federated_messages(running, source, channel, m
         fill(channel, name, 0)
     value = json.dumps({"uri": "amqp://", "queue": "other"})
     invoke(source, "set_parameter", "federation-upstream", "site", value)
-    invoke(source, "set_policy", "q", "^q$", '{"federation-upstream": "site"}')
+    invoke(source, "set_parameter", "federation-upstream-set", "sites", '[{"upstream": "site"}]')
+    invoke(source, "set_policy", "q", "^q$", '{"federation-upstream-set": "sites"}')
     on_poll(monkeypatch, act)
     assert migrate(running, source, "--follow")[0].exit_code == 0
+
+
+def test_empty_bounded_queues_get_shovels_for_consumers_and_pollers(
+    running, source, channel, monkeypatch
+):
+    for name in ("consumed", "polled", "unread"):
+        fill(channel, name, 0, arguments={"x-max-length": 10})
+    with connect(running) as connection:
+        here, states = connection.channel(), []
+
+        def act():
+            if ["running", "running"] in states:
+                raise KeyboardInterrupt
+            if not here.consumer_tags:
+                here.basic_consume("consumed", lambda *_: None)
+            here.basic_get("polled")
+            states.append(link_states(running, "shovel_status"))
+
+        on_poll(monkeypatch, act)
+        result, _ = migrate(running, source, "--follow", "--parallel=1")
+    assert result.stderr.count("covered: ") == 2, result.output
+    assert sorted(parameters(running)) == ["migrate: consumed", "migrate: polled"]
+
+
+@pytest.mark.parametrize("options", [[], ["--rollback"]])
+def test_follow_imports_a_late_policy_and_fails_for_a_late_link(
+    running, source, monkeypatch, options
+):
+    def act():
+        invoke(old, "set_policy", "late", "^e$", '{"alternate-exchange": "amq.fanout"}')
+        invoke(old, "set_operator_policy", "cap", "^none$", '{"max-length": 5}')
+        add_shovel(old, {"src-queue": "q"})
+        raise KeyboardInterrupt
+
+    old, new = (running, source) if options else (source, running)
+    on_poll(monkeypatch, act)
+    result, _ = migrate(running, source, "--follow", *options)
+    assert "not verified: that no message missed the change of policy 'late'" in result.stderr
+    assert "shovel 'theirs' in vhost '/' has changed at the source only" in result.stderr
+    assert (result.exit_code, "late" in invoke(new, "list_policies").stdout) == (70, True)
+    assert "cap" in invoke(new, "list_operator_policies").stdout
+
+
+def test_follow_is_refused_if_its_shovels_could_not_read(running, source, channel):
+    fill(channel, "q")
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = f"--amqp=amqp://127.0.0.1:{closed.getsockname()[1]}"
+        assert migrate(running, source, address, "--dry-run")[1]["q"]["safety"] == "unsupported"
+        assert migrate(running, source, address, "--follow")[0].exit_code == 65
+    invoke(source, "set_permissions", "guest", ".*", ".*", "^$")
+    result, _ = migrate(running, source, "--follow")
+    assert (result.exit_code, "set_permissions -p / guest" in result.stderr) == (65, True)
+
+
+def test_follow_is_not_ready_before_a_consumed_stream_is_copied(
+    running, source, channel, monkeypatch
+):
+    def warn(_, text):
+        if text.startswith("ready: "):
+            raise KeyboardInterrupt
+
+    fill(channel, "events", arguments={"x-queue-type": "stream"})
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_consume("events", lambda *_: None)
+    monkeypatch.setattr(run.ProgressDisplay, "warn", warn)
+    result, _ = migrate(running, source, "--follow")
+    assert (result.exit_code, running.queues()) == (0, {"events": 3}), result.output
+
+
+def test_a_binding_that_json_cannot_express_must_exist_at_the_destination(running, source):
+    for node, exit_code in ((source, 65), (running, 0)):
+        with connect(node) as connection:
+            channel = connection.channel()
+            channel.queue_declare("q", durable=True)
+            channel.queue_bind("q", "amq.headers", arguments={"void": None, "raw": b"\xff"})
+        assert migrate(running, source)[0].exit_code == exit_code
+
+
+def test_an_auto_delete_queue_that_awaits_its_first_consumer_is_imported(running, source, channel):
+    channel.queue_declare("q", durable=True, auto_delete=True)
+    assert (migrate(running, source)[0].exit_code, running.queues()) == (0, {"q": 0})
+
+
+@pytest.mark.parametrize("queue_type", ["stream", "classic"])
+def test_the_type_of_a_shovels_remote_source_is_looked_up(running, source, tmp_path, queue_type):
+    with broker(data_dir=str(tmp_path / "site")) as site, connect(site) as connection:
+        fill(connection.channel(), "q", arguments={"x-queue-type": queue_type})
+        add_shovel(source, {"src-uri": site.url, "src-queue": "q"})
+        _, rows = migrate(running, source, "--dry-run")
+    assert ("theirs" in rows) == (queue_type == "stream")
+
+
+def test_a_shovel_that_names_the_source_by_an_alias_becomes_local(running, source):
+    alias = source.url.replace("127.0.0.1", "127.1")
+    add_shovel(source, {"src-uri": alias, "src-queue": "q"})
+    assert migrate(running, source, "--move-links")[0].exit_code == 0
+    publish(running, "", "q", "m")
+    wait_until(lambda: bodies(running, "out") == ["m"], "the copy reads this broker")

@@ -8,7 +8,8 @@ from amqbroker.cli.migration.routes import Route
 from amqbroker.cli.migration.safety import Survey, refusal
 
 EXCLUSIVE = QueueState(is_exclusive=True)
-EXPIRING = QueueState(consumers=1, policy={"message-ttl": 1})
+EXPIRING = QueueState(consumers=1, policy={"message-ttl": 5000})
+TIGHT = {"message-ttl": 0}
 STREAM = {"q": QueueState("stream")}
 RANDOM = {"vhost": "/", "name": "e", "type": "x-random"}
 DIRECT = RANDOM | {"type": "direct"}
@@ -46,12 +47,26 @@ def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(),
     "estate",
     [
         {"queues": {"q": EXPIRING}},
+        {"queues": {"q": QueueState(policy=TIGHT)}},
+        {
+            "queues": {
+                "q": QueueState(
+                    are_consumers_known=False, policy=TIGHT | {"dead-letter-exchange": "e"}
+                )
+            }
+        },
+        {
+            "queues": {
+                "q": QueueState(gets=1, policy={"max-length": 1, "overflow": "reject-publish"})
+            }
+        },
         {"queues": {"q": QueueState(is_auto_delete=True)}},
         {"queues": {"q": EXCLUSIVE}, "bound_to": "celeryev"},
         {"queues": {"q": EXCLUSIVE}, "bound_to": "reply.celery.pidbox"},
         {"queues": {"amq.gen-1": EXCLUSIVE}, "bound_to": "e", "shovel": FROM_EXCHANGE},
         {"queues": STREAM, "shovel": FROM_QUEUE},
         {"shovel": FROM_QUEUE | REMOTE, "vhost": "/"},
+        {"queues": {"1.reply.celery.pidbox": EXCLUSIVE}},
         {"exchanges": [RANDOM]},
     ],
 )
@@ -63,6 +78,9 @@ def test_a_safe_run_is_not_refused(estate):
     "estate",
     [
         {"queues": {"q": QueueState(arguments={"x-expires": 1})}},
+        {"queues": {"q": QueueState(consumers=1, policy=TIGHT)}},
+        {"queues": {"q": QueueState(are_consumers_known=False, policy=TIGHT)}},
+        {"queues": {"q": QueueState(gets=1, arguments={"x-max-length": 1})}},
         {"queues": {"q": EXPIRING}, "is_rollback": True, "has_statistics": False},
     ],
 )
@@ -74,6 +92,7 @@ def test_follow_is_refused_if_messages_would_expire_at_the_source(estate):
     "estate",
     [
         {"queues": {"q": EXCLUSIVE}},
+        {"queues": {"q": QueueState(is_auto_delete=True, is_durable=False)}},
         {"queues": {"q": QueueState(is_auto_delete=True)}, "bound_to": "e"},
         {"queues": {"q": QueueState(is_auto_delete=True, are_consumers_known=False)}},
         {"queues": {"q": QueueState(arguments={"x-internal-purpose": "federation"})}},
@@ -124,3 +143,22 @@ def test_follow_is_refused_if_it_needs_a_restart_that_loses_messages(definition,
     queues = {"q": QueueState(consumers=1, policy={"federation-upstream": "site"}), "other": other}
     policy = {"vhost": "/", "pattern": "^e$", "definition": definition}
     assert refused_runs(queues, exchanges=[DIRECT], policies=[policy]) == [is_refused, False, False]
+
+
+@pytest.mark.parametrize(
+    ("rival", "applied", "is_refused"),
+    [
+        ({}, "b", True),
+        ({}, None, True),
+        ({}, "a", False),
+        ({"priority": 1}, "b", False),
+        ({"definition": {"dead-letter-exchange": "e", "queue-mode": "lazy"}}, "b", False),
+    ],
+)
+def test_a_tie_between_policies_is_refused_if_it_may_change_their_effect(
+    rival, applied, is_refused
+):
+    other = DEAD_LETTERS | {"name": "b", "definition": {"max-length": 5}} | rival
+    estate = {"policies": [DEAD_LETTERS | {"name": "a"}, other], "exchanges": [DIRECT]}
+    rows = {("queue", ("/", "q")): {"policy": applied}}
+    assert refused_runs({"q": QueueState()}, rabbitmq_objects=rows, **estate) == [is_refused] * 3

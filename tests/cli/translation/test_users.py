@@ -64,3 +64,8 @@ def test_definitions_that_are_not_imported_do_not_bring_guest_back(translate, li
 def test_an_import_that_would_restore_deleted_users_is_unsafe(translate):
     outcome = translate("load_definitions = a.json", "definitions.skip_if_unchanged = true")
     assert outcome.keys("unsafe") == ["definitions.skip_if_unchanged"]
+
+
+def test_a_definitions_file_that_may_have_a_remote_guest_gets_a_warning(translate):
+    outcome = translate("load_definitions = a.json", "loopback_users.guest = false")
+    assert "if the definitions file has the user 'guest'" in outcome.messages
