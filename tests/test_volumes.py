@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from amqbroker.errors import DiskFullError
+from amqbroker.errors import DiskError, DiskFullError
+from amqbroker.store.io.files import open_data_directory
 from amqbroker.store.io.open_file import disk_error
 from tests.support.node import MemoryNode
 
@@ -51,3 +52,27 @@ def test_a_lack_of_inodes_is_reported_as_that(monkeypatch, total, free, is_blame
     for _ in range(5):
         node.advance(1.1)
     assert node.broker.alarms.advice() == ""
+
+
+@pytest.mark.parametrize(
+    ("files", "is_refused"),
+    [
+        ("lock restore.new/a", False),
+        ("lock restore.new/a restore.old/a", True),
+        ("restore.new/a restore.old/lock", True),
+        ("restore.new/a", True),
+        ("restore.old/lock", False),
+    ],
+)
+def test_a_half_restored_directory_is_refused_and_left_unchanged(tmp_path, files, is_refused):
+    for name in ("restore.old", "restore.new"):
+        (tmp_path / name).mkdir()
+    for name in files.split():
+        (tmp_path / name).touch()
+    before = set(tmp_path.iterdir())
+    if is_refused:
+        with pytest.raises(DiskError, match="is unfinished"):
+            open_data_directory(tmp_path)
+        assert set(tmp_path.iterdir()) == before
+    else:
+        open_data_directory(tmp_path).close()

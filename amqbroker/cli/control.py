@@ -12,6 +12,7 @@ import click
 
 from amqbroker.cli.client import (
     EXIT_DATA,
+    EXIT_UNAVAILABLE,
     BrokerCommand,
     Response,
     request,
@@ -20,7 +21,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import fail, format_count, format_size
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.health import request_healthy
-from amqbroker.cli.output import print_info, print_rows, wants_json
+from amqbroker.cli.output import print_info, print_rows, print_warnings, wants_json
 
 
 @ctl_command(cls=BrokerCommand)
@@ -91,20 +92,21 @@ def reload_() -> None:
     """Reload the configuration, certificates and encryption keys.
 
     Equivalent to SIGHUP. If the file is invalid, nothing changes and the exit code is 65. Changed
-    settings that require a restart are listed.
+    settings that require a restart are listed. Exits with 69 if other cluster nodes or ZooKeeper
+    do not accept the settings.
     """
     result = request("reload")
     if wants_json():
         click.echo(json.dumps(result))
-        return
-    changed, restart = result.get("changed"), result.get("needs_restart")
-    names = ", ".join(changed) if isinstance(changed, list) else ""
-    print_info(f"reloaded: {names or 'no changes'}")
-    if isinstance(restart, list) and restart:
-        click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
-    warnings = result.get("warnings")
-    for warning in warnings if isinstance(warnings, list) else []:
-        click.echo(f"amqbroker: {warning}", err=True)
+    else:
+        changed, restart = result.get("changed"), result.get("needs_restart")
+        names = ", ".join(changed) if isinstance(changed, list) else ""
+        print_info(f"reloaded: {names or 'no changes'}")
+        if isinstance(restart, list) and restart:
+            click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
+    if warnings := result.get("warnings"):
+        print_warnings(warnings)
+        fail(EXIT_UNAVAILABLE, "the settings are in use: correct this before you restart any node")
 
 
 @ctl_command()

@@ -288,7 +288,7 @@ def check_config(file: str) -> None:
 
 
 def _check_extras_and_files(config: Config) -> None:
-    """Exit if the PROXY protocol, HTTPS, a login back end or tracing lacks its extra or files."""
+    """Exit if an enabled feature lacks its extra, or cannot use its files."""
     from amqbroker.server.sockets.listeners import StartConfigError, check_proxy_extra
     from amqbroker.server.tls.certificates import TlsError, make_https_context
 
@@ -296,6 +296,11 @@ def _check_extras_and_files(config: Config) -> None:
         check_proxy_extra(config)
         if config.management.tls_listeners:
             make_https_context(config)
+        if config.cluster.name:
+            from amqbroker.server.cluster.credentials import certificate_problem, load_credentials
+
+            if problem := certificate_problem(load_credentials(config.cluster)):
+                fail(EXIT_USAGE, problem)
         if config.auth.oauth.is_enabled():
             from amqbroker.server.oauth.service import create_provider
 

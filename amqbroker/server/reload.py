@@ -72,7 +72,13 @@ class ConfigReloader:
         self._sighup.set()
 
     async def run(self) -> None:
-        """Reload after each SIGHUP until cancelled. The outcome is logged and is an event."""
+        """Handle SIGHUP, and watch the certificates of links, until cancelled."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._inventory.watch_links, self._runner.node.relay)
+            await self._reload_on_sighup()
+
+    async def _reload_on_sighup(self) -> None:
+        """Reload after each SIGHUP. The outcome is logged and is an event."""
         while True:
             await self._sighup.wait()
             self._sighup = anyio.Event()
@@ -80,7 +86,7 @@ class ConfigReloader:
             try:
                 changed, restart, _ = await self.reload()
                 details = {"changed": changed, "needs_restart": restart}
-                await self.check_peers(changed)
+                await self.check_cluster()
             except ManagementError as error:
                 details = {"error": error.code}
             event = Event("reload", Actor("signal"), ADMINISTRATOR, details)
@@ -101,14 +107,12 @@ class ConfigReloader:
                 logger.error("configuration not reloaded: %s", line)
             raise
 
-    async def check_peers(self, changed: list[str]) -> list[str]:
-        """Log and return warnings about the nodes that do not accept the changed credentials.
+    async def check_cluster(self) -> list[str]:
+        """Return warnings if other nodes or ZooKeeper do not accept the loaded settings.
 
-        The open connections to them would hide a mistake until the next restart.
+        The open connections would hide a mistake until the next restart.
         """
-        if self._cluster is None or not any(path.startswith("cluster.") for path in changed):
-            return []
-        return await self._cluster.reachability.check_credentials()
+        return [] if self._cluster is None else await self._cluster.check_connections()
 
     async def _reload(self) -> tuple[list[str], list[str], int]:
         if self._reread is None:
@@ -153,6 +157,8 @@ class ConfigReloader:
             access = self._cluster and load_credentials(effective.cluster)
         except TlsError as error:
             raise ManagementError(REFUSED, str(error)) from None
+        if self._cluster and access and (refusal := self._cluster.reload_refusal(access)):
+            raise ManagementError(REFUSED, refusal)
         # If the new file has no TLS listeners, it may have no certificate settings either.
         tls = config.tls if config is not None and config.tls_listeners else None
         problem = self._listeners.reload_certificates(tls)

@@ -9,6 +9,7 @@ the data directory as clean.
 
 from __future__ import annotations
 
+import asyncio
 import ctypes
 import gc
 import logging
@@ -78,6 +79,7 @@ from amqbroker.server.oauth.service import enable_tokens
 from amqbroker.server.reload import ConfigReader, ConfigReloader
 from amqbroker.server.resources.monitor import ResourceMonitor, resident_bytes, set_limits
 from amqbroker.server.shutdown import CLOSE_TIMEOUT_S, stop_serving
+from amqbroker.server.sockets.connecting import handle_loop_error
 from amqbroker.server.sockets.listeners import Listeners, StartConfigError, StartError
 from amqbroker.server.sockets.stalled import StallDetector
 from amqbroker.server.startup_checks import pause_links_of_a_copy, warn_about_guest
@@ -144,6 +146,7 @@ async def _serve_until_signal(config: Config, reread: ConfigReader | None) -> No
     """Serve with process-wide tuning and signal handling, which in-process test brokers omit."""
     keep_freed_memory()
     logs.disable_caller_info()
+    asyncio.get_running_loop().set_exception_handler(handle_loop_error)
     application = Application(config, reread)
     application.collector = Collector()
     application.collector.install()

@@ -75,10 +75,10 @@ class Cluster(MemoryCluster):
         return plan
 
 
-def copying():
+def copying(backlog=BACKLOG):
     """Return a cluster in which b leads a long queue, whose replica on c is being copied to d."""
     cluster = Cluster("abc")
-    cluster.declare(1, BACKLOG, node="b")
+    cluster.declare(1, backlog, node="b")
     cluster.grow("d")
     (queue_id,) = cluster.administered.queues_by_id
     cluster.rebalancer.start({queue_id: ["a", "b", "d"]}, {})
@@ -255,3 +255,17 @@ def test_existing_queues_are_separated_once_every_node_names_its_zone():
     cluster.nodes["e"].start()
     cluster.advance(5.0)
     assert cluster.zone_counts() == {3}
+
+
+def test_a_throttled_copy_is_not_reported_as_a_failure():
+    cluster = copying(BACKLOG * 2)
+    cluster.advance(12.0)
+    assert nodes_of(cluster) == ("abcd", "abc")
+    assert not any("no in-sync replica" in line for line in cluster.nodes["b"].log_lines)
+
+
+@pytest.mark.parametrize(("zoned", "named"), [("", []), ("a", ["node-b"]), ("ab", [])])
+def test_a_node_without_a_zone_is_reported_if_others_have_one(zoned, named):
+    cluster = Cluster("ab", {name: ZONES[name] for name in zoned})
+    warnings = cluster.administered.cluster.placements.zones.warnings()
+    assert [each.split()[-1] for each in warnings] == named

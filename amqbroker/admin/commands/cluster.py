@@ -134,6 +134,8 @@ class ClusterCommands:
             "coordinator_error": self._coordination.error(),
             "members": members,
             "waiting": self._cluster.disk_versions.describe_wait(),
+            "warnings": self._reachability.credential_warnings()
+            + self._gateway.placements.zones.warnings(),
         }
 
     def _is_coordinator_available(self) -> bool:
@@ -258,7 +260,8 @@ class ClusterCommands:
         if not await coordination.refresh():
             text = "ZooKeeper has not confirmed the new member list yet: see cluster_status"
             raise ManagementError(FAILED, text)
-        return {}
+        warnings = await self._reachability.check_renewal()
+        return {"warnings": warnings} if warnings else {}
 
     async def _renewal_refusal(self, *, force: bool) -> str:
         coordination, election = self._coordination, self._cluster.election

@@ -82,7 +82,8 @@ class MaintenanceCommands:
     async def drain(self) -> Result:
         """Refuse new connections, hand queue leadership over, and close all client connections.
 
-        Fail afterwards if the node has the last replica of a replicated queue.
+        Fail afterwards if the node has the last replica of a replicated queue, unless the whole
+        cluster is stopping.
         """
         await self.suspend_listeners()
         set_draining(self._runner, self._admin, is_draining=True)
@@ -103,12 +104,16 @@ class MaintenanceCommands:
             text = (
                 f"the node is drained, but has the last in-sync replica of {len(last)} replicated "
                 "queues. They are unavailable while it is stopped, and lost without its data "
-                "directory. Unless you are stopping the whole cluster, start another node and "
-                "drain again, or run `amqbroker ctl revive`"
+                "directory"
             )
             logger.warning(text)
-            raise ManagementError(REFUSED, text)
-        if count := len(gateway.queue_leaders.queues):
+            if _has_staying_peer(gateway):
+                advice = (
+                    "Start the nodes that are down and drain again, or run `amqbroker ctl revive`"
+                )
+                raise ManagementError(REFUSED, f"{text}. {advice}")
+            result["warnings"] = [text]
+        elif count := len(gateway.queue_leaders.queues):
             warning = (
                 f"no other node could take over {count} of this node's replicated queues: "
                 "`amqbroker ctl cluster_status` shows which nodes are down or draining"
@@ -147,9 +152,9 @@ class MaintenanceCommands:
         broker = self._runner.node.broker
         if not isinstance(broker.cluster, ClusterGateway):
             return 0
-        nodes = broker.cluster.nodes
+        nodes, may_assign = broker.cluster.nodes, _has_staying_peer(broker.cluster)
         return sum(
-            awaits_replica(broker, nodes, queue)
+            awaits_replica(broker, nodes, queue, may_assign=may_assign)
             for queue in queues_depending_on_node(broker, nodes, can_change=True)
         )
 
@@ -192,9 +197,11 @@ async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
 
 def _may_find_successor(gateway: ClusterGateway) -> bool:
     """Return whether this node leads a queue with mirrors, and some peer is not stopping too."""
-    is_draining = gateway.placements.is_draining
-    has_peer = any(not is_draining(node) for node in gateway.nodes.connections)
-    return has_peer and gateway.queue_leaders.has_in_sync_mirrors()
+    return _has_staying_peer(gateway) and gateway.queue_leaders.has_in_sync_mirrors()
+
+
+def _has_staying_peer(gateway: ClusterGateway) -> bool:
+    return any(not gateway.placements.is_draining(node) for node in gateway.nodes.connections)
 
 
 async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: float) -> None:

@@ -44,6 +44,8 @@ class RebalanceCommands:
         leaders = handovers.plan_leaders(plan.goals, False)
         self._runner.administer(lambda _: rebalancer.start(plan.goals, leaders))
         counts: Result = {"moved": len(leaders), "skipped": plan.skipped_count}
+        if warnings := self._gateway.placements.zones.warnings():
+            counts["warnings"] = warnings
         return counts | await self.rebalance_status()
 
     async def _plan_replicas(self) -> ReplicaPlan:

@@ -39,7 +39,7 @@ class ConfigCommands:
         """Reload the configuration file and apply its users and virtual hosts cluster-wide."""
         changed, restart, position = await self._reloader.reload()
         await self._runner.wait_durable(position)
-        warnings = await self._reloader.check_peers(changed)
+        warnings = await self._reloader.check_cluster()
         node = self._runner.node
         # A node may need the reload in order to join, so it cannot rely on a controller.
         is_member = node.cluster is not None and node.is_serving

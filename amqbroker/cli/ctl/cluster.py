@@ -61,6 +61,7 @@ def cluster_status() -> None:
             if error := member.get("connection_error"):
                 print_info(f"no connection to node '{member['name']}': {error}")
     print_rows(list(MEMBER_COLUMNS), rows)
+    print_warnings(status.get("warnings"))
 
 
 @ctl_command()
@@ -84,11 +85,9 @@ def renew_cluster(force: bool) -> None:
     list, or, unless --force is given, if they may have newer data.
     """
     # Brokers before 0.6.0 do not know the argument.
-    if force:
-        request("renew_cluster", force=True)
-    else:
-        request("renew_cluster")
+    result = request("renew_cluster", force=True) if force else request("renew_cluster")
     print_info("this node is now the controller; the other nodes will follow it")
+    print_warnings(result.get("warnings"))
 
 
 @ctl_command()
@@ -114,6 +113,7 @@ def rebalance(dry_run: bool, leaders_only: bool, no_wait: bool, cancel: bool) ->
     # Brokers before 0.6.0 take no such argument, and report only `moved`.
     result = request("rebalance", leaders_only=True) if leaders_only else request("rebalance")
     print_info(f"queue leaders to be moved: {result['moved']}")
+    print_warnings(result.get("warnings"))
     if result.get("skipped"):
         print_warnings([f"queues skipped, because a replica is not in sync: {result['skipped']}"])
     if result.get("remaining"):

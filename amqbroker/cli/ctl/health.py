@@ -184,7 +184,8 @@ _maintenance_command(
     "drain",
     "Put the node into maintenance mode. Transfers leadership of its replicated queues, "
     "closes all client connections and refuses new ones, until revive or a restart. Exits with "
-    "69 if the node has the last in-sync replica of a replicated queue.",
+    "69 if the node has the last in-sync replica of a replicated queue, unless all other nodes "
+    "are stopped or draining.",
     "node drained: all connections are closed, and new ones are refused",
 )
 _maintenance_command("revive", "Take the node out of maintenance mode.", "clients can connect")

@@ -40,6 +40,16 @@ class Zones:
     def zone_of(self, node: str) -> str:
         return self._zones.get(node, "")
 
+    def warnings(self) -> list[str]:
+        """Return a warning if only some of the running nodes name a zone."""
+        running = [node for node in self._nodes.members() if self._nodes.is_up(node)]
+        names = sorted([self._nodes.name_of(node) for node in running if not self.zone_of(node)])
+        if not names or len(names) == len(running):
+            return []
+        return [
+            f"a queue's replicas may share a zone: cluster.zone is not set on {', '.join(names)}"
+        ]
+
     def count_neighbours(self, node: str, replicas: list[str]) -> int:
         """Count the other nodes among `replicas` that are in the zone of `node`."""
         zone = self.zone_of(node)

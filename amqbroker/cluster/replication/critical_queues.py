@@ -46,9 +46,9 @@ def queues_with_last_replica_here(broker: Broker, nodes: Nodes) -> list[Queue]:
     ]
 
 
-def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
+def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue, *, may_assign: bool = True) -> bool:
     """Return whether a replicated queue has fewer in-sync replicas than the running nodes could
-    give it. The missing ones need not be assigned yet.
+    give it. With `may_assign`, the missing ones need not be assigned yet.
     """
     spec, placement = configured_replicas(broker, queue), queue.placement
     if spec is None or placement is None or spec.count == 1:
@@ -59,7 +59,7 @@ def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue) -> bool:
     return any(
         node not in in_sync and (not spec.names or nodes.matches_any_name(node, spec.names))
         for node in [nodes.own_id, *nodes.connections]
-        if nodes.is_up(node)
+        if nodes.is_up(node) and (may_assign or node in placement.replicas)
     )
 
 

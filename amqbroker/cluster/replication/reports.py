@@ -62,7 +62,10 @@ class ReplicationReports:
         if led.is_below_min_in_sync:
             self._refusing_count += 1
         for node in led.placement.replicas:
-            if node not in led.in_sync.recorded_nodes:
+            if node in led.in_sync.recorded_nodes:
+                continue
+            # A moving replica is copied slowly on purpose.
+            if not (node in led.mirrors and led.is_whole_without(node)):
                 self._out_of_sync_counts[node] = self._out_of_sync_counts.get(node, 0) + 1
 
     def _report_refusing(self, count: int) -> None:

@@ -22,8 +22,8 @@ def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
     problems = recovered.repaired + recovered.problems
     for problem in problems:
         if problem.affects_journal:
-            damage.damaged_journal_files[problem.file] = True
-    for name in dict.fromkeys([problem.file for problem in problems]):
+            damage.damaged_journal_files[problem.damaged_file()] = True
+    for name in dict.fromkeys([problem.damaged_file() for problem in problems]):
         damage.found_count += 1
         # Startup has already replaced a damaged mark, snapshot copy or id file.
         if name not in damage.damaged_journal_files and not name.startswith(SEGMENTS_DIRECTORY):
@@ -36,6 +36,13 @@ def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
     damage.overlong_segments = set(recovered.overlong_segments)
     damage.has_lost_records = damage.node_id == ""
     report_unreplicated_queues(broker, are_definitions_complete=damage.node_id == "")
+    if damage.node_id == "":
+        broker.log(
+            log.WARNING,
+            "recent changes to users, permissions, policies, queues and bindings may be undone if "
+            "the journal has lost more than one sector, or was written by a version before 0.6.0. "
+            "Check them with `amqbroker ctl export_definitions`",
+        )
 
 
 def report_unreplicated_queues(broker: Broker, *, are_definitions_complete: bool) -> None:

@@ -56,6 +56,8 @@ class Coordination:
         self._on_read = on_read
         self._find_duplicate = find_duplicate
         self._next_coordinator: Coordinator | None = None
+        # Why the coordinator from the last reload has never answered, or "".
+        self._switch_error = ""
         # A coordinator handles one request at a time.
         self._lock = anyio.Lock(fast_acquire=True)
         # Whether the last attempt has read a valid register.
@@ -97,13 +99,26 @@ class Coordination:
         self._next_coordinator = coordinator
         self._cluster.election.request_register_read()
 
+    async def check_switch(self) -> list[str]:
+        """Return a warning if reloaded settings have not led to a usable ZooKeeper yet.
+
+        An empty one is usable, because a move to another ensemble begins that way.
+        """
+        deadline = anyio.current_time() + ERROR_GRACE_S
+        while self._next_coordinator is not None or self._switch_error:
+            await self.refresh()
+            if self._switch_error and anyio.current_time() >= deadline:
+                return [f"the reloaded cluster.zookeeper does not work: {self._switch_error}"]
+            await anyio.sleep(RETRY_S)
+        return [self._error] if self.has_foreign_register else []
+
     async def refresh(self) -> bool:
         """Synchronize with the coordinator now, and return whether it has a valid register."""
         async with self._lock:
             if self._next_coordinator is not None:
                 await self._coordinator.close()
                 self._coordinator, self._next_coordinator = self._next_coordinator, None
-                self.has_register = False
+                self.has_register, self._switch_error = False, "it has not answered"
                 await self._open()
             self.has_register = await self._try_sync()
         return self.has_register
@@ -154,10 +169,12 @@ class Coordination:
             is_usable = await self._sync()
         except CoordinatorError as error:
             self._lost_register_version = None
+            if self._switch_error:
+                self._switch_error = str(error)
             if self._runner.now - self._last_response_at > ERROR_GRACE_S:
                 self._report_error(str(error))
             return False
-        self._last_response_at = self._runner.now
+        self._last_response_at, self._switch_error = self._runner.now, ""
         if is_usable and self._error:
             logger.info("ZooKeeper is available again")
             self._error = ""

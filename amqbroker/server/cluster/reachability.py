@@ -18,6 +18,7 @@ import anyio
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S
 from amqbroker.server.cluster.coordination import Coordination
+from amqbroker.server.cluster.credentials import certificate_problem
 from amqbroker.server.cluster.peers import Peers
 from amqbroker.server.cluster.probe import NodeReport, Probe, probe
 from amqbroker.server.cluster.resolver import split_host
@@ -28,6 +29,9 @@ PROBE_INTERVAL_S: Final = 1.0
 # ZooKeeper ends the session of a killed node within this time.
 SESSION_END_S: Final = 9.0
 SESSION_POLL_S: Final = 0.25
+CERTIFICATE_CHECK_INTERVAL_S: Final = 60.0
+# The time that other nodes get to read a renewed register.
+RENEWAL_SPREAD_S: Final = 5.0
 NOT_JOINED: Final = "it answers, but has not connected to this node; its log has the reason"
 
 
@@ -43,6 +47,12 @@ class Reachability:
         # The latest cause for each unconnected node, and the causes that have been logged.
         self._causes: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
+        # The connected nodes that have not accepted a probe since the last reload. Each has a
+        # warning, or "" if no probe was conclusive.
+        self._unverified: dict[str, str] = {}
+        self._verifying = anyio.Lock()
+        self._certificate_problem = ""
+        self._next_certificate_check_at = 0.0
         peers.answer_probe = lambda: self.own_report().encode()
 
     def own_report(self) -> NodeReport:
@@ -68,6 +78,10 @@ class Reachability:
                 with suppress(ValueError):
                     self._peers.resolver.prefetch(split_host(member.address)[0])
             self._record(await self._probe_nodes(self._unconnected_nodes()))
+            if self._unverified:
+                await self._verify([m for m in self._other_nodes() if m.id in self._unverified])
+            if self._peers.runner.now >= self._next_certificate_check_at:
+                self._check_certificate()
 
     def _record(self, found: dict[Member, Probe]) -> None:
         found = {member: each for member, each in found.items() if not self._nodes.is_up(member.id)}
@@ -111,16 +125,49 @@ class Reachability:
             await anyio.sleep(SESSION_POLL_S)
         return members
 
-    async def check_credentials(self) -> list[str]:
-        """Log and return a warning for each running node to which a new connection would fail."""
-        warnings = [
-            f"a new connection to {_label(member)} would fail: {each.error}"
-            for member, each in (await self._probe_nodes(self._other_nodes())).items()
-            if each.is_incompatible
+    async def check_credentials(self) -> None:
+        """Update `credential_warnings`, by trying a new connection to each connected node."""
+        self._check_certificate()
+        await self._verify(self._other_nodes())
+
+    def credential_warnings(self) -> list[str]:
+        """Return the problems that the open connections hide until the next restart."""
+        rejections = [text for node, text in self._unverified.items() if self._nodes.is_up(node)]
+        return [text for text in (self._certificate_problem, *rejections) if text]
+
+    def _check_certificate(self) -> None:
+        self._next_certificate_check_at = self._peers.runner.now + CERTIFICATE_CHECK_INTERVAL_S
+        problem = certificate_problem(self._peers.access)
+        if problem not in ("", self._certificate_problem):
+            logger.warning("%s", problem)
+        self._certificate_problem = problem
+
+    async def _verify(self, members: list[Member]) -> None:
+        async with self._verifying:
+            found = await self._probe_nodes([m for m in members if self._nodes.is_up(m.id)])
+            for member, each in found.items():
+                before = self._unverified.setdefault(member.id, "")
+                warning = f"a new connection to {_label(member)} would fail: {each.error}"
+                if not each.error:
+                    del self._unverified[member.id]
+                elif each.is_incompatible and warning != before:
+                    self._unverified[member.id] = warning
+                    logger.warning("%s", warning)
+
+    async def check_renewal(self) -> list[str]:
+        """Return a warning for each running node that does not find the renewed register."""
+        members, deadline = self._other_nodes(), anyio.current_time() + RENEWAL_SPREAD_S
+        while members and anyio.current_time() < deadline:
+            await anyio.sleep(SESSION_POLL_S)
+            found = await self._probe_nodes(members)
+            members = [
+                m for m, each in found.items() if each.report and not each.report.has_register
+            ]
+        return [
+            f"{_label(member)} has not read the new member list: check its cluster.zookeeper, "
+            "and run `amqbroker ctl cluster_status` there"
+            for member in members
         ]
-        for warning in warnings:
-            logger.warning("%s", warning)
-        return warnings
 
     async def probe_addresses(self, members: list[Member]) -> dict[Member, Probe]:
         """Probe the members' addresses, whichever nodes are there now."""

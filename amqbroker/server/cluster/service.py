@@ -34,7 +34,12 @@ from amqbroker.core.definitions.apply_config import config_differences
 from amqbroker.core.definitions.encoding import KeyReader
 from amqbroker.core.events.audit import node_event
 from amqbroker.server.cluster.coordination import Coordination
-from amqbroker.server.cluster.credentials import PeerCredentials, load_credentials, mutual_tls
+from amqbroker.server.cluster.credentials import (
+    PeerCredentials,
+    certificate_problem,
+    load_credentials,
+    mutual_tls,
+)
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import Peers
@@ -197,6 +202,15 @@ class ClusterService:
         finally:
             self._runner.after_turn_callback = None
             self._peers.close()
+
+    def reload_refusal(self, access: PeerCredentials) -> str:
+        """Return the problem if `access` would replace a usable certificate with a useless one."""
+        return "" if certificate_problem(self._peers.access) else certificate_problem(access)
+
+    async def check_connections(self) -> list[str]:
+        """Return a warning for each reason why a new connection to a peer or ZooKeeper fails."""
+        await self.reachability.check_credentials()
+        return self.reachability.credential_warnings() + await self._coordination.check_switch()
 
     def reconfigure(self, cluster: Cluster, access: PeerCredentials, renewed: list[str]) -> None:
         """Use reloaded settings for new connections. `renewed` names those whose files changed."""

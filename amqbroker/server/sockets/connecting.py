@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Any
 
 
 @contextmanager
@@ -25,3 +26,16 @@ def lost_if_cancelled(protocol: asyncio.BaseProtocol) -> Iterator[None]:
     except asyncio.CancelledError:
         protocol.connection_lost(None)
         raise
+
+
+def handle_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report an error of the event loop, unless it comes from a cancelled TLS connection.
+
+    uvloop does not notify its own TLS layer either, which may then try to send the end of its
+    handshake. The socket is already closed, so nothing is left to do.
+    """
+    error = context.get("exception")
+    is_tls = context.get("message") == "Fatal error on SSL protocol"
+    is_closed = f"{context.get('transport')!r}; the handler is closed" in str(error)
+    if not (is_tls and is_closed):
+        loop.default_exception_handler(context)

@@ -5,11 +5,19 @@ from __future__ import annotations
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import final
+from typing import Final, final
+
+import anyio
+import anyio.to_thread
 
 from amqbroker.config import Config, NodeTls, Tls
 from amqbroker.core.broker import Broker
 from amqbroker.server.tls.certificates import uses_authorities, validity_periods
+from amqbroker.transfer.relay.engine import Relay
+
+# A file in a link's URI has no setting. It is listed under its path, after this prefix.
+LINK_PREFIX: Final = "link:"
+LINK_CHECK_INTERVAL_S: Final = 15.0
 
 
 @final
@@ -17,6 +25,7 @@ class CertificateInventory:
     """Maintains `Alarms.certificate_periods`.
 
     Files are read only when they are loaded, so a renewal without a reload clears no alert.
+    Links load theirs for every connection, so those are read periodically.
     """
 
     def __init__(self, broker: Broker) -> None:
@@ -38,6 +47,22 @@ class CertificateInventory:
             self._read(f"{section}.ca_certificates", tls.ca_certificates if is_used else "")
         return [path for path, digest in self._digests.items() if digest != before.get(path)]
 
+    async def watch_links(self, relay: Relay) -> None:
+        """Keep the entries for links up to date, until cancelled."""
+        while True:
+            await anyio.sleep(LINK_CHECK_INTERVAL_S)
+            await self.update_links(relay.certificate_files())
+
+    async def update_links(self, files: set[str]) -> None:
+        """Replace the entries for links with those of `files`."""
+        found = {}
+        for file in sorted(files):
+            if period := await anyio.to_thread.run_sync(_read_period, file, abandon_on_cancel=True):
+                found[LINK_PREFIX + file] = period
+        for name in [name for name in self._periods if name.startswith(LINK_PREFIX)]:
+            del self._periods[name]
+        self._periods.update(found)
+
     def _read(self, setting: str, file: str) -> None:
         if not file:
             self._digests.pop(setting, None)
@@ -47,10 +72,21 @@ class CertificateInventory:
         with suppress(OSError):
             content = Path(file).read_bytes()
             self._digests[setting] = sha256(content).digest()
-            periods = validity_periods(content.decode("ascii", "replace"))
-            if periods and not setting.endswith(".key"):
-                since, until = min(periods, key=lambda period: period[1])
-                self._periods[setting] = (since.timestamp(), until.timestamp())
+            if not setting.endswith(".key") and (period := _first_to_expire(content)):
+                self._periods[setting] = period
+
+
+def _read_period(file: str) -> tuple[float, float] | None:
+    with suppress(OSError, ValueError):
+        if Path(file).is_file():
+            return _first_to_expire(Path(file).read_bytes())
+    return None
+
+
+def _first_to_expire(pem: bytes) -> tuple[float, float] | None:
+    periods = validity_periods(pem.decode("ascii", "replace"))
+    timestamps = [(since.timestamp(), until.timestamp()) for since, until in periods]
+    return min(timestamps, key=lambda period: period[1], default=None)
 
 
 def _sections(config: Config) -> dict[str, Tls | NodeTls]:

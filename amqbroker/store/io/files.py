@@ -498,6 +498,22 @@ def _place_for_seal_copy(path: Path) -> tuple[Disk, str] | None:
     return RealDisk(directory), f"{data.st_dev}-{data.st_ino}"
 
 
+def _refuse_unfinished_restore(path: Path) -> None:
+    """Raise DiskError if the restore commands of docs/OPERATIONS.md have stopped halfway."""
+
+    def has_files(name: str) -> bool:
+        try:
+            return any((path / name).iterdir())
+        except OSError as error:
+            return isinstance(error, PermissionError) and os.path.lexists(path / name)
+
+    if has_files("restore.new") and (has_files("restore.old") or not (path / LOCK_NAME).exists()):
+        raise DiskError(
+            f"a restore into {path} is unfinished: restore.new still has files of the backup. "
+            'Continue with the interrupted command of "Backup and restore" in docs/OPERATIONS.md'
+        )
+
+
 def open_data_directory(
     path: Path,
     file_bytes_max: int = JOURNAL_FILE_BYTES,
@@ -515,6 +531,7 @@ def open_data_directory(
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except FileExistsError:
             raise DiskError(f"the data directory {path} is not a directory") from None
+    _refuse_unfinished_restore(path)
     lock = DirectoryLock(path)
     try:
         real_disk = RealDisk(path)

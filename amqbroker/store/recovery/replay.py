@@ -71,7 +71,8 @@ from amqbroker.store.segments.segment import Segment
 
 NO_QUEUE: Final = 0
 NO_BLOCK: Final = -1
-NO_JOURNAL: Final = "the node has run before, but there is no journal file: data is lost"
+DATA_IS_LOST: Final = ": data is lost"
+NO_JOURNAL: Final = "the node has run before, but there is no journal file" + DATA_IS_LOST
 REPEATED_BLOCKS: Final = "blocks repeat the sequence numbers of an earlier file"
 
 
@@ -89,6 +90,10 @@ class Problem:
         self.file = file
         self.offset = offset
         self.description = description
+
+    def damaged_file(self) -> str:
+        """Return `file`, unless that is intact and only proves that journal files are missing."""
+        return "journal-*" if self.description.endswith(DATA_IS_LOST) else self.file
 
     def __str__(self) -> str:
         return f"{self.file}, offset {self.offset}: {self.description}"
@@ -545,7 +550,7 @@ class Recovery(RecordVisitor):
         if description:
             # Data is missing, so any STOPPED record found may not be from the last shutdown.
             result.clean = False
-            self._report_problem(name, 0, f"{description}: data is lost")
+            self._report_problem(name, 0, description + DATA_IS_LOST)
 
     def _oldest_file_is_empty(self) -> bool:
         """Return whether the oldest file, which had blocks, has been truncated to its header."""

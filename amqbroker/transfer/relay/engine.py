@@ -95,6 +95,16 @@ class Relay:
         scan.advance()
         return scan.specs()
 
+    def certificate_files(self) -> set[str]:
+        """Return the certificate and CA files that the cluster's links use, as of the last scan."""
+        files: set[str] = set()
+        for spec in self._specs.values():
+            for uri in spec.source.uris + spec.destination.uris:
+                if uri.tls is not None:
+                    files.add(uri.tls.certificate_file)
+                    files.add(uri.tls.ca_file if uri.tls.verifies_peer else "")
+        return files - {""}
+
     def statuses(self) -> list[LinkStatus]:
         """Return the status of the links that run on this node with their current settings, and
         of the links that were paused here.

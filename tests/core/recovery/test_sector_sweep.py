@@ -231,6 +231,15 @@ def test_a_directory_that_has_lost_its_whole_journal_is_not_taken_for_a_new_one(
     assert len(node.vhost("lost+found").queues) == 2
 
 
+def test_a_lost_journal_warns_of_lost_definitions_and_blames_no_intact_file():
+    files = {name: data for name, data in directory(True)[0].items() if not journal_number(name)}
+    node = SweptNode(folder_with(files))
+    node.advance(1.0)
+    assert any("recent changes to users" in line for line in node.log_lines)
+    replaced = [line for line in node.log_lines if "has been replaced" in line]
+    assert replaced == ["the damaged file journal-* has been replaced"]
+
+
 def test_a_binding_is_dropped_if_both_copies_of_its_queue_are_lost():
     node = SweptNode(folder_with({}))
     ch, disk = node.channel(), node.folder.disk

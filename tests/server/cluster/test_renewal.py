@@ -9,6 +9,7 @@ from amqbroker.server.cluster.probe import NodeReport, Probe
 from amqbroker.server.cluster.renewal import renewal_refusal
 from tests.support.cluster.processes import delete_register, run
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
+from tests.support.ports import free_port
 
 needs_zookeeper = pytest.mark.skipif(not is_installed(), reason="zookeeper is not installed")
 
@@ -93,3 +94,13 @@ def test_after_an_outage_only_the_newest_node_renews_without_force(cluster, zook
     run(a, "renew_cluster")
     b.await_ready()
     assert b.channel().queue_exists("late")
+
+
+@needs_zookeeper
+def test_a_mistyped_zookeeper_address_is_reported_by_both_commands(cluster, zookeeper):
+    a, _ = cluster.start_all("ab")
+    mistyped = {"hosts": [f"127.0.0.1:{free_port()}"]}
+    assert "cluster.zookeeper does not work" in cluster.reload("b", code=69, zookeeper=mistyped)
+    delete_register(cluster, zookeeper)
+    assert "has not read the new member list" in run(a, "renew_cluster")
+    cluster.reload("b", zookeeper={"hosts": [zookeeper.hosts]})

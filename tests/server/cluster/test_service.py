@@ -278,11 +278,17 @@ def test_a_new_node_and_a_drain_wait_until_a_stopped_node_is_replaced(cluster):
     run(added, "check_ready")
 
 
-def test_the_last_replica_fails_a_drain(cluster):
-    first, second = cluster.start_all("ab")
-    declared(first, 1)
+def test_the_last_replica_fails_a_drain_unless_the_whole_cluster_is_stopping(cluster):
+    first, second, third = cluster.start_all("abc")
+    run(first, "set_policy", "pinned", "pinned", '{"ha-mode": "nodes", "ha-params": ["a", "b"]}')
+    first.channel().declare_queue("pinned", durable=True)
+    wait_until(lambda: leads(first, "replicas")["b"] == 1, "b has a replica")
     assert second.stop() == 0
     assert "last in-sync replica of 1 replicated queues" in run(first, "drain", code=69)
+    run(third, "drain")
+    assert "last in-sync replica of 1 replicated queues" in run(first, "drain")
+    assert third.stop() == 0
+    run(first, "drain")
 
 
 def test_a_queue_without_a_running_replica_is_lacking(cluster):

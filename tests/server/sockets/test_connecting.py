@@ -7,7 +7,7 @@ The tests cancel after 0, 1, 2, ... iterations of the event loop, which covers t
 import asyncio
 import socket
 import ssl
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -16,6 +16,7 @@ from amqbroker.node import PeerInfo
 from amqbroker.server.cluster.handshake import PeerHandshake
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.acceptor import Acceptor
+from amqbroker.server.sockets.connecting import handle_loop_error
 from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.server.empty_files import read_nothing
 from tests.support.auth.certificates import LOOPS, Authority
@@ -122,3 +123,31 @@ def test_a_client_that_is_accepted_as_its_listener_closes_is_unregistered(run):
         runner.halt()
 
     run(test())
+
+
+def test_a_tls_handshake_that_completes_as_it_is_cancelled_logs_nothing(tmp_path, caplog):
+    authority, context = Authority(tmp_path), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*authority.issue("b"))
+
+    async def test():
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(handle_loop_error)
+        for iterations in range(1, ITERATIONS):
+            near, far = socket.socketpair()
+            far.setblocking(False)
+            options = {"sock": near, "ssl": authority.client(), "server_hostname": "localhost"}
+            with context.wrap_socket(far, True, do_handshake_on_connect=False) as server:
+                attempt = loop.create_task(loop.create_connection(asyncio.Protocol, **options))
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+                    with suppress(ssl.SSLWantReadError):
+                        server.do_handshake()
+                attempt.cancel()
+                with suppress(asyncio.CancelledError):
+                    (await attempt)[0].abort()
+        loop.call_exception_handler({"message": "another error"})
+
+    pytest.importorskip("uvloop").run(test())
+    assert [each.message for each in caplog.records if each.levelname == "ERROR"] == [
+        "another error"
+    ]

@@ -1,12 +1,16 @@
 """The expiry of loaded certificates appears in the findings and the metrics."""
 
+import anyio
 import pytest
 
 from amqbroker.management.findings.certificates import certificate_findings
+from amqbroker.management.parameters import clear_parameter, set_parameter
+from amqbroker.server.tls.inventory import CertificateInventory
 from tests.support.admin.api import Api
 from tests.support.admin.metrics import scrape
-from tests.support.auth.certificates import Authority, serial_of
+from tests.support.auth.certificates import PAST, Authority, serial_of
 from tests.support.cluster.processes import run
+from tests.support.links.sites import shovel_value
 from tests.support.ports import free_port
 from tests.support.process import broker_process
 
@@ -67,3 +71,28 @@ def test_expired_certificates_are_reported_until_a_reload_replaces_them(tmp_path
         assert "management.tls.certificate" in run(process, "reload")
         assert expired() == ["tls.certificate"]
         assert serial_of(port, authority)
+
+
+def test_the_files_of_a_link_are_tracked_until_it_is_deleted(node, tmp_path):
+    broker, authority = node.node.broker, Authority(tmp_path)
+    certificate, key = authority.issue("link", expired=True)
+
+    def expired():
+        node.advance(1.0)
+        anyio.run(CertificateInventory(broker).update_links, node.node.relay.certificate_files())
+        return [row[6] for row in certificate_findings(broker, PAST.timestamp())]
+
+    value = shovel_value(
+        src_uri=f"amqps://localhost?cacertfile={tmp_path}/missing",
+        dest_uri=f"amqps://localhost?cacertfile={authority.file}&certfile={certificate}&keyfile={key}",
+    )
+    set_parameter(broker, "/", "shovel", "s", value, "")
+    assert expired() == [f"link:{certificate}"]
+    authority.issue("link")
+    assert expired() == []
+    assert set(broker.alarms.certificate_periods) == {
+        f"link:{certificate}",
+        f"link:{authority.file}",
+    }
+    clear_parameter(broker, "/", "shovel", "s")
+    assert (expired(), broker.alarms.certificate_periods) == ([], {})

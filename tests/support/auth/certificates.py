@@ -85,11 +85,11 @@ class PlainAuthority:
         self.file = str(directory / "plain.pem")
         Path(self.file).write_bytes(self._signed(self._name, self._key, is_authority=True))
 
-    def issue(self, subject: str | x509.Name) -> tuple[str, str]:
+    def issue(self, subject: str | x509.Name, *usages: x509.ObjectIdentifier) -> tuple[str, str]:
         """Issue a certificate and return its file and key file."""
         name = x509.Name.from_rfc4514_string(subject) if isinstance(subject, str) else subject
         key = ec.generate_private_key(ec.SECP256R1())
-        return self._write(self._signed(name, key, is_authority=False), key)
+        return self._write(self._signed(name, key, *usages, is_authority=False), key)
 
     def identity(self) -> tuple[str, str]:
         """Return the files of the CA's own self-signed certificate and of its key."""
@@ -108,11 +108,17 @@ class PlainAuthority:
         return str(certificate_file), str(key_file)
 
     def _signed(
-        self, name: x509.Name, key: ec.EllipticCurvePrivateKey, *, is_authority: bool
+        self,
+        name: x509.Name,
+        key: ec.EllipticCurvePrivateKey,
+        *usages: x509.ObjectIdentifier,
+        is_authority: bool,
     ) -> bytes:
         builder = x509.CertificateBuilder(self._name, name, key.public_key())
         builder = builder.serial_number(x509.random_serial_number())
         builder = builder.not_valid_before(BEFORE).not_valid_after(AFTER)
+        if usages:
+            builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         if is_authority:
             constraints = x509.BasicConstraints(ca=True, path_length=None)
             builder = builder.add_extension(constraints, critical=False)
