@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from amqbroker.cli.migration.definitions import without_inexact_bindings
-from amqbroker.cli.migration.queues import Item
+from amqbroker.cli.migration.policies import PolicyTable
+from amqbroker.cli.migration.queues import Item, QueueKey, key_of
 from amqbroker.cli.migration.routes import routes_of
 from amqbroker.cli.migration.settings import setting_of
 from amqbroker.cli.migration.shovels import ROLLBACK_PREFIX
@@ -21,6 +24,33 @@ def surplus_warnings(source: Item, destination: Item) -> list[str]:
         if not route.exchange.name.startswith(ROLLBACK_PREFIX)
     ]
     return [f"only the destination has {name}: delete it there if it is obsolete" for name in names]
+
+
+def diverted(source: Item, destination: Item) -> Iterator[tuple[str, QueueKey, str]]:
+    """Yield each "queue" and "exchange" that would lose a target after an import, and the
+    option.
+    """
+    policies = source.get("policies", [])
+    before = PolicyTable(policies, [])
+    after = PolicyTable([*destination.get("policies", []), *policies], [])
+    for kind in ("queue", "exchange"):
+        existing = {key_of(item): item for item in destination.get(f"{kind}s", [])}
+        for item in source.get(f"{kind}s", []):
+            kept = _targets(kind, existing.get(key_of(item), item), after)
+            for option, target in _targets(kind, item, before).items():
+                if target not in (None, kept[option]):
+                    yield kind, key_of(item), option
+
+
+def _targets(kind: str, item: Item, policies: PolicyTable) -> Item:
+    if kind == "queue":
+        prefix, policy = "x-", policies.definition_for(item)
+        options = ["dead-letter-exchange", "dead-letter-routing-key"]
+    else:
+        prefix, policy = "", policies.exchange_definition(key_of(item))
+        options = ["alternate-exchange"]
+    arguments = item.get("arguments") or {}
+    return {option: arguments.get(prefix + option, policy.get(option)) for option in options}
 
 
 def _access(definitions: Item) -> set[str]:

@@ -56,6 +56,7 @@ class Plan:
     other_links: Sequence[Item] = ()
     force: bool = False
     follow: bool = False
+    clients_stopped: bool = False
     # Whether warnings name all of their queues.
     is_verbose: bool = False
 
@@ -84,8 +85,15 @@ class Plan:
             return f"user '{self.user}' has no permission to read it"
         if self.force:
             return ""
-        if self.destination_queues.get(key, queue).has_any("expires"):
-            return "it would expire with its messages while it has no consumer; --force moves it"
+        copy = self.destination_queues.get(key, queue)
+        if copy.is_stricter_than(queue, "expires"):
+            return "it would expire earlier at the destination; --force moves it"
+        # Without clients, the original would expire no later than its copy.
+        if copy.has_any("expires") and (self.follow or not self.clients_stopped):
+            return (
+                "it would expire with its messages while it has no consumer; --clients-stopped or "
+                "--force moves it"
+            )
         destination = self.destination_queues.get(key)
         if destination and destination.is_stricter_than(queue, "message-ttl"):
             return "the destination would expire messages earlier; --force moves it"
@@ -147,7 +155,7 @@ class Plan:
         expiring = [
             key for key in occupied if key in movable and queues[key].has_any("message-ttl")
         ]
-        consumed = [key for key in movable if queues[key].consumers]
+        consumed = [key for key in movable if queues[key].is_read]
         dropping = [key for key in movable if self.follow and queues[key].can_drop]
         federated = self.late_federated_queues()
         retrying = [key for key in movable if queues[key].waiting_retries]

@@ -34,6 +34,7 @@ _MEANINGS: Final = {reason.name: reason.meaning for reason in REASONS}
 _DEAD_LETTERED: Final = "dead-lettered here that a consumer at the source might have got"
 _GONE: Final = "fewer since the last run and a restart: consumed, or lost if not persistent"
 _TRIMMED: Final = "removed by the stream's retention here, which the source may still have"
+_UNREAD: Final = "dropped here that an unseen reader at the source might have got"
 _UNROUTED: Final = "dead-lettered here without a route, which the source may have had"
 
 
@@ -226,6 +227,8 @@ class Account:
             self._excused.append((now, reason, count))
             if reason == "no_dead_letter_target":
                 self._doubtful[_UNROUTED] += count
+            elif source.gets or not source.are_consumers_known:
+                self._doubtful[_UNREAD] += count
 
     def _lose(self, reason: str, count: int) -> None:
         self.losses[f"removed at the destination: {_MEANINGS.get(reason, reason)}"] += count

@@ -168,7 +168,7 @@ class QueueProgress:
         if self.obstacle or self.error:
             return self.obstacle or self.error
         if self.is_left_alone:
-            if source.consumers:
+            if source.is_read:
                 return "it has consumers only at the source"
             return "--follow leaves a queue that can drop messages until it has a new consumer"
         if self.end.error:

@@ -82,11 +82,16 @@ class QueueState:
     def awaits_consumer(self) -> bool:
         """Whether the queue is auto-delete, but is kept indefinitely for its first consumer."""
         is_kept = self.is_durable and not (self.is_exclusive or self.has_any("expires"))
-        return self.is_auto_delete and is_kept and not (self.consumers or self.gets)
+        return self.is_auto_delete and is_kept and not self.is_read
 
     @property
     def rejects_overflow(self) -> bool:
         return set(self._values("overflow")) == {"reject-publish"}
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the queue is known to have consumers, or to have been polled."""
+        return self.consumers > 0 or self.gets > 0
 
     @property
     def may_have_consumers(self) -> bool:

@@ -235,6 +235,7 @@ class Migration:
             ],
             force=self._options.force,
             follow=self._options.follow,
+            clients_stopped=self._options.clients_stopped,
         )
 
     def _source_queues(self) -> Queues:

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from amqbroker.cli.migration import link_values
+from amqbroker.cli.migration.comparison import diverted
 from amqbroker.cli.migration.definitions import has_unusable_hash, inexact_bindings
 from amqbroker.cli.migration.link_values import SHOVEL, local_source, running_links, value_of
 from amqbroker.cli.migration.plan import Plan
@@ -98,7 +99,11 @@ class Survey:
     def risks(self) -> list[Risk]:
         """Return all objects that are not live."""
         parts = (self._queues, self._exchanges, self._links, self._policies, self._users)
-        return [risk for part in (*parts, self._bindings, self._logins) for risk in part()]
+        return [
+            risk
+            for part in (*parts, self._diversions, self._bindings, self._logins)
+            for risk in part()
+        ]
 
     def _logins(self) -> Iterator[Risk]:
         for vhost, problem in sorted(self.login_problems.items()):
@@ -142,9 +147,7 @@ class Survey:
             elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
                 text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
                 yield Risk("queue", key, WITH_FOLLOW, text)
-            elif (
-                queue.needs_consumer and (queue.consumers or queue.gets) and not self.has_statistics
-            ):
+            elif queue.needs_consumer and queue.is_read and not self.has_statistics:
                 text = (
                     "it drops messages once its consumers leave, and without statistics, RabbitMQ "
                     "does not report their arrival"
@@ -166,6 +169,14 @@ class Survey:
             elif self.delayed_counts.get(key, 0) is None:
                 text = "RabbitMQ does not report its delayed messages; wait until all are due"
                 yield Risk("exchange", key, WITH_CLIENTS, text)
+
+    def _diversions(self) -> Iterator[Risk]:
+        for kind, key, option in diverted(self.plan.definitions, self.destination_definitions):
+            text = (
+                f"it would not keep its {option}, because the destination has other arguments or "
+                f"another policy; delete the {kind} or correct the policy there"
+            )
+            yield Risk(kind, key, ALWAYS, text)
 
     def _bindings(self) -> Iterator[Risk]:
         existing = inexact_bindings(self.destination_definitions)
@@ -282,7 +293,7 @@ class Survey:
 def _may_be_read(queue: QueueState) -> bool:
     """Without statistics, a queue with a dead-letter exchange is taken to be a delay queue."""
     is_unknown = not (queue.are_consumers_known or queue.has_any("dead-letter-exchange"))
-    return bool(queue.consumers or queue.gets) or is_unknown
+    return queue.is_read or is_unknown
 
 
 def _routing(exchange: Item) -> tuple[object, object]:

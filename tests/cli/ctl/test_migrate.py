@@ -145,7 +145,7 @@ def test_remaining_messages_fail_the_migration_and_a_rerun_moves_them(running, s
     assert "messages are left in 2 queues" in result.stderr
     channel.basic_nack(held.delivery_tag)
     channel.queue_declare("held", passive=True)
-    assert migrate(running, source, "--force")[0].exit_code == 0
+    assert migrate(running, source, "--clients-stopped")[0].exit_code == 0
     assert running.queues() == {"held": 3, "expiring": 3}
 
 
@@ -313,6 +313,8 @@ def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
     channel.basic_consume("consumed", lambda *_: None)
     fill(channel, "delay", arguments={"x-dead-letter-exchange": "amq.fanout"})
     fill(channel, "bounded", arguments={"x-max-length": 5})
+    fill(channel, "polled", 4)
+    channel.basic_get("polled", auto_ack=True)
     fill(channel, "other")
     with connect(running) as connection:
         here = connection.channel()
@@ -327,7 +329,7 @@ def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
         on_poll(monkeypatch, act)
         result, rows = migrate(running, source, "--follow")
     assert (result.exit_code, rows["consumed"]["moved"]) == (70, 2), result.output
-    assert (rows["delay"]["left"], rows["bounded"]["left"]) == (3, 3)
+    assert [rows[name]["left"] for name in ("delay", "bounded", "polled")] == [3, 3, 3]
 
 
 def test_a_bounded_queue_keeps_its_shovel_between_follow_and_the_last_run(

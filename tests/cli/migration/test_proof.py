@@ -140,3 +140,8 @@ def test_an_interruption_of_the_source_may_cause_duplicates():
     assert not account.may_have_duplicates
     account.was_interrupted = True
     assert account.may_have_duplicates
+
+
+def test_an_expiry_is_unverified_if_the_sources_readers_are_unknown():
+    after = here(3, held=1, removed={"expired": 2})
+    assert outcome(3, 3, QueueState(are_consumers_known=False), here(), after) == (0, 1)
