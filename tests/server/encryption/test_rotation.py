@@ -108,6 +108,7 @@ def test_damaged_encrypted_data_prevents_startup_unless_on_damage_is_skip(tmp_pa
         assert refused.find_log("set encryption.on_damage")
     with broker_process(data, encryption=encryption | {"on_damage": "skip"}) as process:
         wait_until(lambda: not file.exists(), "the damaged file is set aside")
+        wait_until(lambda: not (data / "needs-repair").exists(), "the repair is recorded")
     with broker_process(data, encryption=encryption) as process:
         assert process.channel().get_bodies("q") == [b"kept"]
 
