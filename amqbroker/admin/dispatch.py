@@ -125,7 +125,10 @@ class CommandDispatcher:
                 return ""
             controller = gateway.controller()
             if not controller:
-                raise retryable_refusal("the cluster has no controller at the moment")
+                raise retryable_refusal(
+                    "the cluster has no controller at the moment (if this lasts, "
+                    "`amqbroker ctl cluster_status` shows why)"
+                )
             self._check_controller_version(controller, command, arguments)
             return controller
         if command.on is On.LEADER:

@@ -9,6 +9,7 @@ from typing import Annotated, Final, final
 import anyio
 
 from amqbroker.admin.commands.rebalance import RebalanceCommands
+from amqbroker.admin.name_lists import format_names, format_queue_names
 from amqbroker.admin.registry import FAILED, Commands, On, Result, Since
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
@@ -21,6 +22,7 @@ from amqbroker.cluster.replication.critical_queues import (
     queues_depending_on_node,
     queues_needing_peers,
 )
+from amqbroker.cluster.replication.policies import policies_naming
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.apply import apply_definition
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
@@ -37,8 +39,6 @@ READY: Final = "ready"
 JOINING: Final = "joining"
 DRAINING: Final = "draining"
 CUT_OFF: Final = "cut off"
-# The maximum number of queue names in an error message.
-NAMES_SHOWN_MAX: Final = 5
 # The timeout for each step that `take_over` and `renew_cluster` wait for.
 TAKEOVER_TIMEOUT_S: Final = 10.0
 
@@ -181,7 +181,7 @@ class ClusterCommands:
             if waiting and not force:
                 text = (
                     f"{len(waiting)} queues are waiting for nodes that are down, and node "
-                    f"'{node}' may lack their latest messages: {_format_queue_names(waiting)}. "
+                    f"'{node}' may lack their latest messages: {format_queue_names(waiting)}. "
                     "Those messages are lost if it becomes the leader. If the other nodes cannot "
                     "return, use --force"
                 )
@@ -209,7 +209,7 @@ class ClusterCommands:
             if lost and not force:
                 text = (
                     f"{len(lost)} queues exist only on node '{node}' and would be deleted with all "
-                    f"their messages: {_format_queue_names(lost)}. If that is what you want, use "
+                    f"their messages: {format_queue_names(lost)}. If that is what you want, use "
                     "--force"
                 )
                 raise ManagementError(REFUSED, text)
@@ -221,9 +221,15 @@ class ClusterCommands:
             self._gateway.nodes.forget(member)
             return len(lost), position
 
+        warnings = [
+            f"{policy} names this node, so its queues lose a replica: update the policy, or give "
+            "another node that name"
+            for policy in policies_naming(self._runner.node.broker, self._gateway.nodes, member)
+            if member not in self._cluster.election.replaced_nodes()
+        ]
         queues, position = self._runner.administer(forget)
         await self._runner.wait_durable(position)
-        return {"queues": queues}
+        return {"queues": queues, "warnings": warnings} if warnings else {"queues": queues}
 
     async def _require_stopped(
         self, nodes: Collection[str], *, trusts_closed_port: bool = True
@@ -388,10 +394,10 @@ def refused_publishes_warning(broker: Broker, node: str) -> str:
     }
     affected: list[str] = []
     if queues:
-        affected.append(f"{len(queues)} queues ({_format_queue_names(queues)})")
+        affected.append(f"{len(queues)} queues ({format_queue_names(queues)})")
     if exchanges:
         affected.append(
-            f"{len(exchanges)} delayed-message exchanges ({_format_names(list(exchanges))})"
+            f"{len(exchanges)} delayed-message exchanges ({format_names(list(exchanges))})"
         )
     if not affected:
         return ""
@@ -402,13 +408,3 @@ def refused_publishes_warning(broker: Broker, node: str) -> str:
         '`"min-in-sync": 1`. A `min-in-sync` that a policy sets still applies after nodes are '
         "removed"
     )
-
-
-def _format_queue_names(queues: list[Queue]) -> str:
-    """Format the names of the first few queues for an error message."""
-    return _format_names([queue.name for queue in queues])
-
-
-def _format_names(names: list[str]) -> str:
-    listed = ", ".join(sorted(names)[:NAMES_SHOWN_MAX])
-    return f"{listed}, ..." if len(names) > NAMES_SHOWN_MAX else listed

@@ -15,10 +15,12 @@ import anyio
 
 from amqbroker.admin.cleanup import wait_for_cleanup
 from amqbroker.admin.commands.node import NodeCommands
+from amqbroker.admin.name_lists import format_queue_names
 from amqbroker.admin.registry import FAILED, On, Result
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import (
     awaits_replica,
+    is_unreplicated,
     queues_depending_on_node,
     queues_with_last_replica_here,
 )
@@ -98,29 +100,43 @@ class MaintenanceCommands:
         await wait_for_cleanup(self._runner)
         result: Result = {"connections": len(open_ids)}
         gateway = broker.cluster
-        if not isinstance(gateway, ClusterGateway):
-            return result
+        if isinstance(gateway, ClusterGateway) and (warnings := self._check_leftovers(gateway)):
+            for warning in warnings:
+                logger.warning("%s", warning)
+            result["warnings"] = warnings
+        return result
+
+    def _check_leftovers(self, gateway: ClusterGateway) -> list[str]:
+        """Return warnings about the queues that still need this node. Raises ManagementError."""
+        broker, warnings = self._runner.node.broker, []
+        risk = "They are unavailable while it is stopped, and lost without its data directory"
         if last := queues_with_last_replica_here(broker, gateway.nodes):
             text = (
                 f"the node is drained, but has the last in-sync replica of {len(last)} replicated "
-                "queues. They are unavailable while it is stopped, and lost without its data "
-                "directory"
+                f"queues: {format_queue_names(last)}. {risk}"
             )
-            logger.warning(text)
             if _has_staying_peer(gateway):
-                advice = (
-                    "Start the nodes that are down and drain again, or run `amqbroker ctl revive`"
+                logger.warning("%s", text)
+                raise ManagementError(
+                    REFUSED,
+                    f"{text}. Start the nodes that are down, or update the policies that name "
+                    "removed nodes, and drain again. `amqbroker ctl revive` undoes the drain",
                 )
-                raise ManagementError(REFUSED, f"{text}. {advice}")
-            result["warnings"] = [text]
-        elif count := len(gateway.queue_leaders.queues):
-            warning = (
+            warnings.append(text)
+        named = {queue.id for queue in last}
+        needy = queues_depending_on_node(broker, gateway.nodes, can_change=True)
+        if single := [each for each in needy if is_unreplicated(each) and each.id not in named]:
+            named.update(queue.id for queue in single)
+            names = format_queue_names(single)
+            warnings.append(
+                f"{len(single)} durable queues exist only on this node: {names}. {risk}"
+            )
+        if count := len(gateway.queue_leaders.queues.keys() - named):
+            warnings.append(
                 f"no other node could take over {count} of this node's replicated queues: "
                 "`amqbroker ctl cluster_status` shows which nodes are down or draining"
             )
-            logger.warning(warning)
-            result["warnings"] = [warning]
-        return result
+        return warnings
 
     def _check_not_revived(self) -> None:
         if not self._admin.under_maintenance:

@@ -72,8 +72,10 @@ def forget_cluster_node(member: str, force: bool) -> None:
 
     If queues would be lost, the command lists them and does nothing unless --force is given.
     """
-    queues = request("forget_cluster_node", node=member, force=force)["queues"]
+    result = request("forget_cluster_node", node=member, force=force)
+    queues = result["queues"]
     print_info(f"node '{member}' removed; {format_count(int(str(queues)), 'queue')} deleted")
+    print_warnings(result.get("warnings"))
 
 
 @ctl_command()

@@ -36,6 +36,7 @@ class DiskVersions:
         self._update_own_version()
         # The time at which a continuing wait for a witness is logged, or 0 if there is no wait.
         self._notice_at = 0.0
+        self._last_notice = ""
         saved = nodes.election.saved_register
         # The last epoch that this node took part in before its start.
         self._saved_epoch = -1 if saved is None else saved.epoch
@@ -62,12 +63,13 @@ class DiskVersions:
             for connection in self._nodes.connections.values():
                 self.send_to(connection)
         if self._witnesses.awaited_nodes is None:
-            self._notice_at = 0.0
+            self._notice_at, self._last_notice = 0.0, ""
         elif self._notice_at == 0:
             self._notice_at = now + WAIT_NOTICE_S
-        elif now >= self._notice_at:
+        elif now >= self._notice_at or self._last_notice not in ("", self.describe_wait()):
             self._notice_at = now + WAIT_REMINDER_S
-            self._host.log(log.WARNING, self.describe_wait())
+            self._last_notice = self.describe_wait()
+            self._host.log(log.WARNING, self._last_notice)
         if self._nodes.is_controller and self._announced_epoch != self._nodes.epoch:
             self._announced_epoch = self._nodes.epoch
             self._announce_recovery()
@@ -105,6 +107,13 @@ class DiskVersions:
             limit = f"This node continues alone after {witnesses.timeout_s:.0f} s"
         else:
             limit = "This node has found damage, so it never continues alone"
+        for node in witnesses.awaited_nodes:
+            if node in witnesses.unreachable_nodes:
+                return (
+                    f"waiting for node '{self._nodes.name_of(node)}', which is connected to "
+                    f"ZooKeeper but unreachable from here: {witnesses.unreachable_nodes[node]}. "
+                    f"Check the network, the firewall and the load of both machines. {limit}"
+                )
         return (
             f"waiting for node {names}: after a total outage, two nodes that were in sync must "
             f"compare their data, because one disk may have lost its latest writes. {limit}. If "

@@ -41,8 +41,11 @@ class Coordinator:
         """
         raise NotImplementedError
 
-    def announce(self, node: str) -> None:
-        """List `node` in `present_nodes` for as long as it keeps reading the value."""
+    def announce(self, node: str, *, has_cluster: bool) -> None:
+        """List `node` in `present_nodes` for as long as it keeps reading the value.
+
+        Without `has_cluster`, the node is listed only once it has found a value.
+        """
 
     async def present_nodes(self) -> set[str]:
         """Return the nodes that are known to be connected. Raises CoordinatorError."""

@@ -48,6 +48,8 @@ class Witnesses:
         self.peer_versions: dict[str, DiskVersion] = {}
         # The running nodes that cannot connect because of a secret or the like, with the cause.
         self.incompatible_nodes: dict[str, str] = {}
+        # The nodes that do not answer but have a ZooKeeper session, with the cause. For messages.
+        self.unreachable_nodes: dict[str, str] = {}
         # How long to wait for a witness, or 0 for no limit.
         self.timeout_s = 0.0
         # None unless this node is waiting for a witness. Then the nodes of which one must return,

@@ -108,6 +108,9 @@ class ZooKeeper(Coordinator):
         self._resolver = resolver or Resolver()
         self._hosts = [split_host(each) for each in settings.hosts.split(",")]
         self._node = ""
+        self._has_cluster = False
+        # Whether the last answered read has found the register.
+        self._has_found_value = False
         # Whether the current session has its ephemeral znode.
         self._is_announced = False
         self._settings = settings
@@ -131,12 +134,17 @@ class ZooKeeper(Coordinator):
         async def sync_and_get(session: Session) -> VersionedValue:
             # This server may lag behind the leader, so sync before reading.
             await session.wait_for(session.client.sync_async(self._path))
-            data, stat = await session.wait_for(session.client.get_async(self._path))
-            if self._node and not self._is_announced:
-                self._is_announced = True
-                path, acl = f"{self._path}@{self._node}@", self._settings.acl
-                # The result is not awaited, because the cluster works without this znode.
-                session.client.create_async(path, b"", acl, ephemeral=True, sequence=True)
+            try:
+                data, stat = await session.wait_for(session.client.get_async(self._path))
+            except NoNodeError:
+                if self._has_found_value:
+                    # The ephemeral znode may have been deleted together with the register.
+                    self._is_announced = self._has_found_value = False
+                if self._has_cluster:
+                    self._announce_in(session, may_lack_parent=True)
+                raise
+            self._has_cluster = self._has_found_value = True
+            self._announce_in(session, may_lack_parent=False)
             return VersionedValue(data, stat.version + 1)
 
         try:
@@ -167,8 +175,17 @@ class ZooKeeper(Coordinator):
         await self._restrict_acl_if_needed()
         return True
 
-    def announce(self, node: str) -> None:
-        self._node = node
+    def announce(self, node: str, *, has_cluster: bool) -> None:
+        self._node, self._has_cluster = node, has_cluster
+
+    def _announce_in(self, session: Session, *, may_lack_parent: bool) -> None:
+        if self._node and not self._is_announced:
+            self._is_announced = True
+            # The results are not awaited, because the cluster works without these znodes.
+            if may_lack_parent:
+                session.client.create_async(self._parent_path, b"", self._parent_acl())
+            path, acl = f"{self._path}@{self._node}@", self._settings.acl
+            session.client.create_async(path, b"", acl, ephemeral=True, sequence=True)
 
     async def present_nodes(self) -> set[str]:
 

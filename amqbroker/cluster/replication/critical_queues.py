@@ -38,12 +38,17 @@ def queues_depending_on_node(broker: Broker, nodes: Nodes, *, can_change: bool) 
 
 
 def queues_with_last_replica_here(broker: Broker, nodes: Nodes) -> list[Queue]:
-    """Return the replicated queues that are in sync on this node, and on no other running node."""
+    """Return the queues that should have mirrors, but are in sync on no other running node."""
     return [
         queue
         for queue in broker.queues_by_id.values()
-        if not is_unreplicated(queue) and _running_in_sync(nodes, queue) == [nodes.own_id]
+        if _running_in_sync(nodes, queue) == [nodes.own_id] and _wants_mirrors(broker, queue)
     ]
+
+
+def _wants_mirrors(broker: Broker, queue: Queue) -> bool:
+    spec = configured_replicas(broker, queue)
+    return spec is not None and (spec.count or len(spec.names)) != 1
 
 
 def awaits_replica(broker: Broker, nodes: Nodes, queue: Queue, *, may_assign: bool = True) -> bool:

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import final
 
+from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.core.topology.partitions import PARTITION_OF_ARGUMENT, partition_number
 from amqbroker.exchanges.base import Table
@@ -64,6 +65,20 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
         return ReplicaSpec(0, [str(name) for name in params])
     default = broker.config.cluster.copies
     return ReplicaSpec(default) if default > 1 else None
+
+
+def policies_naming(broker: Broker, nodes: Nodes, node: str) -> list[str]:
+    """Describe the `ha-mode: nodes` policies that name a node."""
+    found: list[str] = []
+    for vhost in broker.vhosts.values():
+        for policies in (vhost.policies, vhost.operator_policies):
+            for policy in policies.by_name.values():
+                names = policy.definition.get("ha-params")
+                if isinstance(names, list) and nodes.matches_any_name(
+                    node, [str(each) for each in names]
+                ):
+                    found.append(f"policy '{policy.name}' in vhost '{vhost.name}'")
+    return found
 
 
 def required_in_sync(queue: Queue) -> int:

@@ -17,7 +17,10 @@ CONNECT_TIMEOUT_S: Final = 1.0
 
 
 async def connect_to(
-    resolver: Resolver, address: str, attempt: Callable[[str, int, str], Awaitable[T]]
+    resolver: Resolver,
+    address: str,
+    attempt: Callable[[str, int, str], Awaitable[T]],
+    timeout_s: float = CONNECT_TIMEOUT_S,
 ) -> T:
     """Call `attempt(ip, port, host)` for each IP address of `host:port`, until one succeeds.
 
@@ -27,7 +30,7 @@ async def connect_to(
     errors: list[OSError] = []
     for _, ip in await resolver.resolve([host], CONNECT_TIMEOUT_S):
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 return await attempt(ip, port, host)
         except OSError as error:
             errors.append(error)

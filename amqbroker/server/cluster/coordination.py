@@ -91,7 +91,9 @@ class Coordination:
                 await self._coordinator.close()
 
     async def _open(self) -> None:
-        self._coordinator.announce(self._cluster.own_id)
+        self._coordinator.announce(
+            self._cluster.own_id, has_cluster=bool(self._cluster.election.cluster_id)
+        )
         await self._coordinator.open()
 
     def switch_to(self, coordinator: Coordinator) -> None:
@@ -188,6 +190,12 @@ class Coordination:
         # Remember the known register now, because peers may report a newer one during the read.
         seen = election.register or election.saved_register
         found = await self._coordinator.read()
+        if found is None and not election.cluster_id and await self._coordinator.present_nodes():
+            raise CoordinatorError(
+                f"ZooKeeper has no member list for the cluster '{self._cluster_name}', but nodes "
+                "with its data are running. This node waits instead of creating another cluster: "
+                "see the log of those nodes"
+            )
         if found is not None and election.register is None and self._find_duplicate is not None:
             find_duplicate, self._find_duplicate = self._find_duplicate, None
             with suppress(RegisterError):

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.transport.packing import PacketError
-from amqbroker.server.cluster.connector import connect_to, describe_failure
+from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S, connect_to, describe_failure
 from amqbroker.server.cluster.credentials import PeerCredentials
 from amqbroker.server.cluster.handshake import PROBE_ID, PeerHandshake, PeerHandshakeError
 from amqbroker.server.cluster.resolver import Resolver
@@ -33,6 +33,9 @@ logger = logging.getLogger("amqbroker.cluster")
 
 HANDSHAKE_TIMEOUT_S: Final = 3.0
 RETRY_S: Final = 0.25
+# The connect timeout after an attempt has timed out. Overloaded nodes would otherwise keep each
+# other busy with TLS handshakes that they never finish.
+LONG_CONNECT_TIMEOUT_S: Final = 4.0
 # The interval between checks for missing or silent peers.
 CHECK_INTERVAL_S: Final = 0.05
 # The high-water mark of a socket's write buffer.
@@ -156,6 +159,7 @@ class Peers:
         self._listening: socket.socket | None = None
         self._accept_tasks: set[asyncio.Task[None]] = set()
         self._connect_tasks: dict[str, asyncio.Task[None]] = {}
+        self._timed_out_peers: set[str] = set()
         self._last_refusals: dict[str, str] = {}
         self._next_check_at = 0.0
         self._is_closed = False
@@ -253,7 +257,16 @@ class Peers:
 
     async def connect(self, peer_id: str, address: str) -> None:
         """Connect to a node. Raises OSError."""
-        await connect_to(self.resolver, address, self._open_connection)
+        timeout_s = (
+            LONG_CONNECT_TIMEOUT_S if peer_id in self._timed_out_peers else CONNECT_TIMEOUT_S
+        )
+        self._timed_out_peers.discard(peer_id)
+        try:
+            await connect_to(self.resolver, address, self._open_connection, timeout_s)
+        except TimeoutError:
+            if peer_id not in self.connections:
+                self._timed_out_peers.add(peer_id)
+            raise
 
     async def _open_connection(self, ip: str, port: int, host: str) -> None:
         connection, tls = PeerConnection(self, connects=True), self.access.client_tls
@@ -284,6 +297,7 @@ class Peers:
                 lambda _: self.cluster.connection_closed(peer_id, self.runner.now)
             )
         connection.peer_id = peer_id
+        self._timed_out_peers.discard(peer_id)
         self.connections[peer_id] = connection
         self._last_refusals.pop(_host_of(connection.address), None)
         self.runner.administer(lambda _: self.cluster.connection_opened(peer_id, self.runner.now))

@@ -48,6 +48,7 @@ class Probe(NamedTuple):
     node_id: str = ""
     process: str = ""
     report: NodeReport | None = None
+    has_timed_out: bool = False
 
     def is_running(self) -> bool:
         """Return whether a node has answered. False does not prove that it has stopped."""
@@ -75,6 +76,7 @@ async def probe(peers: Peers, address: str) -> Probe:
             ", and ".join(dict.fromkeys(filter(None, causes))),
             is_incompatible=isinstance(error, ssl.SSLCertVerificationError),
             is_port_closed=isinstance(error, ConnectionRefusedError),
+            has_timed_out=isinstance(error, TimeoutError),
         )
     except ValueError:
         return Probe("the address is malformed")
@@ -84,7 +86,7 @@ async def probe(peers: Peers, address: str) -> Probe:
     except PeerHandshakeError as error:
         return Probe(str(error), bool(handshake.peer_id), node_id=handshake.peer_id)
     except TimeoutError:
-        return Probe("the handshake timed out")
+        return Probe("the handshake timed out", has_timed_out=True)
     except (OSError, EOFError):
         return _closed_early(has_tls_session=tls is not None)
     except (asyncio.LimitOverrunError, ValueError, RecursionError):

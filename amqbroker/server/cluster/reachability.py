@@ -15,6 +15,7 @@ from typing import Final, final
 
 import anyio
 
+from amqbroker.cluster.membership.coordinator import CoordinatorError
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S
 from amqbroker.server.cluster.coordination import Coordination
@@ -26,6 +27,8 @@ from amqbroker.server.cluster.resolver import split_host
 logger = logging.getLogger("amqbroker.cluster")
 
 PROBE_INTERVAL_S: Final = 1.0
+# The extra pause after repeated timeouts, which may come from overload.
+PROBE_BACKOFF_S: Final = 5.0
 # ZooKeeper ends the session of a killed node within this time.
 SESSION_END_S: Final = 9.0
 SESSION_POLL_S: Final = 0.25
@@ -77,11 +80,31 @@ class Reachability:
                 # A node that connected to this one has not been looked up, but may have to be.
                 with suppress(ValueError):
                     self._peers.resolver.prefetch(split_host(member.address)[0])
-            self._record(await self._probe_nodes(self._unconnected_nodes()))
+            found = await self._probe_nodes(self._unconnected_nodes())
+            is_futile = all(
+                each.has_timed_out and m.id in self._causes for m, each in found.items()
+            )
+            self._record(found)
+            await self._look_for_witnesses(found)
             if self._unverified:
                 await self._verify([m for m in self._other_nodes() if m.id in self._unverified])
             if self._peers.runner.now >= self._next_certificate_check_at:
                 self._check_certificate()
+            if found and is_futile:
+                await anyio.sleep(PROBE_BACKOFF_S)
+
+    async def _look_for_witnesses(self, found: dict[Member, Probe]) -> None:
+        """Find out which unreachable nodes have a ZooKeeper session, if this node waits for one."""
+        witnesses = self._election.witnesses
+        # A killed node's port closes before its session ends.
+        causes = {
+            m.id: each.error for m, each in found.items() if each.error and not each.is_port_closed
+        }
+        present: set[str] = set()
+        if causes and witnesses.awaited_nodes and self._coordination.has_register:
+            with suppress(CoordinatorError):
+                present = await self._coordination.present_nodes()
+        witnesses.unreachable_nodes = {node: causes[node] for node in causes if node in present}
 
     def _record(self, found: dict[Member, Probe]) -> None:
         found = {member: each for member, each in found.items() if not self._nodes.is_up(member.id)}

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from _thread import start_new_thread
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from ipaddress import ip_address
-from threading import Thread
 from typing import Final, final
 
 # The minimum time between the end of a name's lookup and the start of the next.
@@ -86,9 +86,10 @@ class Resolver:
         name, loop = self._names[host], asyncio.get_running_loop()
         if name.lookup is None and loop.time() >= name.refresh_at:
             # A lookup cannot be cancelled. In a thread pool, it would delay other work and the
-            # exit. If no thread can be started, the next caller tries again.
+            # exit. If no thread can be started, the next caller tries again. `Thread.start` would
+            # block the event loop until the new thread gets a CPU.
             with suppress(RuntimeError):
-                Thread(target=self._run_lookup, args=(loop, host, name), daemon=True).start()
+                start_new_thread(self._run_lookup, (loop, host, name))
                 name.lookup = loop.create_future()
         return name
 

@@ -105,7 +105,8 @@ class DamagedSnapshotError(DiskError):
     def __init__(self, problem: Problem) -> None:
         super().__init__(
             f"{problem}. Without its definitions the node would drop the messages of its queues,"
-            " so it does not start: restore the file from a backup"
+            " so it does not start. Keep this data directory, and restore a backup of the whole"
+            " directory: an older copy of the file does not match the journal"
         )
         self.problem = problem
 

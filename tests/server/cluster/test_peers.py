@@ -243,3 +243,16 @@ def test_a_peer_is_reached_at_its_last_address_while_its_name_does_not_resolve()
             )
 
     run(test)
+
+
+def test_an_attempt_gets_more_time_after_a_timeout(monkeypatch):
+    monkeypatch.setattr(peers, "CONNECT_TIMEOUT_S", 0.0)
+
+    async def test():
+        async with running("a") as (first,), running("b") as (second,):
+            with pytest.raises(TimeoutError):
+                await first.peers.connect("b", second.address)
+            await first.peers.connect("b", second.address)
+            await until(lambda: are_connected(first, second))
+
+    run(test)

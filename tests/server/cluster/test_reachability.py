@@ -2,10 +2,14 @@
 
 import shutil
 import signal
-from socket import gethostname
+from contextlib import closing
+from socket import create_server, gethostname
 
 import pytest
+from kazoo.client import KazooClient
 
+from amqbroker.cli.client import ControlClient
+from amqbroker.server.cluster.resolver import split_host
 from tests.support.cluster.processes import SECRET, run
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
@@ -59,6 +63,24 @@ def test_take_over_finds_a_node_behind_a_closed_port_by_its_zookeeper_session(cl
     b.expect_log("nodes of the cluster: a;")
     said = run(b, "take_over", "--force", code=69)
     assert "is running, although it is not connected: connection refused" in said
+
+
+def test_a_silent_node_with_a_zookeeper_session_is_not_called_an_outage(cluster, zookeeper):
+    a, b, c = cluster.start_all()
+    with ControlClient(a.data_dir, 15) as control:
+        members = control.ask("cluster_status", {})["result"]["members"]
+    (member,) = [each for each in members if each["name"] == "a"]
+    for node in (c, b, a):
+        node.stop()
+    # Imitate node a: a port that never answers, and a session.
+    client = KazooClient(zookeeper.hosts)
+    client.start()
+    with closing(client), create_server(split_host(member["address"])):
+        try:
+            client.create(f"/amqbroker/{cluster.name}@{member['id']}@1", ephemeral=True)
+            cluster.start("c", wait=False).expect_log("'a', which is connected to ZooKeeper but")
+        finally:
+            client.stop()
 
 
 def test_a_copy_of_a_running_node_exits(cluster):

@@ -104,3 +104,15 @@ def test_a_mistyped_zookeeper_address_is_reported_by_both_commands(cluster, zook
     delete_register(cluster, zookeeper)
     assert "has not read the new member list" in run(a, "renew_cluster")
     cluster.reload("b", zookeeper={"hosts": [zookeeper.hosts]})
+
+
+@needs_zookeeper
+def test_an_empty_node_creates_no_cluster_beside_a_running_one(new_zookeeper, cluster):
+    a = cluster.start("a")
+    a.channel().declare_queue("old", durable=True)
+    cluster.reload("a", zookeeper=new_zookeeper)
+    b = cluster.start("b", zookeeper=new_zookeeper, wait=False)
+    b.expect_log("waits instead of creating another cluster")
+    run(a, "renew_cluster")
+    b.await_ready()
+    assert b.channel().queue_exists("old")

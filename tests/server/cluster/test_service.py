@@ -285,7 +285,10 @@ def test_the_last_replica_fails_a_drain_unless_the_whole_cluster_is_stopping(clu
     wait_until(lambda: leads(first, "replicas")["b"] == 1, "b has a replica")
     assert second.stop() == 0
     assert "last in-sync replica of 1 replicated queues" in run(first, "drain", code=69)
-    run(third, "drain")
+    assert "policy 'pinned' in vhost '/' names this node" in run(third, "forget_cluster_node", "b")
+    assert "1 replicated queues: pinned." in run(first, "drain", code=69)
+    third.channel().declare_queue("single", durable=True)
+    assert "exist only on this node: single." in run(third, "drain")
     assert "last in-sync replica of 1 replicated queues" in run(first, "drain")
     assert third.stop() == 0
     run(first, "drain")
