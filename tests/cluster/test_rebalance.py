@@ -6,6 +6,7 @@ import pytest
 
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.rebalance import MOVING_QUEUES_MAX
+from amqbroker.cluster.replication.lagging import lagging_queues
 from amqbroker.cluster.replication.placement import REPLACE_AFTER_S
 from amqbroker.management.policies import set_policy
 from tests.support.cluster import at_rest
@@ -269,3 +270,11 @@ def test_a_node_without_a_zone_is_reported_if_others_have_one(zoned, named):
     cluster = Cluster("ab", {name: ZONES[name] for name in zoned})
     warnings = cluster.administered.cluster.placements.zones.warnings()
     assert [each.split()[-1] for each in warnings] == named
+
+
+def test_a_moving_replica_delays_readiness_only_once_its_queue_needs_it():
+    cluster = copying()
+    target = broker(cluster, "d")
+    assert not lagging_queues(target, target.cluster.nodes)
+    cluster.nodes["c"].stop()
+    cluster.until(lambda: bool(lagging_queues(target, target.cluster.nodes)))

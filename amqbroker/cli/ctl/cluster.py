@@ -60,8 +60,8 @@ def cluster_status() -> None:
         for member in members:
             if error := member.get("connection_error"):
                 print_info(f"no connection to node '{member['name']}': {error}")
+        print_warnings(status.get("warnings"))
     print_rows(list(MEMBER_COLUMNS), rows)
-    print_warnings(status.get("warnings"))
 
 
 @ctl_command()
