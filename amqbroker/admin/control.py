@@ -50,6 +50,7 @@ from amqbroker.admin.registry import Commands, Result, Rows, next_rows
 from amqbroker.core.events.audit import Actor
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.store.disk import SOCKET_NAME
+from amqbroker.store.io.open_file import creation_failure
 
 # Large enough to import the definitions of 100,000 queues in one request.
 REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -135,7 +136,7 @@ class ControlServer:
                 self._serve, sock=listening, limit=REQUEST_BYTES_MAX
             )
         except OSError as error:
-            reason = os.strerror(error.errno) if error.errno else str(error)
+            reason = creation_failure(error, self._directory)
             logger.warning(
                 "cannot create the control socket in %s, so `amqbroker ctl` cannot reach this "
                 "broker: %s",

@@ -41,6 +41,8 @@ STEPS_PER_REPLICA: Final = 3
 # No replica moves unasked for this long after a copy has met a disk alarm. Dropping the copy may
 # end the alarm, and each new attempt would block the publishers again.
 DISK_ALARM_BACKOFF_S: Final = 3600.0
+# Nor does one for this long after an operator has cancelled such moves.
+CANCEL_PAUSE_S: Final = 3600.0
 
 
 @final
@@ -117,6 +119,16 @@ class Rebalancer:
         if planned:
             self._log_end()
 
+    def zone_moves(self) -> list[Move]:
+        """Return the moves in progress that no rebalance has planned."""
+        return [move for key, move in self._moving.items() if self.planned.get(key) is not move]
+
+    def pause_zone_moves(self) -> None:
+        """Drop the incomplete copies of any `zone_moves`, and then start no more for a while."""
+        for move in self.zone_moves():
+            self._backoff_until = self._broker.now + CANCEL_PAUSE_S
+            self._end(move)
+
     def tick(self) -> None:
         """Start and advance moves."""
         if not self._nodes.is_controller:
@@ -154,6 +166,8 @@ class Rebalancer:
             swap = best_swap(zones, replicas, replicas, targets, loads.like(queue))
             is_movable = is_whole(placement, movable_count(self._broker, queue))
             if is_movable and swap is not None and swap.zone_gain > 0:
+                if not self._moving:
+                    self._broker.log(log.INFO, "moving replicas that share a zone to other zones")
                 loads.move(queue, swap.source, swap.target)
                 move = self.planned.get(queue_id) or Move(queue, swap.applied_to(replicas), "")
                 self._moving[queue_id] = move

@@ -21,6 +21,7 @@ from amqbroker.history.blocks import Block, encode_block, key_id_of
 from amqbroker.history.files import HistoryFile, Limits, LogWriter
 from amqbroker.server.loop.time_slices import collect
 from amqbroker.store.encryption.keyring import FileCipher, Keyring, file_cipher
+from amqbroker.store.io.open_file import creation_failure
 
 # The node's totals, the rows of queues and virtual hosts, important events and routine events.
 TOTALS: Final = "totals"
@@ -149,4 +150,5 @@ class HistoryStore:
         if not self._is_failing:
             self._is_failing = True
             place = error.filename or self._data_dir
-            logger.warning("charts and events are not saved: %s: %s", place, error.strerror)
+            reason = creation_failure(error, self._data_dir) if error.filename else error.strerror
+            logger.warning("charts and events are not saved: %s: %s", place, reason)

@@ -278,3 +278,13 @@ def test_a_moving_replica_delays_readiness_only_once_its_queue_needs_it():
     assert not lagging_queues(target, target.cluster.nodes)
     cluster.nodes["c"].stop()
     cluster.until(lambda: bool(lagging_queues(target, target.cluster.nodes)))
+
+
+def test_automatic_moves_between_zones_can_be_paused():
+    cluster = Cluster("abc", dict(zip("abcd", "xyyz", strict=True)))
+    cluster.declare(1, BACKLOG)
+    cluster.grow("d")
+    assert len(cluster.rebalancer.zone_moves()) == 1
+    cluster.rebalancer.pause_zone_moves()
+    cluster.advance(3.0)
+    assert nodes_of(cluster) == ("abc", "abc")

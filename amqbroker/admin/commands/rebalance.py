@@ -84,10 +84,12 @@ class RebalanceCommands:
             "queues": rebalancer.total_count,
             "done": rebalancer.done_count,
             "remaining": len(rebalancer.planned),
+            "zone_moves": len(rebalancer.zone_moves()),
         }
 
     async def cancel_rebalance(self) -> Result:
-        """Stop a rebalance, and return its status from just before."""
+        """Stop a rebalance and the moves between zones, and return the status from just before."""
         status = await self.rebalance_status()
         self._runner.administer(lambda _: self._gateway.rebalancer.cancel())
+        self._runner.administer(lambda _: self._gateway.rebalancer.pause_zone_moves())
         return status

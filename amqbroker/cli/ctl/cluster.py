@@ -116,6 +116,8 @@ def rebalance(dry_run: bool, leaders_only: bool, no_wait: bool, cancel: bool) ->
     result = request("rebalance", leaders_only=True) if leaders_only else request("rebalance")
     print_info(f"queue leaders to be moved: {result['moved']}")
     print_warnings(result.get("warnings"))
+    if result.get("zone_moves"):
+        print_info(f"queues already moving to other zones: {result['zone_moves']}")
     if result.get("skipped"):
         print_warnings([f"queues skipped, because a replica is not in sync: {result['skipped']}"])
     if result.get("remaining"):
@@ -149,9 +151,11 @@ def _await_rebalance(total: object) -> None:
 
 def _cancel_rebalance() -> None:
     status = request("cancel_rebalance")
+    if status["zone_moves"]:
+        print_info("automatic moves to other zones are paused for an hour")
     if status["remaining"]:
         print_info(f"rebalance cancelled after {status['done']} of {status['queues']} queues")
-    else:
+    elif not status["zone_moves"]:
         print_info("no rebalance is moving replicas")
 
 

@@ -68,10 +68,17 @@ def sync_data(descriptor: int) -> None:
 def disk_error(error: OSError, path: Path | str, action: str, is_write: bool) -> DiskError:
     """Convert an OSError into a DiskError that names the file."""
     reason = os.strerror(error.errno) if error.errno else str(error)
-    if error.errno == errno.ENOSPC and error.filename and _lacks_inodes(Path(path).parent):
-        reason = NO_INODES
+    if error.filename:
+        reason = creation_failure(error, Path(path).parent)
     failure = DiskFullError if is_write and error.errno in NO_SPACE_ERRNOS else DiskError
     return failure(f"cannot {action} {path}: {reason}")
+
+
+def creation_failure(error: OSError, directory: Path) -> str:
+    """Return why a file could not be created in a directory."""
+    if error.errno == errno.ENOSPC and _lacks_inodes(directory):
+        return NO_INODES
+    return os.strerror(error.errno) if error.errno else str(error)
 
 
 def _lacks_inodes(directory: Path) -> bool:
