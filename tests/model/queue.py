@@ -386,6 +386,8 @@ class Queue:
         for message in self.messages:
             for id in message.held_ids if self.rules.has_publisher_ids else ():
                 self._remember(id, message)
+            # The node may also remember an id that a newer message has taken over.
+            self.broker.doubtful_ids += message.former_ids
             message.former_ids, message.held_ids = message.former_ids + message.held_ids, []
 
     def _insert(self, content):

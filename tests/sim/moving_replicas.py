@@ -80,6 +80,7 @@ class MessageRun(messages.Run):
         super().__init__(seed, **options)
         # The front node starts out draining, and would get no replicas.
         self.drain(self.cluster, self.cluster.front)
+        self.cluster.allow_demotions(seed % 3 == 0)
 
     def recover(self, cluster, _node):
         """End all faults at once."""
@@ -95,7 +96,8 @@ class MessageRun(messages.Run):
         if self.cluster.random.random() < 0.05:
             move_replicas(self.cluster)
         super().fail()
-        if self.is_calm:
+        # A stalled link can demote a node, which costs a replica too.
+        if self.is_calm and not self.cluster.demotes_lagging_nodes:
             assert all(len(nodes) >= 3 for nodes in self.in_sync()), "a move cost a replica"
 
 
