@@ -20,7 +20,13 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.new_leader import NewLeader, Settlement, pack_claim, send_settlements_ignored
+from amqbroker.cluster.new_leader import (
+    NewLeader,
+    Settlement,
+    is_requeue,
+    pack_claim,
+    send_settlements_ignored,
+)
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -188,6 +194,8 @@ class Claims:
         settlement.eta_ms = entry.expires_at
         if queue.stream is not None and entry.consumer is not None:
             settlement.consumer_name = name_of(entry.consumer.arguments)
+        elif entry.consumer is not None and is_requeue(settlement):
+            settlement.consumer_name = entry.consumer.link_name
         if queue.id in self._ignored_settlements:
             self._ignored_settlements[queue.id][1].append(settlement)
         elif entry.deliveries == 0:
@@ -273,7 +281,8 @@ class Claims:
             return
         settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:
-            if settlement.consumer_name and self._nodes.release_of(leader) < HELD_OFFSETS_RELEASE:
+            is_offset = queue.stream is not None and settlement.consumer_name != ""
+            if is_offset and self._nodes.release_of(leader) < HELD_OFFSETS_RELEASE:
                 return
             settlement.term = term_of(queue)
             self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))

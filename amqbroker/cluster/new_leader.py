@@ -116,7 +116,7 @@ class Settlement:
         self.deliveries: i64 = UNKNOWN_COUNT
         self.group_key = NO_KEY
         self.eta_ms: i64 = NO_TIME
-        # The name of a stream's consumer, if an earlier leader made the delivery.
+        # The name of a stream's consumer, or that of a link that requeues the message.
         self.consumer_name = ""
 
     def message_key(self) -> tuple[int, int]:
@@ -839,12 +839,13 @@ def _apply_settlement(queue: Queue, entry: QueueEntry, settlement: Settlement) -
         queue.discard([entry], REJECTED)
     else:
         is_detailed = settlement.deliveries != UNKNOWN_COUNT
-        if is_detailed and entry.deliveries > settlement.deliveries:
+        is_attempt = not settlement.consumer_name
+        if is_attempt and is_detailed and entry.deliveries > settlement.deliveries:
             # This attempt has been counted already.
             entry.deliveries -= 1
         _assign_slot(queue, entry, settlement.group_key if is_detailed else None)
         restore_eta(entry, settlement.eta_ms)
-        queue.requeue([entry], outcome == FAIL)
+        queue.requeue([entry], outcome == FAIL, is_attempt)
 
 
 def _assign_slot(queue: Queue, entry: QueueEntry, group_key: bytes | None) -> None:

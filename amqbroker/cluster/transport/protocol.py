@@ -140,8 +140,8 @@ COMMIT_CHECKED: Final = 22
 CLAIM: Final = 36
 # Settles a message that an earlier leader delivered. Fields: queue id, client id, channel, outcome,
 # line id, index, failure flag, term. From release 0.5 on, the delivery count with which the message
-# was delivered and its group key follow. From 0.6 on, so do its `eta` and, for a stream, the
-# name of its consumer.
+# was delivered and its group key follow. From 0.6 on, so do its `eta` and, for a stream or a link,
+# the name of its consumer.
 SETTLE: Final = 37
 # Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
 # version.
