@@ -1,10 +1,11 @@
 """The model of a healthy cluster: one broker, apart from the differences listed here."""
 
+from dataclasses import replace
 from itertools import takewhile
 
 from tests.model.broker import Broker
 from tests.model.orders import Order
-from tests.model.queue import WAITING
+from tests.model.queue import MAYBE, WAITING
 from tests.model.rules import DEAD_QUEUES
 from tests.model.view import Shown
 
@@ -56,6 +57,10 @@ class ClusterBroker(Broker):
         self.restart(view, clean=True)
         for queue in queues:
             queue.deleted = not queue.durable
+        for message in [m for each in others if self.is_replicated(each) for m in each.messages]:
+            # A restarted mirror may lead later.
+            if not message.content.persistent:
+                message.content = replace(message.content, persistent=MAYBE)
         self.queues |= {queue.name: queue for queue in others}
         self.channels, self.letters = channels, letters + self.letters
 
