@@ -53,6 +53,9 @@ class Faults:
         self.cluster.allow_demotions(False)
         yield from self.wait_for(lambda: not self.cluster.has_slow_disk(), RECOVERY_MAX_S)
         yield from self.wait_for(self.is_whole, RECOVERY_S, LONG_TICKS)
+        if any(node.node.broker.cluster.rebalancer.planned for node in self.cluster.up()):
+            # Throttled moves continue only after the recovery.
+            yield from self.wait_for(self.is_whole, RECOVERY_S, LONG_TICKS)
         assert self.is_whole(), f"the cluster has not recovered after {RECOVERY_S} s"
         yield from self.wait(0.5)
         self.over, self.calm_since = self.count, self.cluster.now
