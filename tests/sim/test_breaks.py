@@ -88,7 +88,7 @@ SEEDS = {
     "link-requeues": 0,
     "link-not-mandatory": 0,
     "link-counts-attempts": 0,
-    "link-overtakes-rejected": 40,
+    "link-overtakes-rejected": 75,
     "link-refuses-odd-headers": 3,
     "link-keeps-window": 4,
     "link-drops-ids": 3,
