@@ -18,7 +18,7 @@ from amqbroker.cli.migration.definitions import select_definitions, with_actual_
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
 from amqbroker.cli.migration.exclusion import claim
 from amqbroker.cli.migration.handover import Handover, link_warnings
-from amqbroker.cli.migration.link_values import running_links
+from amqbroker.cli.migration.link_values import from_stream_end, running_links
 from amqbroker.cli.migration.links import Links
 from amqbroker.cli.migration.mover import Mover, MoverOptions
 from amqbroker.cli.migration.peers import may_read_remote_stream
@@ -188,7 +188,10 @@ class Migration:
         plan = survey.plan
         vhosts = {key.vhost for key in plan.source_queues if checks_logins and plan.may_read(key)}
         problems = {vhost: self._direction.login_problem(vhost) for vhost in vhosts}
-        shovels = filter(may_read_remote_stream, running_links(plan.definitions))
+        shovels = list(filter(may_read_remote_stream, running_links(plan.definitions)))
+        for shovel in shovels:
+            # Without an offset, the copy would skip messages whenever it subscribes again.
+            shovel.update(from_stream_end(shovel))
         return replace(
             survey,
             login_problems={vhost: text for vhost, text in problems.items() if text},

@@ -115,10 +115,21 @@ class Trial:
         self._pause(self._estate.pause_s)
         self._publish_to(target)
         self._pause(1)
-        self._moved.put_links([each for each in self._remote_links if each not in readers], target)
+        self._switch_writers([each for each in self._remote_links if each not in readers], target)
         self._pause(1)
         self._interrupt(command)
         self._finish(*options)
+
+    def _switch_writers(self, links: list[Link], target: Server[Any]) -> None:
+        """Change the shovels by which the remote site publishes to the migrated broker."""
+        if reads_exchange := any("src-exchange" in each.value for each in links):
+            self._stop_publishers()
+            self._pause(1)
+        self._moved.put_links(links, target)
+        if reads_exchange:
+            self._pause(1)
+            self._await_links(self._moved, links)
+            self._publish_to(target)
 
     def _switch_offline(self, target: Server[Any], *options: str) -> None:
         self._stop_publishers()
