@@ -248,7 +248,10 @@ class Trial:
         if not expected:
             text = "gets nothing in the undisturbed RabbitMQ"
         elif lost := expected - actual:
-            text = f"lost {sorted(lost)}"
+            # The counts reveal a duplicate in the undisturbed RabbitMQ.
+            text = "lost " + ", ".join(
+                f"{n} (got {actual[n]} of {expected[n]})" for n in sorted(lost)
+            )
         elif stray := actual.keys() - expected.keys():
             text = f"should not get {sorted(stray)}"
         elif (repeated := actual - expected).total() > consumer.duplicates_max:
