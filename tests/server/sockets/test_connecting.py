@@ -132,12 +132,16 @@ def test_a_tls_handshake_that_completes_as_it_is_cancelled_logs_nothing(tmp_path
     async def test():
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(handle_loop_error)
-        for iterations in range(1, ITERATIONS):
-            near, far = socket.socketpair()
-            far.setblocking(False)
-            options = {"sock": near, "ssl": authority.client(), "server_hostname": "localhost"}
+        for iterations in range(ITERATIONS):
+            with socket.create_server(("127.0.0.1", 0)) as listener:
+                listener.setblocking(False)
+                options = {"ssl": authority.client(), "server_hostname": "localhost"}
+                address = listener.getsockname()
+                attempt = loop.create_task(
+                    loop.create_connection(asyncio.Protocol, *address, **options)
+                )
+                far, _ = await loop.sock_accept(listener)
             with context.wrap_socket(far, True, do_handshake_on_connect=False) as server:
-                attempt = loop.create_task(loop.create_connection(asyncio.Protocol, **options))
                 for _ in range(iterations):
                     await asyncio.sleep(0)
                     with suppress(ssl.SSLWantReadError):
