@@ -479,6 +479,7 @@ class Cluster:
         neighbour.is_connected = True
         neighbour.incarnation = incarnation
         neighbour.version = version
+        neighbour.lacks_register, neighbour.register_deadline = epoch == 0, 0.0
         neighbour.has_definitions = not stored.is_same(NONE)
         if unpacker.has_more():
             neighbour.has_definitions = unpacker.number() == 1

@@ -235,3 +235,16 @@ def test_a_publish_awaiting_replicas_is_confirmed_when_its_queue_is_deleted(node
     channel(cluster, "d").delete_queue("q")
     cluster.advance(0.5)
     assert answers(ch) == [("Ack", 1)]
+
+
+def test_a_member_that_restarts_without_the_register_is_removed_until_it_has_read_it():
+    cluster = MemoryCluster()
+    cluster.without_register = {"c"}
+    cluster.nodes["c"].stop()
+    cluster.nodes["c"].start()
+    cluster.advance(5.0)
+    assert set(cluster.register.members) == {"a", "b"}
+    channel(cluster, "b").declare_queue("late", durable=True)
+    cluster.without_register = set()
+    cluster.advance(5.0)
+    assert channel(cluster, "c").queue_exists("late")

@@ -81,6 +81,16 @@ class Neighbour:
         self.former_ids: list[str] = []
         # The members that the peer reports as unreachable.
         self.unreachable_members: frozenset[str] = frozenset()
+        # Whether the peer had not read the register at its last HELLO, and if so, the time until
+        # which the controller waits for that. The time is 0 until the wait begins.
+        self.lacks_register = False
+        self.register_deadline = 0.0
+
+    def has_missed_register(self, now: float) -> bool:
+        """Return whether the peer has been without the register for too long. It then follows no
+        controller, and would hold up every commit.
+        """
+        return 0.0 < self.register_deadline < now
 
     def has_failed(self, now: float) -> bool:
         """Return whether the peer is considered dead, hung or disconnected."""
@@ -509,9 +519,13 @@ class Election:
         # this node before it removes other members.
         since = now - MINORITY_DELAY_S if silent > reachable else now
         for member_id in list(members):
-            if member_id != self.own_member.id and (
-                self.neighbours[member_id].has_failed(since) or member_id in self.leaving_nodes
-            ):
+            if member_id == self.own_member.id:
+                continue
+            peer = self.neighbours[member_id]
+            if peer.lacks_register and peer.register_deadline == 0:
+                peer.register_deadline = now + FAILURE_TIMEOUT_S
+            has_failed = peer.has_failed(since) or peer.has_missed_register(since)
+            if has_failed or member_id in self.leaving_nodes:
                 del members[member_id]
         self._resolve_partitions(members, now)
         has_moved = self._update_addresses(members)
@@ -521,6 +535,7 @@ class Election:
                 member.id not in register.members
                 and member.id not in self.leaving_nodes
                 and not self.neighbours[member.id].disk_hangs
+                and not self.neighbours[member.id].has_missed_register(now)
                 and not (register.demoted and release_of(member.version) < DEMOTION_RELEASE)
                 and not self._count_partitioned(member.id, members, now)
             ):
