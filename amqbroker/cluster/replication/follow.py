@@ -3,7 +3,7 @@
 FOLLOW is repeated until it is answered, so several replies can be in flight. If the leader starts
 the mirror with the first one and then has to start again, the others are out of date: they lack the
 changes that the mirror has received meanwhile. A request therefore carries a *round*, which
-increases whenever the leader removes this mirror, and the reply repeats it.
+increases whenever this mirror or its replica is removed, and the reply repeats it.
 
 The leader uses only the first reply of a round. A mirror whose replica has changed since then, or
 that has stopped following, therefore refuses the rest of that round. Otherwise it would take the

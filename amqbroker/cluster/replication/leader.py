@@ -406,6 +406,10 @@ class QueueLeader(Replicator):
 
     def update_placement(self, placement: Placement) -> None:
         """Adopt a new version of the placement from the controller."""
+        for node in self.placement.replicas:
+            if node not in placement.replicas and node not in self.mirrors:
+                # The node discards its replica, so a reply in flight lists messages that it lacks.
+                self.follow_rounds[node] = self.follow_rounds.get(node, 0) + 1
         self.placement = placement
         if self.in_sync.update(int(placement.version), frozenset(placement.in_sync)):
             for mirror in self.mirrors.values():
