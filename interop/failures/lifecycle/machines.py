@@ -9,6 +9,7 @@ from typing import Final
 
 from interop.failures.lifecycle.cluster import REPLICAS, Cluster
 from interop.failures.machines import wait_for
+from tests.support.polling import FailedError, wait_until
 
 # The zone of each node with which the cluster starts.
 FIRST_NODES: Final = {"a": "east", "b": "west", "c": "north"}
@@ -83,7 +84,17 @@ def _retire(cluster: Cluster, name: str) -> None:
 
 
 def _forget(cluster: Cluster, name: str) -> None:
-    cluster.ctl(min(cluster.nodes), "forget_cluster_node", name)
+    def is_forgotten() -> bool:
+        try:
+            cluster.ctl(min(cluster.nodes), "forget_cluster_node", name)
+        except FailedError as error:
+            # The stopped node may have been the controller.
+            if "no controller at the moment" not in str(error):
+                raise
+            return False
+        return True
+
+    wait_until(is_forgotten, "the cluster has a controller")
 
 
 def _uses_all_zones(cluster: Cluster) -> bool:
