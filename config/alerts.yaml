@@ -17,14 +17,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           description: "Check its log. In a cluster, its replicated queues fail over to other nodes."
-          runbook: docs/internals/RUNBOOK.md#brokerdown
+          runbook: docs/RUNBOOK.md#brokerdown
       - alert: JournalFailed
         expr: rabbitmq_journal_failed == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal and is rejecting all publishes"
           description: "Check its log for the error. Repair the disk, then restart a single broker. A cluster node reopens its data directory by itself."
-          runbook: docs/internals/RUNBOOK.md#journalfailed
+          runbook: docs/RUNBOOK.md#journalfailed
       # The counters of disk damage may be above 0 from the start, which increase() would miss.
       - alert: DiskDamaged
         expr: rabbitmq_disk_damage_found_total > 0 unless rabbitmq_disk_damage_found_total == rabbitmq_disk_damage_found_total offset 1d
@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has had {{ $value }} damaged files or failed writes"
           description: "The node repairs what it can, and its log names the files. Check the disk, and replace it if the damage recurs."
-          runbook: docs/internals/RUNBOOK.md#diskdamaged
+          runbook: docs/RUNBOOK.md#diskdamaged
       - alert: RepairStalled
         expr: >-
           rabbitmq_finding_replica{kind="awaiting_repair"}
@@ -43,7 +43,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}the damaged replica of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} on {{ $labels.instance }} has not been repaired{{ else }}{{ $value }} damaged replicas or files on {{ $labels.instance }} have not been repaired{{ end }}"
           description: "A replica needs an intact replica on a running node, and a file needs free disk space."
-          runbook: docs/internals/RUNBOOK.md#repairstalled
+          runbook: docs/RUNBOOK.md#repairstalled
       - alert: QueueDamaged
         expr: >-
           rabbitmq_finding_replica{kind="damaged_queue"}
@@ -53,7 +53,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has damaged segments on {{ $labels.instance }} and no other replica{{ else }}{{ $value }} damaged segments on {{ $labels.instance }} have no other replica{{ end }}"
           description: "The unreadable messages are lost unless a backup has them. The log names the files."
-          runbook: docs/internals/RUNBOOK.md#queuedamaged
+          runbook: docs/RUNBOOK.md#queuedamaged
       - alert: MessagesLost
         expr: >-
           rabbitmq_finding_messages{kind="messages_lost"}
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has lost {{ $value }} messages to disk damage on {{ $labels.instance }}{{ else }}{{ $labels.instance }} has lost data to disk damage{{ end }}"
           description: "No other replica could supply the data. The log names the files, which are kept with the suffix .damaged."
-          runbook: docs/internals/RUNBOOK.md#messageslost
+          runbook: docs/RUNBOOK.md#messageslost
       - alert: MessagesUnroutable
         expr: >-
           rabbitmq_finding_age_seconds{kind="unroutable"} < 900
@@ -74,7 +74,7 @@ groups:
         annotations:
           summary: "{{ if $labels.exchange }}exchange {{ $labels.exchange }} in virtual host {{ $labels.vhost }} is dropping messages that no binding matches{{ else }}{{ $labels.instance }} is dropping messages that no binding matches{{ end }}"
           description: "Bind a queue, or set an alternate exchange. `amqbroker ctl list_unroutable` counts the messages of each exchange."
-          runbook: docs/internals/RUNBOOK.md#messagesunroutable
+          runbook: docs/RUNBOOK.md#messagesunroutable
       - alert: DeadLettersDropped
         expr: >-
           rabbitmq_finding_age_seconds{kind=~"no_dead_letter_target|cycle"} < 900
@@ -85,7 +85,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} is dropping dead letters ({{ $labels.kind }}){{ else }}{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }}){{ end }}"
           description: "The dead-letter exchange is missing, routes to no queue, or routes into a cycle. Correct the route."
-          runbook: docs/internals/RUNBOOK.md#deadlettersdropped
+          runbook: docs/RUNBOOK.md#deadlettersdropped
       - alert: DeadLettersWaiting
         expr: >-
           rabbitmq_finding_age_seconds{kind="held_dead_letters"} > 900
@@ -94,21 +94,21 @@ groups:
         annotations:
           summary: "dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} are waiting for a route or for room"
           description: "Correct the dead-letter route, or consume from its target."
-          runbook: docs/internals/RUNBOOK.md#deadletterswaiting
+          runbook: docs/RUNBOOK.md#deadletterswaiting
       - alert: DataSetAside
         expr: rabbitmq_disk_set_aside_directories > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has set aside confirmed data that its cluster lacks"
           description: "`amqbroker status` shows the directory. Recover the messages that you need, then remove it."
-          runbook: docs/internals/RUNBOOK.md#datasetaside
+          runbook: docs/RUNBOOK.md#datasetaside
       - alert: VerificationBehind
         expr: rabbitmq_disk_verification_age_seconds > 7 * 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
           description: "Damage may stay unnoticed. Raise store.verify_bytes_per_second."
-          runbook: docs/internals/RUNBOOK.md#verificationbehind
+          runbook: docs/RUNBOOK.md#verificationbehind
       - alert: PlaintextNode
         expr: max by (job) (rabbitmq_plaintext_nodes) > 0
         for: 10m
@@ -116,7 +116,7 @@ groups:
         annotations:
           summary: "{{ $value }} nodes store plaintext, although they have an empty key source or encrypted peers"
           description: "The log and the web UI name the nodes. Give each a key, and run `amqbroker journal convert --in-place`."
-          runbook: docs/internals/RUNBOOK.md#plaintextnode
+          runbook: docs/RUNBOOK.md#plaintextnode
       - alert: CertificateExpiring
         expr: >-
           0 < rabbitmq_certificate_remaining_seconds
@@ -125,14 +125,14 @@ groups:
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Renew the file, and run `amqbroker ctl reload`."
-          runbook: docs/internals/RUNBOOK.md#certificateexpiring
+          runbook: docs/RUNBOOK.md#certificateexpiring
       - alert: CertificateExpired
         expr: rabbitmq_certificate_remaining_seconds <= 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} has expired"
           description: "New connections may fail. Renew the file, and run `amqbroker ctl reload`."
-          runbook: docs/internals/RUNBOOK.md#certificateexpired
+          runbook: docs/RUNBOOK.md#certificateexpired
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m
@@ -140,7 +140,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use ZooKeeper"
           description: "No failover is possible and no node can join. Check ZooKeeper's quorum and the network to it."
-          runbook: docs/internals/RUNBOOK.md#zookeeperunreachable
+          runbook: docs/RUNBOOK.md#zookeeperunreachable
       - alert: ReplicasMissing
         expr: >-
           rabbitmq_finding_replica{kind="behind"}
@@ -151,7 +151,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has replicas that are missing or out of sync{{ else }}{{ $value }} replicas of queues led by {{ $labels.instance }} are missing or out of sync{{ end }}"
           description: "Another failure could make the queue unavailable. `amqbroker ctl cluster_status` shows which node is down."
-          runbook: docs/internals/RUNBOOK.md#replicasmissing
+          runbook: docs/RUNBOOK.md#replicasmissing
       - alert: DiskSlow
         expr: rabbitmq_disk_slow == 1
         for: 1m
@@ -159,7 +159,7 @@ groups:
         annotations:
           summary: "Journal writes on {{ $labels.instance }} take more than a second"
           description: "Its mirrors are out of sync, and the queues that it leads are slow. Drain the node and check its disk."
-          runbook: docs/internals/RUNBOOK.md#diskslow
+          runbook: docs/RUNBOOK.md#diskslow
       - alert: NodeDemoted
         expr: rabbitmq_node_demoted == 1
         for: 1m
@@ -167,7 +167,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lags behind the other nodes"
           description: "Its mirrors are out of sync, so queues have one replica fewer. Check its disk, its CPU limit and its network."
-          runbook: docs/internals/RUNBOOK.md#nodedemoted
+          runbook: docs/RUNBOOK.md#nodedemoted
       - alert: NodeUnreachable
         expr: rabbitmq_unreachable_cluster_peers_count > 0
         for: 10m
@@ -175,7 +175,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot reach {{ $value }} cluster nodes"
           description: "`amqbroker ctl cluster_status` names the cause. Remove a node only if it will not return."
-          runbook: docs/internals/RUNBOOK.md#nodeunreachable
+          runbook: docs/RUNBOOK.md#nodeunreachable
       - alert: PublishersBlocked
         expr: rabbitmq_alarms_memory_used_watermark == 1 or rabbitmq_alarms_free_disk_space_watermark == 1
         for: 1m
@@ -183,7 +183,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is blocking all publishers"
           description: "Memory or disk space is low. Start consumers, purge unneeded queues, or free disk space."
-          runbook: docs/internals/RUNBOOK.md#publishersblocked
+          runbook: docs/RUNBOOK.md#publishersblocked
       - alert: DiskFull
         expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes
         for: 5m
@@ -191,7 +191,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
           description: "Publishers are blocked when free space falls below disk.free_limit."
-          runbook: docs/internals/RUNBOOK.md#diskfull
+          runbook: docs/RUNBOOK.md#diskfull
       - alert: NobodyConsumes
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="unconsumed"}
@@ -202,7 +202,7 @@ groups:
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} messages and no consumers"
           description: "Start its workers, or delete the queue if it is abandoned."
-          runbook: docs/internals/RUNBOOK.md#nobodyconsumes
+          runbook: docs/RUNBOOK.md#nobodyconsumes
       - alert: ConsumersStalled
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="idle"}
@@ -213,7 +213,7 @@ groups:
         annotations:
           summary: "the consumers of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} have stalled"
           description: "The Consumers tab of the queue shows why each consumer waits. Restart the workers that hang."
-          runbook: docs/internals/RUNBOOK.md#consumersstalled
+          runbook: docs/RUNBOOK.md#consumersstalled
       - alert: MessagesUnacknowledged
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="unacknowledged"})
@@ -226,7 +226,7 @@ groups:
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} unacknowledged messages, and a consumer seems to hang"
           description: "The overview in the web UI names the connection. Restart that worker. If tasks take this long, set the queue's consumer-timeout."
-          runbook: docs/internals/RUNBOOK.md#messagesunacknowledged
+          runbook: docs/RUNBOOK.md#messagesunacknowledged
       - alert: BacklogGrowing
         expr: >-
           max without (instance, pod, kind) (rabbitmq_finding_messages{kind=~"growing|slow"})
@@ -238,7 +238,7 @@ groups:
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has grown to {{ $value }} messages"
           description: "Messages wait for over five minutes, and the backlog is rising. Add workers, or find out what slows them."
-          runbook: docs/internals/RUNBOOK.md#backloggrowing
+          runbook: docs/RUNBOOK.md#backloggrowing
       - alert: MessagesWaitLong
         expr: >-
           max without (instance, pod, kind) (rabbitmq_finding_age_seconds{kind=~"unconsumed|idle|paused|blocked|growing|slow"}) > 3600
@@ -247,7 +247,7 @@ groups:
         annotations:
           summary: "a message in queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has waited for {{ $value | humanizeDuration }}"
           description: "Consumers are not keeping up, or the queue is paused or abandoned. The overview in the web UI says which."
-          runbook: docs/internals/RUNBOOK.md#messageswaitlong
+          runbook: docs/RUNBOOK.md#messageswaitlong
       - alert: ManyQueuesAffected
         expr: >-
           rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying"} > 0
@@ -256,7 +256,7 @@ groups:
         annotations:
           summary: "{{ $value }} more queues on {{ $labels.instance }} have the problem {{ $labels.kind }}"
           description: "Only the 100 largest queues with each problem get alerts. `amqbroker ctl list_queues name messages consumers` shows all."
-          runbook: docs/internals/RUNBOOK.md#manyqueuesaffected
+          runbook: docs/RUNBOOK.md#manyqueuesaffected
       - alert: StreamConsumerOvertaken
         expr: >-
           rabbitmq_finding_age_seconds{kind="overtaken"} < 900
@@ -266,7 +266,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}a consumer of stream {{ $labels.queue }} in virtual host {{ $labels.vhost }} has missed messages that retention removed{{ else }}a stream consumer on {{ $labels.instance }} has missed messages that retention removed{{ end }}"
           description: "The log names the consumer. Raise the stream's limits, or speed up the consumer."
-          runbook: docs/internals/RUNBOOK.md#streamconsumerovertaken
+          runbook: docs/RUNBOOK.md#streamconsumerovertaken
       - alert: LinkFailed
         expr: >-
           rabbitmq_finding_link{kind="link_failed"}
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: "{{ if $labels.link }}{{ $labels.type }} {{ $labels.link }} in virtual host {{ $labels.vhost }} has failed{{ else }}{{ $value }} shovels or federation links on {{ $labels.instance }} have failed{{ end }}"
           description: "`amqbroker ctl shovel_status` and `amqbroker ctl federation_status` show the reason."
-          runbook: docs/internals/RUNBOOK.md#linkfailed
+          runbook: docs/RUNBOOK.md#linkfailed
       - alert: LinkBlocked
         expr: >-
           rabbitmq_finding_link{kind="link_blocked"}
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: "{{ if $labels.link }}{{ $labels.type }} {{ $labels.link }} in virtual host {{ $labels.vhost }} cannot deliver{{ else }}{{ $value }} shovels or federation links on {{ $labels.instance }} cannot deliver{{ end }}"
           description: "The destination is full or has an alarm. Messages accumulate at the source."
-          runbook: docs/internals/RUNBOOK.md#linkblocked
+          runbook: docs/RUNBOOK.md#linkblocked
       - alert: FewFilesLeft
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m
@@ -296,4 +296,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} open files and will soon refuse connections"
           description: "Each connection uses a file descriptor. Raise LimitNOFILE, or find the clients that open too many connections."
-          runbook: docs/internals/RUNBOOK.md#fewfilesleft
+          runbook: docs/RUNBOOK.md#fewfilesleft

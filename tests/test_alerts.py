@@ -9,7 +9,7 @@ import yaml
 from tests.support.admin.metrics import RULES, needs_promtool
 
 ALERTS = {rule["alert"]: rule for rule in yaml.safe_load(RULES.read_text())["groups"][0]["rules"]}
-RUNBOOK = "docs/internals/RUNBOOK.md"
+RUNBOOK = "docs/RUNBOOK.md"
 # One value a minute: the trouble lasts for 30 minutes, and is over afterwards.
 ON_OFF, COUNTING, PRESENT = "1x30 0x30", "0+1x30 30x30", "{}x30 stale"
 SINCE_DROP = "0x30 60+60x30"

@@ -1,6 +1,6 @@
 """Run scenarios on RabbitMQ and amqbroker side by side, and print every difference.
 
-docs/internals/DIFFERENCES.md lists the accepted differences. The run fails if it finds an unlisted
+docs/DIFFERENCES.md lists the accepted differences. The run fails if it finds an unlisted
 difference, or if a listed one no longer occurs.
 """
 
@@ -21,7 +21,7 @@ from interop.beside.brokers import Broker
 from interop.beside.running import running, version_of
 from tests.support.polling import FailedError
 
-DIFFERENCES: Final = Path(__file__).parents[2] / "docs" / "internals" / "DIFFERENCES.md"
+DIFFERENCES: Final = Path(__file__).parents[2] / "docs" / "DIFFERENCES.md"
 #: What the page is about.
 _SERIES: Final = "3.13."
 #: Random walks after all scenarios: less than half a minute.

@@ -14,7 +14,7 @@ from tests.model.cluster.differences import DIFFERENCES
 from tests.model.cluster.network import Network
 from tests.model.machine import play
 
-GUARANTEES = Path(__file__).parents[3] / "docs/internals/GUARANTEES.md"
+GUARANTEES = Path(__file__).parents[3] / "docs/GUARANTEES.md"
 
 
 @pytest.mark.parametrize("seed", [*range(12), 3329, 3393])
