@@ -4,7 +4,7 @@
 SUITES := clients spread encryption management ansible puppet beside links migration estates logins
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster demo test test-quick test-long durations check compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
+.PHONY: help run cluster demo test test-quick test-long durations check references docs compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
 
 # Container images often set this. Tests and benchmarks start many interpreters, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -56,6 +56,8 @@ help:
 	@echo '                 test-quick  only the fast, deterministic tests'
 	@echo '                 test-long   the other long tests: large sizes, real timeouts, simulation and crash points'
 	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
+	@echo 'make docs      build the manual as a searchable site, in build/docs/site'
+	@echo '                 references  regenerate the reference pages from the code'
 	@echo 'make compile   compile the package in place (make clean reverts this)'
 	@echo 'make sdist     build the source distribution in dist/'
 	@echo 'make wheels    build the sdist, and a wheel for each supported Python on this machine'
@@ -108,7 +110,13 @@ check: $(DEV)/.ready
 	$(DEV)/bin/ruff check --output-format=concise .
 	$(DEV)/bin/mypy
 	$(DEV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin
-	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_documents.py
+	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_documents.py tests/test_references.py
+
+references: $(DEV)/.ready
+	$(DEV)/bin/python -m tools.references
+
+docs: $(DEV)/.docs
+	$(DEV)/bin/python tools/build_site.py
 
 compile: $(DEV)/.ready
 	AMQBROKER_REQUIRE_COMPILED=1 $(DEV)/bin/python setup.py -q build_ext --inplace
@@ -227,6 +235,10 @@ $(DEV)/.ready: pyproject.toml setup.py constraints.txt | python
 
 $(DEV)/.interop: interop/requirements.txt $(DEV)/.ready
 	$(INSTALL) -r $<
+	@touch $@
+
+$(DEV)/.docs: $(DEV)/.ready
+	$(INSTALL) zensical
 	@touch $@
 
 $(DEV)/.ansible: interop/rabbitmqctl/requirements.txt $(DEV)/.ready

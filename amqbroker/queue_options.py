@@ -3,7 +3,7 @@
 Validation, the merging of arguments and policies, the checks for older nodes, the forms of the web
 UI and docs/QUEUE_OPTIONS.md are all derived from this table. To add an option, append an `Option`,
 write the code that acts on it, and regenerate the reference page with
-`python -m tests.queue_options_page`. Only constraints between several options need extra code, in
+`make references`. Only constraints between several options need extra code, in
 queues/rules/arguments.py and management/policy_settings.py.
 
 Source: RabbitMQ's `rabbit_amqqueue:declare_args`, `rabbit_policies` and the capabilities of its

@@ -32,6 +32,7 @@ tls:
   certificate: ""
   # The private key. If empty, it is read from the certificate file.
   key: ""
+  # The password of the private key, if it is encrypted.
   key_password: ""
   # Whether clients must present a certificate: none (not requested), optional (verified if presented) or required.
   client_certificates: none
@@ -114,13 +115,20 @@ users: []
 # permissions on that virtual host. Ignored on later starts, and if definitions.file is set. Also set by the variables of
 # RabbitMQ's container image: RABBITMQ_DEFAULT_USER, RABBITMQ_DEFAULT_PASS, RABBITMQ_DEFAULT_VHOST.
 first_start:
+  # The user's name.
   user: guest
+  # The user's password.
   password: guest
+  # The name of the virtual host.
   vhost: /
+  # The user's tags.
   tags: [administrator]
   permissions:
+    # A regular expression for the queues and exchanges that the user may declare and delete.
     configure: ".*"
+    # The same for publishing and binding to them.
     write: ".*"
+    # The same for consuming and binding from them.
     read: ".*"
 
 # Users who can log in only from localhost. RABBITMQ_DEFAULT_USER=guest changes the default to an empty list.
@@ -132,9 +140,11 @@ auth:
   internal_users: true
   # An HTTP service that speaks the protocol of rabbitmq_auth_backend_http. It handles every user name that is not an internal user.
   http:
-    # The URLs that check a password, access to a virtual host, and access to a queue or exchange. Set all three or none.
+    # The URL that checks a password. It requires vhost_path and resource_path.
     user_path: ""
+    # The URL that checks access to a virtual host.
     vhost_path: ""
+    # The URL that checks access to a queue or exchange.
     resource_path: ""
     # The URL that checks routing keys on topic exchanges. If empty, all routing keys are allowed.
     topic_path: ""
@@ -165,8 +175,8 @@ auth:
     verify_aud: true
     # The URL of the provider's discovery document. If empty, it is ISSUER/.well-known/openid-configuration.
     discovery_url: ""
-    # Three sources of signing keys, which can be combined. If none is set, the discovery document provides the URL.
-    # The URL of a JSON Web Key Set.
+    # The URL of a JSON Web Key Set. It can be combined with jwks_file and signing_keys. If none of the three is set, the
+    # discovery document provides the URL.
     jwks_uri: ""
     # A file with a JSON Web Key Set.
     jwks_file: ""
@@ -280,8 +290,11 @@ dead_letters:
 
 # Server properties sent to connecting clients. Celery and kombu adapt their behaviour to product and version.
 server_properties:
+  # The product name that clients see.
   product: RabbitMQ
+  # The version that clients see.
   version: "3.13.7"
+  # The cluster name that clients see. In a cluster, cluster.name replaces the default.
   cluster_name: amqbroker
   # Additional properties, as a mapping of names to strings.
   extra: {}
@@ -324,11 +337,15 @@ cluster:
   # A second accepted secret, for use while the secret is being changed (docs/CLUSTER.md#changing-the-secret).
   previous_secret: ""
   # Mutual TLS between nodes, enabled by setting certificate. Any certificate signed by a CA in ca_certificates is accepted.
-  # Files are in PEM format. If key is empty, it is read from the certificate file.
+  # Files are in PEM format.
   tls:
+    # This node's certificate.
     certificate: ""
+    # The private key. If empty, it is read from the certificate file.
     key: ""
+    # The password of the private key, if it is encrypted.
     key_password: ""
+    # The CAs that are trusted to sign the certificates of nodes.
     ca_certificates: ""
   # ZooKeeper stores the cluster's membership. Clusters with different names can share one ensemble.
   zookeeper:
@@ -337,6 +354,7 @@ cluster:
     # A ZooKeeper user dedicated to this cluster. If empty, any ZooKeeper client can read and change the cluster's data. To add
     # a user to a running cluster, set it on every node and do a rolling restart.
     user: ""
+    # The user's password.
     password: ""
     # TLS to ZooKeeper, with the same keys as cluster.tls. It is enabled by setting ca_certificates, and trusts only those CAs.
     # Set certificate to present a client certificate.
@@ -348,13 +366,15 @@ management:
   # Listeners for the web UI and the HTTP API, as host:port. The default port is 15672.
   listeners:
     - "127.0.0.1:15672"
-  # The same over HTTPS.
+  # Listeners for the web UI and the HTTP API over HTTPS.
   tls_listeners: []
   # The settings in which HTTPS differs from the tls section.
   tls:
-    # A certificate and key for HTTPS. If certificate is empty, those of the tls section are used.
+    # A certificate for HTTPS. If empty, the certificate and key of the tls section are used.
     certificate: ""
+    # The private key. If empty, it is read from the certificate file.
     key: ""
+    # The password of the private key, if it is encrypted.
     key_password: ""
     # Whether clients must present a certificate: inherit (as tls.client_certificates), none, optional or required.
     client_certificates: inherit

@@ -1,4 +1,4 @@
-"""The table of queue options is consistent, and the reference page matches it."""
+"""The table of queue options is consistent."""
 
 import pytest
 
@@ -6,13 +6,6 @@ from amqbroker import queue_options as table
 from amqbroker.queues.rules.policies import effective_value
 from amqbroker.queues.types import CLASSIC_TYPE
 from amqbroker.queues.waiting.backoff import read_backoff
-from tests.queue_options_page import PAGE, render
-
-
-def test_the_reference_page_is_up_to_date():
-    assert PAGE.read_text("utf-8") == render(), (
-        "docs/QUEUE_OPTIONS.md is stale: run `python -m tests.queue_options_page`"
-    )
 
 
 def test_every_option_declaration_is_complete():

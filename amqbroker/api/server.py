@@ -32,6 +32,7 @@ from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, R
 from amqbroker.api.large_responses import ResponseSlot
 from amqbroker.api.listings.lists import free_items
 from amqbroker.api.metrics.exposition import Metrics
+from amqbroker.api.openapi.document import openapi_document
 from amqbroker.api.pacing import Pacer
 from amqbroker.api.routes import Route
 from amqbroker.api.sockets import HttpConnections, WrongPortWarner
@@ -59,6 +60,9 @@ HEADERS: Final = {"Cache-Control": "no-cache", "X-Content-Type-Options": "nosnif
 UNAUDITED_ACTIONS: Final = ("get", "publish", "settle")
 # The path of the form login, whose credentials are in the body.
 LOGIN_PATH: Final = ["login"]
+# The paths of the OpenAPI document. It is built at import, which happens in a worker thread.
+OPENAPI_PATHS: Final = ((), ("openapi.json",))
+OPENAPI_BODY: Final = encode_json(openapi_document())
 # The unauthenticated health probes, served on every HTTP listener.
 PROBES: Final = {f"/health/{name}": name for name in (nodes.LIVENESS_PROBE, nodes.READINESS_PROBE)}
 
@@ -163,6 +167,8 @@ class HttpServer:
         route, names, allowed = routes.find(parts, method)
         if allowed and method == "OPTIONS":
             return Response(headers={"Allow": _allow_header(allowed)}, body=b"")
+        if method == GET and tuple(parts) in OPENAPI_PATHS:
+            return Response(body=OPENAPI_BODY)
         check_origin(request)
         if not self._api.runner.node.is_serving:
             # A node that is still joining does not know the cluster's users yet.

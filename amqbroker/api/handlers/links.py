@@ -34,7 +34,7 @@ FINDING_BY_STATE: Final = {
 
 
 async def links(api: Api, request: Request) -> Response:
-    """List the links of both kinds, with the columns of `list_links`."""
+    """List the shovels and federation links in one format."""
     _check_viewer(request)
     return await _list(api, request, await _rows(api, request, ""))
 

@@ -142,7 +142,7 @@ def check_not_exclusive(api: Api, vhost: str, name: str) -> None:
 
 
 async def delete_queue(api: Api, request: Request) -> Response:
-    """Delete a queue, honouring the `if-empty` and `if-unused` query parameters."""
+    """Delete a queue and its messages."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "configure", "queue", name, vhost)
     check_not_exclusive(api, vhost, name)
@@ -157,7 +157,7 @@ async def delete_queue(api: Api, request: Request) -> Response:
 
 
 async def purge(api: Api, request: Request) -> Response:
-    """Drop a queue's ready, blocked and delayed messages and its waiting dead letters."""
+    """Drop a queue's messages, except for the unacknowledged ones."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     access.check_permission(request.user, "read", "queue", name, vhost)
     check_not_exclusive(api, vhost, name)

@@ -73,7 +73,7 @@ async def delete_from_queue(api: Api, request: Request) -> Response:
 
 
 async def deliver_from_queue(api: Api, request: Request) -> Response:
-    """End the retry delay of the messages that match a filter."""
+    """End the retry delay or schedule of the messages that match a filter."""
     return Response(await api.run("deliver_now", **_queue_action(api, request)))
 
 

@@ -126,7 +126,7 @@ async def declare_exchange(api: Api, request: Request) -> Response:
 
 
 async def delete_exchange(api: Api, request: Request) -> Response:
-    """Delete an exchange, honouring the `if-unused` query parameter."""
+    """Delete an exchange and its bindings."""
     vhost, name = request.path_param("vhost"), request.path_param("name")
     if name not in api.broker.vhosts[vhost].exchanges:
         raise not_found()

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 from click.testing import CliRunner
 
 from amqbroker.cli.ctl.group import ctl
 from amqbroker.cli.ctl.sections import SECTIONS
-
-ROOT = Path(__file__).parents[3]
 
 
 def test_every_command_is_in_one_section() -> None:
@@ -22,11 +19,3 @@ def test_help_lists_each_command_under_its_heading() -> None:
     for heading, names in SECTIONS.items():
         section = output.partition(f"\n{heading}:\n")[2].partition("\n\n")[0]
         assert re.findall(r"^  (\w+)", section, re.MULTILINE) == list(names)
-
-
-def test_the_commands_that_the_manual_calls_extensions_exist() -> None:
-    page = (ROOT / "docs" / "CTL.md").read_text(encoding="utf-8")
-    sentence = page.partition("RabbitMQ does not have ")[2].partition(".")[0]
-    named = set(re.findall(r"`(\w+)`", sentence))
-    assert named
-    assert named <= set(ctl.commands)

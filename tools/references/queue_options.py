@@ -1,21 +1,12 @@
-"""Generate docs/QUEUE_OPTIONS.md from amqbroker/queue_options.py.
-
-Run `python -m tests.queue_options_page` after changing the table.
-"""
+"""The reference of queue arguments and policy keys."""
 
 from __future__ import annotations
-
-from pathlib import Path
 
 from amqbroker import queue_options
 from amqbroker import queue_options as table
 from amqbroker.queue_options import Option
 
-PAGE = Path(__file__).parents[1] / "docs" / "QUEUE_OPTIONS.md"
-
 INTRODUCTION = """\
-<!-- Do not edit: `python -m tests.queue_options_page` generates it from queue_options.py. -->
-
 # Queue arguments and policy keys
 
 An application sets **arguments** when it declares a queue. An administrator sets **policies** and
@@ -79,16 +70,13 @@ ORIGINS = {table.RABBITMQ: "RabbitMQ", table.AMQBROKER: "amqbroker"}
 NONE = "\N{EN DASH}"
 
 
-def render() -> str:
-    """Return the Markdown source of the page."""
-    parts = [INTRODUCTION.rstrip()]
+def render():
+    yield INTRODUCTION
     for section in table.SECTIONS:
-        parts.append(f"## {section}")
-        if section in NOTES:
-            parts.append(NOTES[section])
+        yield f"## {section}"
+        yield NOTES.get(section, "")
         rows = [_row(option) for option in table.OPTIONS.values() if option.section == section]
-        parts.append("\n".join([HEADER, *rows]))
-    return "\n\n".join(parts) + "\n"
+        yield "\n".join([HEADER, *rows])
 
 
 def _row(option: Option) -> str:
@@ -148,7 +136,3 @@ def _operator_winner(option: Option) -> str:
     if option.operator_merge_rule == table.SAFER:
         return f"`{option.values.choices[-1]}` wins"
     return WINNERS[option.operator_merge_rule] if option.operator_merge_rule else NONE
-
-
-if __name__ == "__main__":
-    PAGE.write_text(render(), "utf-8")

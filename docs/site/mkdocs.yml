@@ -1,0 +1,24 @@
+# Zensical's settings for `make docs`. tools/build_site.py prepares docs_dir and adds the navigation.
+site_name: amqbroker
+docs_dir: source
+# The pages can then be opened as files. Only the search needs a web server.
+use_directory_urls: false
+validation:
+  invalid_links: true
+  invalid_link_anchors: true
+extra_css: [site.css]
+theme:
+  # The site loads nothing from other hosts.
+  font: false
+  features: [content.code.copy, navigation.sections, search.highlight, toc.follow]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
+# Only syntax that GitHub also renders, and GitHub's anchors.
+markdown_extensions:
+  - tables
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
