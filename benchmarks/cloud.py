@@ -42,8 +42,10 @@ import asyncio
 import json
 import signal
 import sys
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from statistics import median
 
 from _testbed import RABBITMQ, builds
 from production.deployment import Deployment, deployed
@@ -101,6 +103,36 @@ def measure(deployment: Deployment, row: Row, options: argparse.Namespace) -> di
         return {"error": repr(error)}
 
 
+def summarize(rounds: list[dict]) -> dict:
+    """Return the median of each figure, or the first error."""
+    errors = [each for each in rounds if "error" in each]
+    if errors:
+        return errors[0]
+    medians = {key: median(each[key] for each in rounds) for key in rounds[0]}
+    return medians | {"missing_replies": sum(each["missing_replies"] for each in rounds)}
+
+
+def measure_group(
+    brokers: dict, size: int, names: list[str], options: argparse.Namespace
+) -> dict[str, dict[str, dict]]:
+    """Start all brokers, and alternate between them, because a machine's speed drifts."""
+    results = {}
+    with ExitStack() as stack:
+        running = {
+            broker: stack.enter_context(deployed(installed, size, options))
+            for broker, installed in brokers.items()
+        }
+        for name in names:
+            rounds = {broker: [] for broker in brokers}
+            for broker in list(brokers) * (1 if ROWS[name].fault else options.rounds):
+                found = measure(running[broker], ROWS[name], options)
+                rounds[broker].append(found)
+                text = ", ".join(f"{HEADINGS[key]} {cell(found, key)}" for key in HEADINGS)
+                print(f"{name}, {broker}: {found.get('error', text)}", file=sys.stderr)
+            results[name] = {broker: summarize(each) for broker, each in rounds.items()}
+    return results
+
+
 def parse_options(words: list[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -112,6 +144,7 @@ def parse_options(words: list[str] | None = None) -> argparse.Namespace:
     add("--against", type=Path, help="another checkout or virtual environment")
     add("--rabbitmq", type=Path, metavar="PREFIX", help="compare with RabbitMQ")
     add("--seconds", type=float, default=6, help="duration of each measurement (%(default)s)")
+    add("--rounds", type=int, default=1, help="for the median of rows without a fault (1)")
     add("--warm-up", type=float, default=2, help="seconds of load before it (%(default)s)")
     add("--timeout", type=float, default=60, help="further seconds allowed per row (%(default)s)")
     add("--sync-ms", type=float, default=2, help="duration of a sync; -1: real (%(default)s)")
@@ -142,12 +175,7 @@ def main() -> int:
     results: dict[str, dict[str, dict]] = {name: {} for name in options.rows}
     brokers = builds(options) | ({RABBITMQ: options.rabbitmq} if options.rabbitmq else {})
     for (size, _), names in group_by_deployment(options.rows).items():
-        for broker, installed in brokers.items():
-            with deployed(installed, size, options) as deployment:
-                for name in names:
-                    found = results[name][broker] = measure(deployment, ROWS[name], options)
-                    text = ", ".join(f"{HEADINGS[key]} {cell(found, key)}" for key in HEADINGS)
-                    print(f"{name}, {broker}: {found.get('error', text)}", file=sys.stderr)
+        results |= measure_group(brokers, size, names, options)
     print_table(results, options)
     if options.json:
         options.json.write_text(json.dumps(results, indent=1))

@@ -47,7 +47,7 @@ def await_port(port: int, process: subprocess.Popen, log: Path) -> None:
         with socket.socket() as probe:
             if probe.connect_ex((HOST, port)) == 0:
                 return
-        time.sleep(0.1)
+        time.sleep(0.1)  # nothing signals that another process has begun to listen
     raise RuntimeError(f"{process.args[0]} does not start:\n{log.read_text()[-2000:]}")
 
 
