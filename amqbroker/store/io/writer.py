@@ -16,8 +16,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from threading import Lock, Thread
 from types import TracebackType
 from typing import Final, Protocol, final
@@ -41,6 +40,9 @@ AVERAGE_WEIGHT: Final = 0.1
 TRIAL_WRITES: Final = 20
 # Delay before the mark file (see store/format/mark.py) is updated after a write on the event loop.
 MARK_DELAY_S: Final = 0.1
+# The thread uses that delay too, once it has written this many batches without such a pause. After
+# each system call, it must wait for the GIL.
+BUSY_WRITES_MIN: Final = 100
 
 
 class Files(Protocol):
@@ -140,6 +142,8 @@ class JournalWriter:
         # The batch scheduled for a direct write on the event loop.
         self._direct_task: WriteTask | None = None
         self._is_mark_due = False
+        # When the thread must update the mark file, or 0 if it has no unmarked batch.
+        self._mark_deadline = 0.0
         self._tasks: SimpleQueue[WriteTask | None] = SimpleQueue()
         self._thread: Thread | None = None
         # Held while a batch is being written.
@@ -213,15 +217,36 @@ class JournalWriter:
             self._thread.start()
 
     def _run(self) -> None:
-        while (task := self._tasks.get()) is not None:
+        busy_writes, last_started_at = 0, 0.0
+        while (task := self._next_task()) is not None:
             with self._write_lock:
                 started_at = time.monotonic()
-                failure = self._write(task.batch, update_mark=True)
+                busy_writes = busy_writes + 1 if started_at - last_started_at < MARK_DELAY_S else 0
+                last_started_at = started_at
+                is_busy = busy_writes >= BUSY_WRITES_MIN
+                failure = self._write(task.batch, update_mark=not is_busy)
+                if is_busy and self._mark_deadline == 0:
+                    self._mark_deadline = started_at + MARK_DELAY_S
                 if task.speed is not None and not task.speed.is_fast:
                     task.speed.record_thread_write(time.monotonic() - started_at, self.fast_write_s)
-            # The event loop may have been closed in the meantime.
-            with suppress(RuntimeError):
+            try:  # noqa: SIM105 - `suppress` is not compiled
                 task.loop.call_soon_threadsafe(task.on_done, failure)
+            except RuntimeError:
+                pass  # The event loop has been closed in the meantime.
+
+    def _next_task(self) -> WriteTask | None:
+        """Wait for the thread's next batch, and update the mark file when that is due."""
+        if self._mark_deadline != 0:
+            remaining_s = self._mark_deadline - time.monotonic()
+            try:
+                if remaining_s > 0:
+                    return self._tasks.get(True, remaining_s)
+            except Empty:
+                pass
+            self._mark_deadline = 0.0
+            with self._write_lock:
+                self._files.mark()
+        return self._tasks.get()
 
     def _write(self, batch: Batch, update_mark: bool) -> Exception | None:
         """Write a batch and return the exception, if any."""

@@ -9,7 +9,12 @@ import anyio.lowlevel
 import pytest
 
 from amqbroker.errors import DiskError
-from amqbroker.store.io.writer import BLOCKING_BATCH_BYTES_MAX, TRIAL_WRITES, JournalWriter
+from amqbroker.store.io.writer import (
+    BLOCKING_BATCH_BYTES_MAX,
+    BUSY_WRITES_MIN,
+    TRIAL_WRITES,
+    JournalWriter,
+)
 from amqbroker.store.journal.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.segments.outbox import SegmentWrite
 from amqbroker.store.segments.segment import Segment
@@ -106,6 +111,18 @@ async def test_batches_written_on_the_event_loop_share_one_journal_mark_update()
     assert disk.unmarked == 3
     assert not disk.marked.is_set()
     await disk.marked.wait()
+    writer.close()
+
+
+async def test_a_busy_thread_delays_the_journal_mark_but_updates_it_when_idle() -> None:
+    disk = Disk()
+    writer = patient_writer(disk)
+    writer.allows_direct_writes = False
+    with anyio.fail_after(60):
+        while not disk.unmarked:
+            await write(writer, small(1))
+        await disk.marked.wait()
+    assert len(disk.written) > BUSY_WRITES_MIN
     writer.close()
 
 
