@@ -563,6 +563,13 @@ class ClusterGateway(ClusterApi):
         connection = self.nodes.connections.get(node)
         return 0 if connection is None else connection.bytes_in_flight()
 
+    def has_news(self) -> bool:
+        """Return whether the I/O layer has more to do after this turn than to send packets."""
+        election, now = self.nodes.election, self._broker.now
+        if self._control_messages or self.cluster.refusal_reason or election.proposal is not None:
+            return True
+        return election.is_register_read_due(now) or election.must_close_clients(now)
+
     def take_control_messages(self) -> list[ControlMessage]:
         """Return and clear the events queued for the I/O layer."""
         messages = self._control_messages

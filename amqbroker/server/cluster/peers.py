@@ -25,6 +25,7 @@ from amqbroker.server.cluster.credentials import PeerCredentials
 from amqbroker.server.cluster.handshake import PROBE_ID, PeerHandshake, PeerHandshakeError
 from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.sockets.connecting import lost_if_cancelled
+from amqbroker.server.sockets.connection import SHORT_READ_BYTES
 
 if TYPE_CHECKING:
     from amqbroker.server.loop.runner import Runner
@@ -145,6 +146,7 @@ class Peers:
     def __init__(self, runner: Runner, access: PeerCredentials) -> None:
         assert runner.node.cluster is not None
         self.runner = runner
+        self._broker = runner.node.broker
         self.cluster = runner.node.cluster
         self.access = access
         self.resolver = Resolver()
@@ -304,8 +306,7 @@ class Peers:
 
     def on_data_received(self, connection: PeerConnection, data: bytes) -> None:
         """Pass a peer's input to the cluster."""
-        now = self.runner.now
-        self.runner.node.broker.now = now
+        now = self._broker.now = connection.last_received_at
         try:
             self.cluster.received(connection.peer_id, data, now)
         except PacketError as error:
@@ -320,7 +321,10 @@ class Peers:
             # The core has timed out this peer. Close the socket to reconnect at
             # once.
             connection.drop()
-        self.runner.end_turn()
+        if len(data) <= SHORT_READ_BYTES:
+            self.runner.end_turn_if_idle()
+        else:
+            self.runner.end_turn()
 
     def set_congested(self, connection: PeerConnection, *, is_congested: bool) -> None:
         """Report that a peer's write buffer has filled up or drained."""

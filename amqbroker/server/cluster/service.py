@@ -187,6 +187,9 @@ class ClusterService:
             self.reachability,
         )
         self._joined = anyio.Event()
+        # A copy that is cheap enough to read in every turn.
+        self._has_joined = False
+        self._gateway = gateway
         self._join_refusal = ""
         self._logged_members = ""
         runner.after_turn_callback = self._on_turn_end
@@ -264,10 +267,14 @@ class ClusterService:
         self._runner.node.broker.events.record(node_event(action, details))
 
     def _on_turn_end(self) -> None:
+        if self._has_joined and not (self._runner.refuses_clients or self._gateway.has_news()):
+            self._peers.flush()
+            return
         self._dispatcher.flush()
         self._peers.flush()
         self._coordination.wake_if_needed()
-        if self._joined.is_set():
+        self._has_joined = self._joined.is_set()
+        if self._has_joined:
             self._check_isolation()
             return
         self._join_refusal = self._cluster.refusal_reason or self._coordination.join_error

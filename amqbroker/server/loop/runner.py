@@ -81,6 +81,8 @@ READ_COST_BYTES: Final = 32 * 1024
 CACHE_MISSES_MAX: Final = 8
 # A busy event loop gets from one turn to the next read in less than this time.
 IDLE_MIN_S: Final = 0.000_015
+# The same for a packet or a finished write, including the time to process it.
+PEER_IDLE_MIN_S: Final = 0.000_2
 # uvloop rounds a shorter delay to zero, which would make the event loop spin.
 TIMER_RESOLUTION_S: Final = 0.001
 
@@ -428,6 +430,14 @@ class Runner:
             self._is_turn_scheduled = True
             self._call_soon(self._turn_callback, context=self._context)
 
+    def end_turn_if_idle(self) -> None:
+        """End the turn at once if its event has woken the event loop, or else schedule its end."""
+        self.pauses.switch_to(BACKGROUND)
+        if self._is_turn_scheduled or self.pauses.preceding_idle_s() < PEER_IDLE_MIN_S:
+            self.end_turn()
+        else:
+            self._context.run(self._turn_callback)
+
     def _run_turn(self) -> None:
         self._is_turn_scheduled = False
         if self._failure is not None:
@@ -579,7 +589,11 @@ class Runner:
             self.node.journal_failed(str(error))
         else:
             self._fail(error)
-        self.end_turn()
+        if self.node.cluster is None:
+            # Reading first lets acknowledgements remove their messages from the next batch.
+            self.end_turn()
+        else:
+            self.end_turn_if_idle()
 
     async def stop(self) -> None:
         """Write the remaining records and the clean-shutdown marker.

@@ -74,6 +74,9 @@ class Runner:
     def administer(self, action):
         action(self.node.broker)
 
+    def end_turn_if_idle(self):
+        pass
+
     def end_turn(self):
         pass
 
