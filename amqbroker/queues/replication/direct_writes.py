@@ -53,7 +53,11 @@ class DirectWrites:
             return False
         line.memory.is_backlog_growing = True
         self._unwritten_bytes += message.cost + ENTRY_OVERHEAD_BYTES
-        if self._unwritten_bytes <= line.memory.eager_spill_bytes:
+        limit = line.memory.eager_spill_bytes
+        if line.queue.stream is None:
+            # A leader's batch usually reaches a mirror in two parts.
+            limit //= 2
+        if self._unwritten_bytes <= limit:
             return False
         self._unwritten_bytes = 0
         return True
