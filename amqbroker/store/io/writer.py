@@ -7,13 +7,12 @@ output. So are larger batches if no client is waiting for the event loop, as on 
 mirrors queues, or whose only active client waits for that batch.
 
 Disk latency can be measured accurately only on the event loop. The thread's timings include waiting
-for the GIL, which takes long when the loop is busy, so only its fastest write is used.
+for the GIL, which takes long when the loop is busy, so one fast sync is enough for a new attempt.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections.abc import Callable
 from queue import Empty, SimpleQueue
@@ -66,7 +65,6 @@ class DiskSpeed:
         self._average_write_s = 0.0
         # Number of writes that the thread has timed since the disk was last considered fast.
         self._trial_write_count = 0
-        self._fastest_write_s = math.inf
 
     def record_direct_write(self, duration_s: float, fast_write_s: float) -> None:
         """Record a direct write's duration, and fall back to the thread if the disk is slow."""
@@ -74,18 +72,16 @@ class DiskSpeed:
         if self._average_write_s >= fast_write_s * self._limit_factor:
             self.is_fast = False
             self._trial_write_count = 0
-            self._fastest_write_s = math.inf
 
     def record_thread_write(self, duration_s: float, fast_write_s: float) -> None:
         """Record a threaded write's duration, and switch to direct writes if the disk is fast."""
         self._trial_write_count += 1
-        self._fastest_write_s = min(self._fastest_write_s, duration_s)
         if (
             self._trial_write_count >= TRIAL_WRITES
-            and self._fastest_write_s < fast_write_s * self._limit_factor
+            and duration_s < fast_write_s * self._limit_factor
         ):
             self.is_fast = True
-            self._average_write_s = self._fastest_write_s
+            self._average_write_s = duration_s
 
 
 @final
@@ -227,7 +223,7 @@ class JournalWriter:
                 failure = self._write(task.batch, update_mark=not is_busy)
                 if is_busy and self._mark_deadline == 0:
                     self._mark_deadline = started_at + MARK_DELAY_S
-                if task.speed is not None and not task.speed.is_fast:
+                if task.speed is not None and not task.speed.is_fast and task.batch.sync:
                     task.speed.record_thread_write(time.monotonic() - started_at, self.fast_write_s)
             try:  # noqa: SIM105 - `suppress` is not compiled
                 task.loop.call_soon_threadsafe(task.on_done, failure)

@@ -13,6 +13,7 @@ from amqbroker.store.io.writer import (
     BLOCKING_BATCH_BYTES_MAX,
     BUSY_WRITES_MIN,
     TRIAL_WRITES,
+    DiskSpeed,
     JournalWriter,
 )
 from amqbroker.store.journal.batch import SMALL_BATCH_BYTES, Batch
@@ -54,6 +55,7 @@ class Disk:
 def small(position: int) -> Batch:
     batch = Batch(1, [b"x"], False, None, [])
     batch.position = position
+    batch.sync = True
     return batch
 
 
@@ -126,6 +128,15 @@ async def test_a_busy_thread_delays_the_journal_mark_but_updates_it_when_idle() 
     writer.close()
 
 
+def test_a_disk_that_slows_down_during_the_trial_stays_off_the_event_loop() -> None:
+    speed = DiskSpeed(1)
+    for duration_s in [0.0001, *[0.2] * TRIAL_WRITES]:
+        speed.record_thread_write(duration_s, 0.0005)
+    assert not speed.is_fast
+    speed.record_thread_write(0.0001, 0.0005)
+    assert speed.is_fast
+
+
 async def test_disabling_direct_writes_sends_every_batch_to_the_thread() -> None:
     disk = Disk()
     writer = patient_writer(disk)
@@ -180,7 +191,7 @@ async def test_a_disk_of_unknown_speed_does_not_block_the_event_loop() -> None:
 
 def blocking(size: int) -> Batch:
     batch = Batch(1, [bytes(size)], False, None, [])
-    batch.may_block = True
+    batch.may_block = batch.sync = True
     return batch
 
 
