@@ -133,6 +133,7 @@ class JournalWriter:
         # Whether writes on the event loop are allowed.
         self.allows_direct_writes = True
         self.fast_write_s = FAST_WRITE_S
+        self.busy_writes_min = BUSY_WRITES_MIN
         self._small_speed = DiskSpeed(1)
         self._blocking_speed = DiskSpeed(BLOCKING_FACTOR)
         # The batch scheduled for a direct write on the event loop.
@@ -219,7 +220,7 @@ class JournalWriter:
                 started_at = time.monotonic()
                 busy_writes = busy_writes + 1 if started_at - last_started_at < MARK_DELAY_S else 0
                 last_started_at = started_at
-                is_busy = busy_writes >= BUSY_WRITES_MIN
+                is_busy = busy_writes >= self.busy_writes_min
                 failure = self._write(task.batch, update_mark=not is_busy)
                 if is_busy and self._mark_deadline == 0:
                     self._mark_deadline = started_at + MARK_DELAY_S

@@ -11,7 +11,6 @@ import pytest
 from amqbroker.errors import DiskError
 from amqbroker.store.io.writer import (
     BLOCKING_BATCH_BYTES_MAX,
-    BUSY_WRITES_MIN,
     TRIAL_WRITES,
     DiskSpeed,
     JournalWriter,
@@ -119,12 +118,10 @@ async def test_batches_written_on_the_event_loop_share_one_journal_mark_update()
 async def test_a_busy_thread_delays_the_journal_mark_but_updates_it_when_idle() -> None:
     disk = Disk()
     writer = patient_writer(disk)
-    writer.allows_direct_writes = False
-    with anyio.fail_after(60):
-        while not disk.unmarked:
-            await write(writer, small(1))
-        await disk.marked.wait()
-    assert len(disk.written) > BUSY_WRITES_MIN
+    writer.busy_writes_min = 0
+    await write(writer, small(1))
+    assert (disk.threads, disk.unmarked) == (["journal"], 1)
+    await disk.marked.wait()
     writer.close()
 
 
