@@ -8,6 +8,9 @@ increases whenever this mirror or its replica is removed, and the reply repeats 
 The leader uses only the first reply of a round. A mirror whose replica has changed since then, or
 that has stopped following, therefore refuses the rest of that round. Otherwise it would take the
 end of the leader's outdated catch-up as proof that it has all messages.
+
+A request to a node that is not in sync also carries the placement's version, which the node awaits.
+An earlier version could remove its replica, and so discard the messages that it has listed.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Final, final
 
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import attach
 
 # Nodes before 0.5 send no round, and must not be sent one in a reply.
@@ -28,14 +32,19 @@ ROUND_PRIORITY: Final = -1
 class FollowRequest:
     """A FOLLOW request that a mirror has received."""
 
-    __slots__ = ("leader", "queue_id", "received_at", "round", "term")
+    __slots__ = ("leader", "queue_id", "received_at", "round", "term", "version")
 
     def __init__(self, leader: str, unpacker: Unpacker, now: float) -> None:
         self.leader = leader
         self.queue_id = unpacker.number()
         self.term = unpacker.number()
         self.round = unpacker.number() if unpacker.has_more() else NO_ROUND
+        self.version = unpacker.number() if unpacker.has_more() else 0
         self.received_at = now
+
+    def is_ahead_of(self, placement: Placement) -> bool:
+        """Return whether the reply must wait for a newer placement."""
+        return self.term > placement.term or self.version > placement.version
 
     def repeats(self, earlier: FollowRequest | None) -> bool:
         """Return whether this request belongs to the same round as an earlier one."""

@@ -657,7 +657,9 @@ class QueueLeader(Replicator):
         connection = self._led_queues.nodes.connection_to(node)
         if connection is None or not self._led_queues.nodes.is_member(node):
             return False
-        request = pack_integers(self.queue.id, self.placement.term, self.follow_rounds.get(node, 0))
+        version: i64 = 0 if node in self.placement.in_sync else self.placement.version
+        follow_round = self.follow_rounds.get(node, 0)
+        request = pack_integers(self.queue.id, self.placement.term, follow_round, version)
         if self.placement.term == 0 and self.first_missing_position == 0:
             # The request can be deferred, because a new queue needs no mirrors until its first
             # publish.
@@ -961,7 +963,7 @@ class QueueLeaders:
         """Process a mirror's list of index ranges."""
         reply = FollowReply(unpacker)
         led, connection = self.queues.get(reply.queue_id), self.nodes.connection_to(node)
-        if led is None or connection is None:
+        if led is None or connection is None or node not in led.placement.replicas:
             return
         if reply.answers(led.placement.term, led.follow_rounds.get(node, 0)):
             led.add_mirror(node, connection, reply.ranges)

@@ -1,8 +1,9 @@
 """The mirror's side of queue replication.
 
 A mirror follows the leader named in its newest definitions, including pending definitions. The
-mirror stops following as soon as another leader is named, and replies with `NOT_FOLLOWING` to any
-change that it ignores. The leader then asks again which messages the mirror has.
+mirror stops following as soon as another leader is named or its own replica is removed, and replies
+with `NOT_FOLLOWING` to any change that it ignores. The leader then asks again which messages the
+mirror has.
 """
 
 from __future__ import annotations
@@ -129,6 +130,11 @@ class MirroredQueues:
         if self._repairs.doubt_if_eligible(queue):
             self._stop_following(queue.id)
         placement = queue.placement
+        if placement is not None and self._nodes.own_id not in placement.replicas:
+            # The replica is discarded, possibly before the leader learns of its removal.
+            self._stop_following(queue.id)
+            self._readers.pop(queue.id, None)
+            self._unconfirmed_state.pop(queue.id, None)
         if placement is not None and self._pending_terms.get(queue.id, 0) <= placement.term:
             self._pending_terms.pop(queue.id, None)
         deferred = self._deferred_follows.pop(queue.id, None)
@@ -143,7 +149,7 @@ class MirroredQueues:
         node, queue_id, term = request.leader, request.queue_id, request.term
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
-        if queue is None or placement is None or term > placement.term:
+        if queue is None or placement is None or request.is_ahead_of(placement):
             self._deferred_follows[queue_id] = request
             return
         if not self._may_follow(node, queue_id, term, placement):

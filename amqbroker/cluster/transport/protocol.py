@@ -165,8 +165,8 @@ RESERVE_OFFSETS: Final = 61
 
 # Replication between a queue's leader and its mirrors (replication/leader.py, mirror.py).
 
-# Asks a mirror which message indexes it has. Fields: queue id, term, and since 0.5 the round
-# (replication/follow.py).
+# Asks a mirror which message indexes it has. Fields: queue id, term, since 0.5 the round, and since
+# 0.6 the placement version to await (replication/follow.py).
 FOLLOW: Final = 41
 # Answers FOLLOW. Fields: queue id, term, (-1, round) if the request had a round, and repeated
 # (priority, range count, index ranges).

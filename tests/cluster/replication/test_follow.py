@@ -45,3 +45,44 @@ def test_a_refused_round_ends_even_if_the_leader_has_no_mirror():
     for refused, expected in ((0, 1), (1, 2)):
         leaders.on_not_following("c", Unpacker(pack_integers(led.queue.id, refused)))
         assert led.follow_rounds["c"] == expected
+
+
+def removed_and_added(placement):
+    """Return the next two versions of a placement, which remove node c and assign it again."""
+    removed = placement.next_version(["a", "b"], ["a", "b"])
+    return removed, removed.next_version(["a", "b"], ["a", "b", "c"])
+
+
+def apply(cluster, node, *placements):
+    for placement in placements:
+        broker(cluster, node).cluster.failover.apply_placement(queue(cluster, node), "b", placement)
+    cluster.advance(2.0)
+
+
+def test_a_mirror_that_learns_of_its_removal_first_stops_following():
+    cluster = MemoryCluster()
+    ch = declared(cluster, "b")
+    ch.fill("q", b"before")
+    apply(cluster, "c", removed_and_added(queue(cluster, "b").placement)[0])
+    assert list(queue(cluster, "b").replicator.mirrors) == ["a"]
+    ch.publish(b"after", key="q")
+    assert bodies(cluster, "c") == []
+
+
+def test_a_mirror_that_learns_of_its_removal_last_does_not_join_before_then():
+    cluster = MemoryCluster()
+    declared(cluster, "b").fill("q", b"kept")
+    placements = removed_and_added(queue(cluster, "b").placement)
+    apply(cluster, "b", *placements)
+    assert list(queue(cluster, "b").replicator.mirrors) == ["a"]
+    apply(cluster, "c", *placements)
+    assert bodies(cluster, "c") == [b"kept"]
+
+
+def test_a_reply_without_a_round_does_not_start_a_removed_mirror():
+    cluster = MemoryCluster()
+    declared(cluster, "b")
+    late_reply = reply_of(queue(cluster, "c"), 0)
+    apply(cluster, "b", removed_and_added(queue(cluster, "b").placement)[0])
+    broker(cluster, "b").cluster.queue_leaders.on_mirror_ranges("c", Unpacker(late_reply))
+    assert list(queue(cluster, "b").replicator.mirrors) == ["a"]
