@@ -65,6 +65,8 @@ HELD_OFFSETS_RELEASE: Final = 6
 DEMOTION_RELEASE: Final = 6
 # Knows the packet DELETED.
 DELETED_RELEASE: Final = 6
+# Requeues a list of deliveries in one step (`RemoteSession.requeue`).
+REQUEUE_LISTS_RELEASE: Final = 6
 
 # The releases that each append their own JSON object to a forwarded command.
 ARGUMENT_RELEASES: Final = (3, 4, 5, 6)

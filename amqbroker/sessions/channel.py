@@ -33,7 +33,7 @@ from amqbroker.queues.unacked import Holder, UnackedDeliveries, clear_global_pre
 from amqbroker.runtime.traffic import Traffic
 from amqbroker.sessions.consume.ack_timeouts import AckWatch, unwatch_if_finished
 from amqbroker.sessions.consume.consumer import ChannelConsumer
-from amqbroker.sessions.consume.fair_shares import FairShares
+from amqbroker.sessions.consume.fair_shares import MISSED_MAX, FairShares
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.sessions.remote import remote_sessions
@@ -93,6 +93,7 @@ class Channel(Holder):
         "last_queue",
         "last_route",
         "last_routing_version",
+        "listed_tags",
         "next_delivery_tag",
         "number",
         "prefetch_default",
@@ -134,6 +135,8 @@ class Channel(Holder):
         self.ack_watches: dict[Consumer | Queue, AckWatch] = {}
         # On a proxy channel: the deliveries that the client has settled in a transaction.
         self.uncommitted_tags: set[int] | None = None
+        # On a proxy channel: the deliveries that the next nack or reject also covers.
+        self.listed_tags: list[int] | None = None
         # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
         self.revoked_tags: dict[int, None] = {}
         # The highest delivery tag that an unfinished basic.recover must requeue; 0 if none is
@@ -398,7 +401,8 @@ class Channel(Holder):
         """Resume deliveries after the channel drops below its prefetch limit."""
         if len(self.stalled_queues) > 1:
             self.fair_shares = self.fair_shares or FairShares()
-            self.fair_shares.arrange(list(self.stalled_queues.values()), self.prefetch_global)
+            lead_max = max(self.prefetch_global, MISSED_MAX)
+            self.fair_shares.arrange(list(self.stalled_queues.values()), lead_max)
         elif self.stalled_queues:
             self.fair_shares = None
         self.stalled_queues = {}

@@ -68,14 +68,15 @@ class StreamStart:
 
 @final
 class CreditReport:
-    """The prefetch credit that a node has spent, and the number of its queues that wait."""
+    """A node's spent prefetch credit, waiting queues, and slots missed during disk reads."""
 
-    __slots__ = ("channel", "spent", "waiting")
+    __slots__ = ("channel", "missed", "spent", "waiting")
 
-    def __init__(self, channel: i64, spent: i64, waiting: i64) -> None:
+    def __init__(self, channel: i64, spent: i64, waiting: i64, missed: i64) -> None:
         self.channel: i64 = channel
         self.spent: i64 = spent
         self.waiting: i64 = waiting
+        self.missed: i64 = missed
 
 
 def read_replies(data: bytes) -> list[object]:
@@ -109,8 +110,8 @@ def read_replies(data: bytes) -> list[object]:
         elif kind == frames.STREAM_START:
             found.append(StreamStart(read_i64_be(data, start), read_i64_be(data, start + 8)))
         elif kind == frames.CREDIT_REPORT:
-            spent, waiting = read_i64_be(data, start), read_i64_be(data, start + 8)
-            found.append(CreditReport(channel, spent, waiting))
+            spent, counts = read_i64_be(data, start), read_i64_be(data, start + 8)
+            found.append(CreditReport(channel, spent, counts & 0xFFFFFFFF, counts >> 32))
         position += 1
     return found
 

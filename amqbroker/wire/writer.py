@@ -147,9 +147,11 @@ def write_stream_start(outbox: Outbox, channel: i64, offset: i64, since_ms: i64)
     _write_pair(outbox, frames.STREAM_START, channel, offset, since_ms)
 
 
-def write_credit_report(outbox: Outbox, channel: i64, spent: i64, waiting: i64) -> None:
-    """Write the prefetch credit used or returned, and the number of queues that wait for more."""
-    _write_pair(outbox, frames.CREDIT_REPORT, channel, spent, waiting)
+def write_credit_report(
+    outbox: Outbox, channel: i64, spent: i64, waiting: i64, missed: i64
+) -> None:
+    """Write the prefetch credit used or returned, then the missed slots and the waiting queues."""
+    _write_pair(outbox, frames.CREDIT_REPORT, channel, spent, missed << 32 | waiting)
 
 
 def _write_pair(outbox: Outbox, kind: i64, channel: i64, first: i64, second: i64) -> None:

@@ -8,9 +8,13 @@ first.
 
 from __future__ import annotations
 
-from typing import final
+from typing import Final, final
 
 from amqbroker.queues.queue import Queue
+
+# A queue that misses turns during disk reads makes up for this many. More would end a long search
+# on disk with a burst.
+MISSED_MAX: Final = 2
 
 
 @final

@@ -58,7 +58,12 @@ def nack(channel: Channel, frame: Frame) -> None:
     """Handle basic.nack."""
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
-    if method.multiple:
+    if method.multiple and channel.client.proxy_for:
+        # See `RemoteSession.requeue`.
+        if channel.listed_tags is None:
+            channel.listed_tags = []
+        channel.listed_tags.append(method.delivery_tag)
+    elif method.multiple:
         method.delivery_tag = int(_begin_multiple(channel, method.delivery_tag, outcome))
         _settle_multiple(channel, method.delivery_tag, outcome)
     else:
@@ -76,7 +81,25 @@ def _settle_one(channel: Channel, delivery_tag: i64, outcome: int) -> None:
     transaction = channel.transaction
     if transaction is not None and delivery_tag in channel.revoked_tags:
         transaction.settle_revoked(outcome)
-    _settle(channel, take_deliveries(channel, delivery_tag, False), outcome, transaction)
+    listed, channel.listed_tags = channel.listed_tags, None
+    if listed is None:
+        entries = take_deliveries(channel, delivery_tag, False)
+    else:
+        entries = _take_listed(channel, [*listed, int(delivery_tag)])
+    _settle(channel, entries, outcome, transaction)
+
+
+def _take_listed(channel: Channel, tags: list[int]) -> list[QueueEntry]:
+    """Remove and return the deliveries with these tags. Raises 406 for an unknown tag."""
+    entries: list[QueueEntry] = []
+    try:
+        for tag in tags:
+            entries.extend(take_deliveries(channel, tag, False))
+    except AmqpError:
+        # The channel closes, and requeues only the deliveries that it holds.
+        channel.unacked.restore(entries)
+        raise
+    return entries
 
 
 def _begin_multiple(channel: Channel, delivery_tag: i64, outcome: int) -> i64:

@@ -6,6 +6,10 @@ end of a turn, the node reports how much it has spent, and how many queues are w
 Lack of credit does not prove that the channel is full, because another node may have some to spare.
 The consumer therefore keeps its turn in the queue until the client's node has answered. Otherwise a
 message could go to a busier worker or a lower priority, or be dropped by a TTL of 0.
+
+A queue may find only in its turn that it must read its next message from disk, for example because
+the messages in memory belong to busy groups. Other nodes do not wait for that read. The node
+reports the slots that it has missed, and gets them back ahead of its next turn.
 """
 
 from __future__ import annotations
@@ -15,10 +19,12 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.runtime.timers import Timer, TimerTarget
+from amqbroker.sessions.consume.fair_shares import MISSED_MAX
 from amqbroker.wire.writer import write_credit_report
 
 if TYPE_CHECKING:
     from amqbroker.queues.consumers import Consumer
+    from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
 # What it means if a node runs out of credit. The values are part of the inter-node protocol.
@@ -59,8 +65,11 @@ class PrefetchCredit(TimerTarget):
     __slots__ = (
         "_channel",
         "_has_timed_out",
+        "_is_reading",
         "_is_report_due",
+        "_missed",
         "_mode",
+        "_offered_queues",
         "_reported_waiting",
         "_spent",
         "_timer",
@@ -82,13 +91,27 @@ class PrefetchCredit(TimerTarget):
         self._undecided: dict[Consumer, None] = {}
         self._timer: Timer | None = None
         self._has_timed_out = False
+        # The queues that a grant has resumed in this turn, and whether one of them needed a read.
+        self._offered_queues: dict[int, Queue] | None = None
+        self._is_reading = False
+        self._missed: i64 = 0
         self._schedule_report()
 
     def spend(self) -> None:
         """Use one unit for a delivery."""
         self.available -= 1
         self._spent += 1
+        self._is_reading = False
+        if self._missed > 0:
+            self._missed -= 1
         self._schedule_report()
+
+    def withdraw(self) -> None:
+        """Give up the unused credit."""
+        if self._is_reading:
+            self._is_reading = False
+            self._missed = min(self._missed + self.available, MISSED_MAX)
+        self.available = 0
 
     def request(self, consumer: Consumer) -> None:
         """Ask for credit on behalf of a consumer that has just been blocked."""
@@ -112,11 +135,13 @@ class PrefetchCredit(TimerTarget):
         if amount == RECALL:
             self._spent += self.available
             self.elsewhere += self.available
-            self.available = 0
+            self.withdraw()
             self._send_report(self._reported_waiting)
         elif amount > 0:
             self.available += amount
             if self.available == amount and channel.blocked_consumers:
+                if mode != ONLY_LEADER and channel.stalled_queues:
+                    self._offered_queues = channel.stalled_queues
                 channel.resume_deliveries()
             channel.stalled_queues.clear()
         if amount > 0 or mode != MAY_HAVE_ROOM:
@@ -150,8 +175,13 @@ class PrefetchCredit(TimerTarget):
         if self._channel.credit is not self:
             return
         waiting: i64 = len(self._channel.stalled_queues)
+        offered, self._offered_queues = self._offered_queues, None
         if waiting == 0:
             self._has_timed_out = False
+            if offered is not None:
+                self._is_reading = any(_must_read(queue) for queue in offered.values())
+            if not self._is_reading:
+                self._missed = 0
         if not self._undecided:
             self.cancel_timer()
         self._send_report(waiting)
@@ -163,10 +193,15 @@ class PrefetchCredit(TimerTarget):
         self._spent = 0
         self._reported_waiting = waiting
         if channel.shared_prefetch is not None:
-            channel.shared_prefetch.on_local_report(waiting)
+            channel.shared_prefetch.on_local_report(waiting, self._missed)
         else:
-            write_credit_report(channel.client.output, channel.number, spent, waiting)
+            write_credit_report(channel.client.output, channel.number, spent, waiting, self._missed)
             channel.client.mark_output()
+
+
+def _must_read(queue: Queue) -> bool:
+    line = queue.first_line()
+    return line.ready.count > 0 and not line.is_head_loaded()
 
 
 def apply_grant(channel: Channel, grant: Grant) -> None:

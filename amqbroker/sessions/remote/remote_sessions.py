@@ -40,6 +40,7 @@ from amqbroker.releases import (
     COMMIT_CHECKS_RELEASE,
     LEFT_CONSUMERS_RELEASE,
     PREFETCH_CREDIT_RELEASE,
+    REQUEUE_LISTS_RELEASE,
 )
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
@@ -307,7 +308,7 @@ class RemoteSession:
         number = int(report.channel)
         remote = None if number in self.closing_channels else self.channels.get(number)
         if remote is not None and remote.share is not None:
-            remote.share.on_report(report.spent, report.waiting)
+            remote.share.on_report(report.spent, report.waiting, report.missed)
             share_prefetch(self.client.channels[number])
 
     def grant_credit(self) -> None:
@@ -478,10 +479,30 @@ class RemoteSession:
         """Settle a delivery on the other node. After an ACK, the caller must call `send_acks`."""
         if outcome == ACK:
             append_ack(self._acks, number, tag, False)
-        elif outcome == FAIL:
-            self.send_method(number, m.BasicReject(int(tag), True))
         else:
-            self.send_method(number, m.BasicNack(int(tag), False, outcome == REQUEUE))
+            self.send_method(number, _refusal(int(tag), outcome))
+
+    def requeue(self, number: int, tags: list[int], outcome: int) -> None:
+        """Requeue deliveries in one step, so that a length limit applies to all of them at once.
+
+        A range of the other node's tags could include deliveries that the client keeps. Between
+        nodes, `multiple` therefore means that the tag is settled together with the next one.
+        """
+        is_list = self.cluster.release_of(self.node) >= REQUEUE_LISTS_RELEASE
+        frames: list[Frame] = [
+            m.BasicNack(tag, True, True) if is_list else _refusal(tag, outcome) for tag in tags[:-1]
+        ]
+        frames.append(_refusal(tags[-1], outcome))
+        self.send_acks()
+        data = b"".join([m.encode_method(number, frame) for frame in frames])
+        self.cluster.send(self.node, self.client.id, data)
+
+
+def _refusal(tag: int, outcome: int) -> Frame:
+    """Return the method that rejects or requeues one delivery."""
+    if outcome == FAIL:
+        return m.BasicReject(tag, True)
+    return m.BasicNack(tag, False, outcome == REQUEUE)
 
 
 def _cancel_consumer(channel: Channel, remote: RemoteChannel, tag: str) -> None:
@@ -826,6 +847,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     Return the entries from local queues, which the caller must settle.
     """
     local_entries: list[QueueEntry] = []
+    requeued: dict[RemoteSession, list[int]] | None = {} if outcome in (REQUEUE, FAIL) else None
     released: i64 = 0
     for entry in entries:
         if entry.file != ON_REMOTE_NODE:
@@ -846,10 +868,16 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
             )
         session = channel.client.remote_sessions.get(queue.leader)
         if session is not None and number in session.channels and entry.deliveries != 0:
-            session.settle(number, entry.deliveries, outcome)
+            if requeued is None:
+                session.settle(number, entry.deliveries, outcome)
+            else:
+                requeued.setdefault(session, []).append(int(entry.deliveries))
         if entry.counts_in_global_prefetch:
             entry.counts_in_global_prefetch = False
             released += 1
+    if requeued is not None:
+        for target, tags in requeued.items():
+            target.requeue(int(channel.number), tags, outcome)
     remote_count = len(entries) - len(local_entries)
     if remote_count > 0:
         # This also bounds the leader's turns, which apply the settlements of a whole packet.

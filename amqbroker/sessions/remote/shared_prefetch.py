@@ -65,6 +65,7 @@ class Share:
         "last_turn",
         "lent",
         "may_refuse",
+        "missed",
         "mode",
         "node",
         "slots_in_turn",
@@ -85,6 +86,8 @@ class Share:
         self.elsewhere: i64 = 0
         # The number of the node's queues that wait for credit.
         self.waiting: i64 = 0
+        # The slots that it has missed during disk reads, and has not made up for.
+        self.missed: i64 = 0
         # If the others wait for this node's report: the time from which they skip its turns.
         self.awaited_until = 0.0
         # When the node's last turn ended, and how many slots it has had in its current one.
@@ -95,10 +98,11 @@ class Share:
         """Take account of a queue that the channel consumes on this node."""
         self.may_refuse = self.may_refuse or queue.rules.overflow != DROP_HEAD
 
-    def on_report(self, spent: i64, waiting: i64) -> None:
+    def on_report(self, spent: i64, waiting: i64, missed: i64) -> None:
         self.lent -= spent
         self.awaited_until = 0.0
         self.waiting = waiting
+        self.missed = missed
 
 
 @final
@@ -114,9 +118,9 @@ class SharedPrefetch(TimerTarget):
         self._turns: i64 = 0
         self._has_timer = False
 
-    def on_local_report(self, waiting: i64) -> None:
+    def on_local_report(self, waiting: i64, missed: i64) -> None:
         """Record how many local queues wait for credit."""
-        self._local.on_report(0, waiting)
+        self._local.on_report(0, waiting, missed)
         self.distribute()
 
     def distribute(self) -> None:
@@ -128,7 +132,7 @@ class SharedPrefetch(TimerTarget):
         # A grant during basic.recover would be recalled at once, and cost its node a turn.
         is_paused = channel.awaits_leaders() or channel.recover_last_tag != 0
         if is_paused or local.waiting == 0 or not channel.consumers:
-            self._local_credit.available = 0
+            self._local_credit.withdraw()
         shares = self._shares()
         consuming = [] if is_paused else [each for each in shares if each.has_consumers]
         waiting = [each for each in consuming if each.waiting > 0 and not self._is_silent(each)]
@@ -187,12 +191,18 @@ class SharedPrefetch(TimerTarget):
 
         Stop at a node that has `lent_max` unspent, and return the number of slots that remain.
         """
+        for share in shares:
+            share.due = min(max(min(share.missed, lent_max) - share.lent, 0), free)
+            free -= share.due
         queue_count: i64 = sum([each.waiting for each in shares])
         rounds = free // queue_count
         for share in shares:
-            rounds = min(rounds, max(lent_max - share.lent, 0) // share.waiting)
+            rounds = min(rounds, max(lent_max - share.lent - share.due, 0) // share.waiting)
         for share in shares:
-            share.due = rounds * share.waiting
+            share.due += rounds * share.waiting
+        if rounds > 0 and len(shares) == 1:
+            # A node that starts to wait goes next.
+            self._end_turn(shares[0])
         free -= rounds * queue_count
         while free > 0:
             share = min(shares, key=_last_turn_of)
@@ -205,10 +215,13 @@ class SharedPrefetch(TimerTarget):
             share.due += count
             share.slots_in_turn += count
             if share.slots_in_turn >= share.waiting:
-                self._turns += 1
-                share.last_turn = self._turns
-                share.slots_in_turn = 0
+                self._end_turn(share)
         return free
+
+    def _end_turn(self, share: Share) -> None:
+        self._turns += 1
+        share.last_turn = self._turns
+        share.slots_in_turn = 0
 
     def _grant_in_advance(self, shares: list[Share], free: i64) -> None:
         """Bring each node's credit up to an equal part, as far as the free slots allow."""

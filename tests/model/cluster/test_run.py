@@ -4,6 +4,7 @@
 """
 
 import re
+from collections import Counter
 from pathlib import Path
 from random import Random
 
@@ -24,7 +25,7 @@ def test_a_cluster_matches_the_reference_model(seed):
     assert not outcome.finding, str(outcome)
 
 
-@pytest.mark.parametrize("seed", [*range(4), 5248])
+@pytest.mark.parametrize("seed", [*range(4), 5248, 9071, 9091])
 def test_planned_operations_match_the_reference_model(seed):
     outcome = play(seed, maintenance=True)
     assert not outcome.finding, str(outcome)
@@ -76,3 +77,24 @@ def test_a_mirror_acknowledges_a_message_that_is_settled_before_its_write():
         network._take_turn(network.nodes["b"])
     link = network.nodes["b"].node.cluster.connections["a"]
     assert link.stored_position == link.seen_position
+
+
+@pytest.mark.parametrize("leaders", ["ab", "cb", "ac", "aa", "cc"])
+def test_a_queue_that_reads_from_disk_in_its_turn_keeps_its_share(leaders):
+    network = Network(Random(0), copies=1, pages=True)
+    grouped, plain = (network.nodes[name].channel() for name in leaders)
+    grouped.declare_queue("grouped", arguments={"x-group-header": "group"})
+    plain.declare_queue("plain")
+    for group in ["busy", "busy", "busy", "free"] * 20:
+        grouped.publish(key="grouped", properties=Basic.Properties(headers={"group": group}))
+    plain.fill("plain", *[b"m"] * 30)
+    grouped.must_get("grouped")
+    ch, served = network.nodes["c"].channel(), Counter()
+    ch.qos(1, global_=True)
+    for name in ("grouped", "plain"):
+        ch.send(Basic.Consume(queue=name, consumer_tag=name, nowait=True))
+    for _ in range(30):
+        message = ch.expect_delivery()
+        served[message.method.consumer_tag] += 1
+        ch.ack(message.tag)
+    assert abs(served["grouped"] - 15) <= 1, served

@@ -267,3 +267,23 @@ def test_remote_deliveries_continue_beyond_one_flow_control_window() -> None:
         body = b"%d" % number + bytes(WINDOW_BYTES // 2)
         ch.publish(body, key="q")
         ch.expect_delivery(body)
+
+
+@pytest.mark.parametrize("frame", [Basic.Recover(True), Basic.Nack(3, True, True)])
+@pytest.mark.parametrize(("node", "is_old"), [("b", False), ("c", False), ("c", True)])
+def test_a_length_limit_applies_to_the_whole_of_a_requeue(frame, node, is_old) -> None:
+    cluster = MemoryCluster()
+    if is_old:
+        run_version(cluster, "b", "0.5.0")
+    owner, ch = channel(cluster, "b"), channel(cluster, node)
+    owner.declare_queue("dead")
+    route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    owner.declare_queue("q", arguments={"x-max-length": 1, "x-max-priority": 3, **route})
+    for priority in (1, 2, 3):
+        owner.publish(b"%d" % priority, key="q", properties=Basic.Properties(priority=priority))
+        ch.must_get("q")
+    ch.send(frame)
+    # An older leader requeues one message at a time.
+    expected = [b"2", b"3"] if is_old else [b"3", b"2"]
+    assert [owner.must_get("dead").body for _ in expected] == expected
+    assert owner.must_get("q").body == b"1"
