@@ -51,6 +51,8 @@ QUEUE_VALUES_RELEASE: Final = 5
 # Compares disks after a restart (cluster/membership/witnesses.py).
 WITNESS_RELEASE: Final = 5
 
+# Finds text that JSON has escaped (transfer/body_text.py).
+ESCAPED_TEXT_RELEASE: Final = 6
 # Delivers against credit under a channel's prefetch limit (sessions/remote/shared_prefetch.py).
 PREFETCH_CREDIT_RELEASE: Final = 6
 # Knows the settlement CONSUMER_LEFT (sessions/remote/remote_sessions.py).

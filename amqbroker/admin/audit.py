@@ -53,6 +53,9 @@ SECRET_NAME: Final = re.compile("password|secret|token|credential", re.IGNORECAS
 # The results that are kept although they are not numbers.
 KEPT_RESULTS: Final = ("changed", "ids", "imported", "needs_restart")
 DETAIL_CHARACTERS_MAX: Final = 500
+# The result of a replay that lists its target queues, and the number that an event names.
+DESTINATIONS: Final = "destinations"
+DESTINATIONS_MAX: Final = 10
 
 
 def is_recorded(command: str, arguments: Mapping[str, object]) -> bool:
@@ -96,7 +99,7 @@ def command_event(
         for key, value in result.items()
         if isinstance(value, int) or key in (*KEPT_RESULTS, "error")
     }
-    return Event(
+    event = Event(
         command,
         actor,
         tag if vhost else ADMINISTRATOR,
@@ -106,6 +109,18 @@ def command_event(
         queues=[each[:DETAIL_CHARACTERS_MAX] for each in queues],
         is_routine=command in ROUTINE and not (command in DESTRUCTIVE and actor.via != "http"),
     )
+    add_destinations(event, result)
+    return event
+
+
+def add_destinations(event: Event, result: Mapping[str, object]) -> None:
+    """Name the queues to which a replay has returned messages, and add it to their timelines."""
+    names = result.get(DESTINATIONS)
+    if isinstance(names, list):
+        event.queues += names[:DESTINATIONS_MAX]
+        event.details[DESTINATIONS] = names[:DESTINATIONS_MAX]
+        if len(names) > DESTINATIONS_MAX:
+            event.details["other_destinations"] = len(names) - DESTINATIONS_MAX
 
 
 def _redacted(key: str, value: object, depth: int = 4) -> object:

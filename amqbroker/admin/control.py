@@ -18,7 +18,7 @@ short time slices, so that a long list does not stall AMQP clients:
 are stable and meant for programs, while `text` is meant for people. If `text` imitates RabbitMQ,
 `plain` has our own wording. A malformed request gets an error response, and the connection is
 then closed. A command runs to completion even if its client disconnects, but is cancelled if the
-broker stops.
+broker stops. `missing_nodes`, beside a result, names the cluster nodes that it does not cover.
 
 docs/internals/formats/control.md specifies the protocol.
 """
@@ -45,6 +45,7 @@ import anyio.lowlevel
 
 from amqbroker.admin.address import CONTROL_VERSION, socket_address
 from amqbroker.admin.audit import ACTOR
+from amqbroker.admin.coverage import recording_omissions
 from amqbroker.admin.large_json import parse_json
 from amqbroker.admin.registry import Commands, Result, Rows, next_rows
 from amqbroker.core.events.audit import Actor
@@ -210,13 +211,17 @@ class ControlServer:
                 await _send(writer, encode_error_response(None, error))
                 return
             try:
-                result = await self._commands.run(request.command, request.arguments, request.node)
+                with recording_omissions() as omissions:
+                    result = await self._commands.run(
+                        request.command, request.arguments, request.node
+                    )
                 if isinstance(result, Rows):
                     result = await _send_rows(writer, request.id, result)
             except ManagementError as error:
                 await _send(writer, encode_error_response(request.id, error))
             else:
-                await _send(writer, encode_response(request.id, result=result))
+                missing = {"missing_nodes": sorted(omissions.nodes)} if omissions.nodes else {}
+                await _send(writer, encode_response(request.id, result=result, **missing))
 
 
 def _actor_of(client: socket.socket) -> Actor:

@@ -19,6 +19,7 @@ from typing import Any, Final, final
 
 from amqbroker import __version__
 from amqbroker.admin.call_arguments import essential_parameters_in_use, split_by_release
+from amqbroker.admin.coverage import report_missing_nodes
 from amqbroker.admin.node_names import is_local_name
 from amqbroker.admin.older_controller import first_unknown_option
 from amqbroker.admin.queue_lists import QueueListMerger
@@ -39,6 +40,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
+    NOT_FOUND,
     REFUSED,
     TRY_AGAIN_SUFFIX,
     ManagementError,
@@ -207,16 +209,29 @@ class CommandDispatcher:
         errors: list[ManagementError] = []
         calls = [self._call(node, command, arguments) for node in nodes]
         own = self._commands.run_locally(command.name, arguments)
-        for response in await asyncio.gather(own, *calls, return_exceptions=True):
+        missing = self._unreachable_nodes()
+        outcomes = await asyncio.gather(own, *calls, return_exceptions=True)
+        for node, response in zip([self._gateway.node_id, *nodes], outcomes, strict=True):
             if isinstance(response, ManagementError):
                 errors.append(response)
+                if not _is_elsewhere(response):
+                    missing.append(node)
             elif isinstance(response, BaseException):
                 raise response
             else:
                 responses.append(response)
         if not responses:
             raise errors[0]
+        # The list of queues is always complete, and marks those that are down.
+        if command.listing is not QUEUES:
+            report_missing_nodes(map(self._gateway.name_of, missing))
         return _merge_responses(responses)
+
+    def _unreachable_nodes(self) -> list[str]:
+        gateway = self._gateway
+        reachable = [gateway.node_id, *gateway.connected_nodes()]
+        known = gateway.nodes.members() + gateway.nodes.absent_nodes()
+        return [node for node in known if node not in reachable]
 
     async def _call_in_turn(self, command: Command, arguments: Arguments, limit: str) -> Result:
         """Execute a command on one node after the other, until the argument `limit` is used up.
@@ -232,6 +247,7 @@ class CommandDispatcher:
                 response = await self._call(node, command, {**arguments, limit: left})
                 assert not isinstance(response, Rows), response
                 count = arguments[limit] - left + response[key]
+        report_missing_nodes(map(self._gateway.name_of, self._unreachable_nodes()))
         return {key: count}
 
     async def _call(self, node: str, command: Command, arguments: Arguments) -> Result | Rows:
@@ -353,6 +369,11 @@ class CommandDispatcher:
             if call.node == node and not call.response.done():
                 text = f"node {self._gateway.name_of(node)} disconnected before it responded"
                 call.response.set_exception(ManagementError(FAILED, text, retryable=True))
+
+
+def _is_elsewhere(error: ManagementError) -> bool:
+    """Return whether a node has only declined because it lacks an object, or does not lead it."""
+    return error.code == NOT_FOUND or (error.code == REFUSED and error.retryable)
 
 
 def _error_payload(error: ManagementError) -> dict[str, object]:

@@ -11,8 +11,9 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final, final
 
+from amqbroker.admin.coverage import report_hidden_vhosts
 from amqbroker.admin.registry import FAILED, Commands, Result, Rows
-from amqbroker.api.auth.access import may_view_contents
+from amqbroker.api.auth.access import MONITORING, has_tag, may_view_contents
 from amqbroker.api.http import ApiError, Item, Request, bad_request, not_authorised, not_found
 from amqbroker.api.pacing import Pacer
 from amqbroker.core.broker import Broker
@@ -100,7 +101,11 @@ class Api:
         """Return the virtual host that the request path names, or all that the user may view."""
         if named := request.path_param("vhost"):
             return [named]
-        return [name for name in self.broker.vhosts if may_view_contents(request.user, name)]
+        names = [name for name in self.broker.vhosts if may_view_contents(request.user, name)]
+        # Other users must not learn that further virtual hosts exist.
+        if has_tag(request.user, MONITORING):
+            report_hidden_vhosts(len(self.broker.vhosts) - len(names))
+        return names
 
     async def iter_visible_rows(
         self, command: str, request: Request, **arguments: object

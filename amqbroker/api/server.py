@@ -12,13 +12,14 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import Final, final
-from urllib.parse import parse_qsl, unquote
+from urllib.parse import parse_qsl, quote, unquote
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.commands.health import STARTING
+from amqbroker.admin.coverage import Omissions, recording_omissions
 from amqbroker.admin.registry import Commands
 from amqbroker.api import routes
 from amqbroker.api.api import Api
@@ -150,7 +151,9 @@ class HttpServer:
                 return await self._send_web_ui_file(request, path)
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
-            response = await self._dispatch(request, parts, query)
+            with recording_omissions() as omissions:
+                response = await self._dispatch(request, parts, query)
+            response.headers |= _omission_headers(omissions)
         except ApiError as error:
             response = error_response(error, is_web_ui=WEB_UI_HEADER in request.headers)
         except ConnectionError:
@@ -315,6 +318,17 @@ class HttpServer:
                 request.transport.abort()
             raise ConnectionResetError("the client is not reading the response") from None
         return response
+
+
+def _omission_headers(omissions: Omissions) -> dict[str, str]:
+    """Describe an incomplete response in headers, because RabbitMQ's lists have no room for it."""
+    headers = {}
+    if omissions.nodes:
+        names = (quote(name, "@:", errors="replace") for name in sorted(omissions.nodes))
+        headers["X-Missing-Nodes"] = ",".join(names)
+    if omissions.vhost_count:
+        headers["X-Hidden-Vhosts"] = str(omissions.vhost_count)
+    return headers
 
 
 def _allow_header(allowed: list[str]) -> str:

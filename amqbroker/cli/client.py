@@ -58,6 +58,7 @@ _TIMEOUT_KEY: Final = "amqbroker.timeout"
 
 _NODE_KEY: Final = "amqbroker.node"
 _LONG_NAMES_KEY: Final = "amqbroker.long_names"
+_MISSING_NODES_KEY: Final = "amqbroker.missing_nodes"
 
 _META_KEYS: Final = {
     "data_dir": _DATA_DIR_KEY,
@@ -110,6 +111,10 @@ class BrokerCommand(click.Command):
                     error.exit_code,
                     *(line for line in error.plain_explanation.splitlines() if line),
                 )
+            finally:
+                for node in sorted(ctx.meta.pop(_MISSING_NODES_KEY, ())):
+                    text = f"node '{node}' did not respond, so the result may be incomplete"
+                    click.echo(f"warning: {text}", err=True)
 
 
 @contextmanager
@@ -272,6 +277,8 @@ def _request(
     except ValueError:
         text = f"the broker in {path} closed the connection or sent an invalid response"
     else:
+        missing = click.get_current_context().meta.setdefault(_MISSING_NODES_KEY, set())
+        missing.update(response.get("missing_nodes", ()))
         return _result_or_raise(response)
     raise BrokerError("unavailable", EXIT_UNAVAILABLE, text)
 

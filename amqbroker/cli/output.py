@@ -18,6 +18,7 @@ import click
 FORMATS: Final = ("table", "json", "csv", "tsv")
 # Accepted as an alias of "table", for compatibility with rabbitmqctl.
 PRETTY_TABLE: Final = "pretty_table"
+FORMULA_STARTS: Final = ("=", "+", "-", "@", "\t", "\r")
 
 _FORMAT_KEY: Final = "amqbroker.format"
 _QUIET_KEY: Final = "amqbroker.quiet"
@@ -134,11 +135,23 @@ def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: boo
         return _format_table(columns, cells, has_headers)
     headers = [columns] if has_headers else []
     if form == "csv":
-        out = io.StringIO()
-        csv.writer(out, lineterminator="\n").writerows(headers + cells)
-        return out.getvalue().removesuffix("\n")
+        guarded = [list(map(_without_formula, row)) for row in rows]
+        return "\n".join(map(_csv_line, headers + guarded))
     lines = [[cell.replace("\t", " ").replace("\n", " ") for cell in row] for row in cells]
     return "\n".join("\t".join(row) for row in headers + lines)
+
+
+def _without_formula(value: object) -> str:
+    """Format a CSV cell, with an apostrophe before text that a spreadsheet would evaluate."""
+    cell = format_cell(value)
+    return f"'{cell}" if isinstance(value, str) and cell.startswith(FORMULA_STARTS) else cell
+
+
+def _csv_line(cells: list[str]) -> str:
+    # With the default line terminator, every Python version quotes a carriage return.
+    out = io.StringIO()
+    csv.writer(out).writerow(cells)
+    return out.getvalue().removesuffix("\r\n")
 
 
 # The escape sequence for each control character. Names chosen by clients may contain control

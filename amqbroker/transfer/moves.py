@@ -45,7 +45,7 @@ from amqbroker.queues.waiting.move_scan import (
     ScannedMessage,
 )
 from amqbroker.store.journal.local_records import sync_settlements
-from amqbroker.transfer.selection import UNDATED, Selection
+from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import encode_address
 from amqbroker.wire.properties import EXPIRATION, flags_of, with_edited_headers, with_last_entries
 
@@ -156,6 +156,9 @@ class MoveTargets:
         """Register a target. Must be called before publishing to it."""
         if target.id not in self._queues:
             self._queues[target.id] = (target, target.overflow_drop_count())
+
+    def names(self) -> list[str]:
+        return [target.name for target, _ in self._queues.values()]
 
     def update_drop_counts(self) -> None:
         """Update each target's drop count. The count includes excess messages that the target will
@@ -344,9 +347,7 @@ class Move(ExternalHolder):
 
     def warning(self) -> str:
         """Return a warning about messages that were dropped or left behind, or "" if none were."""
-        warnings = self.targets.warnings()
-        if self._selection.has_skipped_undated:
-            warnings.append(UNDATED)
+        warnings = self.targets.warnings() + self._selection.doubts
         if self._held_jobs:
             warnings.append(
                 f"{_not_moved(len(self._held_jobs), 'message')}, because the target has a unique "

@@ -18,6 +18,7 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.streams.stamps import time_of
+from amqbroker.transfer.body_text import is_compressed, spellings
 from amqbroker.transfer.filter_syntax import FIELDS
 from amqbroker.wire import properties
 from amqbroker.wire.addresses import split_address
@@ -33,7 +34,9 @@ REF: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,18})-[0-9a-f]{8}")
 REF_BODY_BYTES: Final = 4096
 # The factor by which the age of a match may exceed `newer_than`, because ages are sampled.
 AGE_TOLERANCE: Final = 1.2
-UNDATED: Final = "newer_than has skipped messages because their age is unknown, as after a crash"
+# The reasons why a filter cannot tell whether a message matches.
+UNDATED: Final = "messages were skipped because their age is unknown, as after a crash"
+COMPRESSED: Final = "compressed bodies were not examined: select such messages by id or by header"
 # The header that has the id of a Celery task.
 ID_HEADER: Final = "id"
 
@@ -48,16 +51,16 @@ class Selection:
     - `header_texts`: required header values, each a string, number or boolean written as text.
     - `routing_key`: a topic pattern. A dead letter is matched by the routing key it had before it
       was last dead-lettered.
-    - `body`: text that the body contains.
+    - `body`: text that the body contains, literally or with JSON escapes.
     - `text`: one or more texts, each of which the body, the properties or the address contain.
     - `died_in`: the queue from which the message was last dead-lettered.
     - `reason`: the reason it was last dead-lettered.
     - `state`: one or more of STATES.
     - `older_than`, `newer_than`: bounds on `age_s`, in seconds or with a unit, such as "5m".
-      `newer_than` does not match a message that may be older, and then sets `has_skipped_undated`.
     - `ref`: one or more results of `ref_of`.
 
-    `needle` is a byte string that the encoding of every matching message contains. It may be empty.
+    A message does not match if the filter cannot tell, and the reason is then added to `doubts`.
+    The encoding of every matching message contains one of `needles`.
     """
 
     def __init__(self, fields: Table) -> None:
@@ -75,7 +78,7 @@ class Selection:
         if headers:
             self._header_matcher = _create_matcher(HEADERS, "", {**headers, MATCH: "all-with-x"})
         self._header_texts = _header_texts(fields)
-        self.has_skipped_undated = False
+        self.doubts: list[str] = []
         self._routing_key_matcher: Exchange | None = None
         if "routing_key" in fields:
             self._routing_key_matcher = _create_matcher(
@@ -86,8 +89,9 @@ class Selection:
         self._id = _required_text(fields, "id")
         self._message_id = _required_text(fields, "message_id")
         self._correlation_id = _required_text(fields, "correlation_id")
-        self._body = _encode(_required_text(fields, "body"))
-        self._words = [_encode(word) for word in _list_field(fields, "text", WORDS_MAX)]
+        self._body = _encodings(_required_text(fields, "body"))
+        self._words = [_encodings(word) for word in _list_field(fields, "text", WORDS_MAX)]
+        self.reads_bodies = "body" in fields or "text" in fields
         self._age_min_s = _duration_field(fields, "older_than")
         self._age_max_s = _duration_field(fields, "newer_than")
         self.states = _state_field(fields)
@@ -96,10 +100,18 @@ class Selection:
         texts = [self._id, self._message_id, self._correlation_id, self._died_in, self._reason]
         texts += list(self._header_texts)
         texts += [value for value in headers.values() if isinstance(value, str)]
-        self.needle = b""
-        for literal in [self._body, *self._words, *[_encode(text) for text in texts]]:
-            if len(literal) > len(self.needle):
-                self.needle = literal
+        self.needles = self._body
+        for choices in [*self._words, *[[_encode(text)] for text in texts]]:
+            if len(choices[0]) > len(self.needles[0]):
+                self.needles = choices
+
+    def has_escapes(self) -> bool:
+        """Return whether the filter has text that JSON may write differently."""
+        return any(len(choices) > 1 for choices in [self._body, *self._words])
+
+    def looks_for_compression(self) -> bool:
+        """Return whether a compressed body may add to `doubts`, even if it contains no needle."""
+        return self.reads_bodies and COMPRESSED not in self.doubts
 
     def index_range(self, line_id: int) -> tuple[int, int]:
         """Return the first index of a line that may be selected, and the index after the last."""
@@ -111,13 +123,16 @@ class Selection:
         """Return whether a message matches, given its place in a queue and its state."""
         if self.selects_all:
             return True
-        if not _contains(message, message.header, self.needle):
+        if not _contains(message, message.header, self.needles) and not (
+            self.looks_for_compression() and is_compressed(message.header)
+        ):
             return False
         if reported_state(line.queue, state) not in self.states:
             return False
         if self._refs and ref_of(line, index, message) not in self._refs:
             return False
-        if self._age_min_s >= 0 and age_s(line, index, message) < self._age_min_s:
+        seems_too_new = self._age_min_s >= 0 and age_s(line, index, message) < self._age_min_s
+        if seems_too_new and _is_surely_newer(line, index, message, self._age_min_s):
             return False
         if self._age_max_s >= 0 and age_s(line, index, message) >= self._age_max_s:
             return False
@@ -127,8 +142,11 @@ class Selection:
             origin = origin_of(message.header, trusts_publishers)
         if not self.matches(message, origin):
             return False
-        if self._age_max_s >= 0 and not _is_surely_newer(line, index, message, self._age_max_s):
-            self.has_skipped_undated = True
+        if seems_too_new or (
+            self._age_max_s >= 0 and not _is_surely_newer(line, index, message, self._age_max_s)
+        ):
+            if UNDATED not in self.doubts:
+                self.doubts.append(UNDATED)
             return False
         return True
 
@@ -147,12 +165,19 @@ class Selection:
             key = split_address(message.address)[1] if origin is None else origin.routing_key
             if not self._routing_key_matcher.route(key, None):
                 return False
-        if self._body and message.body.find(self._body) < 0:
-            return False
         header = visible_header(message)
-        for word in self._words:
-            if not _contains(message, header, word):
-                return False
+        if not self.reads_bodies or self._matches_text(message, header):
+            return self._matches_header(header)
+        if self.looks_for_compression() and is_compressed(header) and self._matches_header(header):
+            self.doubts.append(COMPRESSED)
+        return False
+
+    def _matches_text(self, message: Message, header: bytes) -> bool:
+        return any(message.body.find(text) >= 0 for text in self._body) and all(
+            _contains(message, header, word) for word in self._words
+        )
+
+    def _matches_header(self, header: bytes) -> bool:
         if not self._matches_ids(header):
             return False
         for name, text in self._header_texts.items():
@@ -228,8 +253,15 @@ def _is_written_as(value: object, text: str) -> bool:
     return value == text
 
 
-def _contains(message: Message, header: bytes, text: bytes) -> bool:
-    return header.find(text) >= 0 or message.body.find(text) >= 0 or message.address.find(text) >= 0
+def _contains(message: Message, header: bytes, texts: list[bytes]) -> bool:
+    for text in texts:
+        if (
+            header.find(text) >= 0
+            or message.body.find(text) >= 0
+            or message.address.find(text) >= 0
+        ):
+            return True
+    return False
 
 
 # Reading the fields.
@@ -315,6 +347,10 @@ def _encode(text: str) -> bytes:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
         raise precondition_failed("the filter contains text that is not valid Unicode") from None
+
+
+def _encodings(text: str) -> list[bytes]:
+    return [_encode(each) for each in spellings(text)]
 
 
 def _create_matcher(kind: str, key: str, arguments: Table) -> Exchange:

@@ -41,6 +41,9 @@ def who_deleted_a_queue(page: Page, api: Api) -> None:
     page.see("Queue deleted", FIRST_EVENT)
     Select(page.field("Kind of events")).select_by_visible_text("All events")
     page.see("Queue declared", ".event")
+    # Screen readers cannot reach a link inside a summary, and expect no gap in the heading levels.
+    assert not page.evaluate("document.querySelector('main summary a, main h3')")
+    page.browser.find_element(By.CSS_SELECTOR, f"{FIRST_EVENT} summary").click()
     page.browser.find_element(By.LINK_TEXT, name).click()
     page.see("By guest through the HTTP API", ".notice")
     page.see(name, "h1")

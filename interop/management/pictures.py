@@ -21,6 +21,7 @@ PICTURES: Final = (
     ("overview.png", (1360, 800), "light", "overview?span=300"),
     ("queues.png", (1360, 640), "light", "queues"),
     ("messages.png", (1360, 800), "light", "queues/%2F/emails.dead?tab=messages"),
+    ("search.png", (1360, 720), "light", "search?q=customer%3Dinitech+process_order"),
     ("queue-dark.png", (1360, 640), "dark", "queues/%2F/orders?span=300"),
     ("queue-phone.png", PHONE, "light", "queues/%2F/payments?tab=messages&state=delayed"),
 )

@@ -29,7 +29,10 @@ def find_and_delete(page: Page, api: Api) -> None:
     page.press("Delete selected")
     page.confirm("Delete 1 message?", "Delete")
     page.see("Deleted 1 message.")
-    page.see("No messages match.")
+    page.wait("document.querySelector('#results .empty')")
+    page.wait("document.activeElement.id === 'results'")
+    page.field("Message filter").send_keys(" row", Keys.ENTER)
+    page.wait("location.hash.includes('row') && document.activeElement.id === 'search-q'")
     page.show("events?text=Messages deleted needle-57")
     page.see("1 message · needle-57", "summary")
     page.show("search?q=id:edle-4")
@@ -83,6 +86,8 @@ def move_and_replay(page: Page, api: Api) -> None:
     page.confirm("Return 1 message to the original queue?", "Replay")
     page.see("Replayed 1 message.")
     page.wait("document.querySelectorAll('.result').length === 1")
+    page.show("events?text=parked")
+    page.see("1 message · to failing", "summary")
     for name, body in (("parked", "letter 0"), ("failing", "letter 1"), ("examined", "letter 2")):
         peek = {"count": 9, "ackmode": "ack_requeue_true", "encoding": "auto"}
         found = api.ask("POST", f"queues/%2F/{name}/get", peek).document
@@ -110,7 +115,7 @@ def stop_and_continue(page: Page, api: Api) -> None:
     for number in range(5):
         publish(api, "stopped", f"step {number}")
     page.browser.execute_script(SLOW_SEARCH)
-    page.show("search?queue=stopped")
+    page.show("search?vhost=%2F&queue=stopped")
     page.see("step 0", "summary")
     page.wait("document.querySelector('progress') && searches === 2")
     page.press("Stop")
@@ -125,9 +130,60 @@ def stop_and_continue(page: Page, api: Api) -> None:
     api.ask("DELETE", "queues/%2F/stopped")
 
 
+def all_virtual_hosts(page: Page, api: Api) -> None:
+    """The box pages through all readable virtual hosts, and names those that it has skipped."""
+    everything = dict.fromkeys(("configure", "write", "read"), ".*")
+    api.put("users/oncall", {"password": "secret", "tags": "monitoring"})
+    sizes = {"east": 30, "north": 1, "south": 1, "west": 30}
+    for vhost, size in sizes.items():
+        api.put(f"vhosts/{vhost}", {})
+        api.put(f"permissions/{vhost}/guest", everything)
+        api.put(f"queues/{vhost}/wide", {})
+        for _ in range(size):
+            publish(api, "wide", r'"M\u00fcller"', vhost)
+    for vhost, pattern in {"east": ".*", "south": "^$", "west": ".*"}.items():
+        api.put(f"permissions/{vhost}/oncall", {**everything, "read": pattern})
+    page.press("Log out")
+    page.log_in("oncall", "secret")
+    page.open("Queues")
+    page.see("in which you have no permissions", ".notice")
+    page.field("Search messages").send_keys("body:Müller", Keys.ENTER)
+    page.wait("document.querySelectorAll('.result').length === 50")
+    page.see("north", ".notice")
+    page.see("Skipped 1 queue that you may not read: wide in south.", ".notice")
+    page.see("Incomplete", ".badge")
+    page.press("Next")
+    page.field("Select message 60").click()
+    page.press("Delete selected")
+    page.confirm("Delete 1 message?", "Delete")
+    page.see("Deleted 1 message.")
+    page.show("search?queue=wide&by=queue")
+    page.wait("/east\\s+30\\s+wide\\s+west\\s+29/.test(document.querySelector('tbody')?.innerText)")
+    page.show("search?q=nowhere")
+    page.see("No matches among the messages that could be examined.")
+    page.press("Log out")
+    page.log_in()
+    page.open("Overview")
+    for resource in ("users/oncall", *(f"vhosts/{vhost}" for vhost in sizes)):
+        api.ask("DELETE", resource)
+
+
+def held_message(page: Page, api: Api) -> None:
+    """The page says why a held task cannot be selected, and how to cancel it."""
+    api.put("queues/%2F/holding", {})
+    publish(api, "holding", "[[], {}, {}]", lang="py", task="remind", id="42")
+    take(api, "holding", 1)
+    page.show("search?queue=holding")
+    page.see("Use Celery's revoke", ".notice")
+    assert not page.field("Select message 1").is_enabled()
+    api.ask("DELETE", "queues/%2F/holding")
+
+
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     find_and_delete,
     deliver_now,
     move_and_replay,
     stop_and_continue,
+    all_virtual_hosts,
+    held_message,
 )

@@ -15,11 +15,11 @@ from interop.management.demo import celery_task
 RETRIES: Final = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
 
 
-def publish(api: Api, queue: str, payload: str, **headers: object) -> None:
+def publish(api: Api, queue: str, payload: str, vhost: str = "%2F", **headers: object) -> None:
     """Publish a message to a queue."""
     message = {"routing_key": queue, "payload": payload, "payload_encoding": "string"}
     document = {**message, "properties": {"headers": headers}}
-    assert api.ask("POST", "exchanges/%2F/amq.default/publish", document).document["routed"]
+    assert api.ask("POST", f"exchanges/{vhost}/amq.default/publish", document).document["routed"]
 
 
 def take(api: Api, queue: str, count: int, outcome: str = "") -> None:

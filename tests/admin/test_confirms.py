@@ -98,7 +98,8 @@ def test_dead_letters_return_to_queues_of_other_nodes(cluster):
             own.reject(own.must_get(kind).tag, requeue=False)
     cluster.advance(1.0)
     command = Command(cluster, "a", "move_messages", name="in", destination="")
-    assert command.end() == {"messages": 6, "skipped": 0, "dropped": 0, "warning": ""}
+    counts = {"messages": 6, "skipped": 0, "dropped": 0, "warning": ""}
+    assert command.end() == {**counts, "destinations": ["classic", "quorum"]}
     assert ch.get_bodies("classic") == [b"classic 0", b"classic 1", b"classic 2"]
     assert ch.get_bodies("quorum") == [b"quorum 0", b"quorum 1", b"quorum 2"]
 

@@ -10,6 +10,7 @@ from typing import Annotated
 import pytest
 
 from amqbroker.admin import dispatch
+from amqbroker.admin.coverage import recording_omissions
 from amqbroker.admin.dispatch import (
     ACCEPTS_PARTS,
     IN_FLIGHT_BYTES_MAX,
@@ -48,6 +49,12 @@ class OtherNodes:
 
     def connected_nodes(self):
         return [self.other.node_id]
+
+    def members(self):
+        return [self.node_id]
+
+    def absent_nodes(self):
+        return []
 
     def send_control(self, node, kind, body):
         if self.is_there:
@@ -186,6 +193,17 @@ async def error_of_add_user(name):
     with pytest.raises(ManagementError) as caught:
         await commands.run("add_user", {"name": name})
     return caught.value
+
+
+def test_a_connected_node_that_fails_to_respond_is_reported():
+    async def test():
+        commands, _, gateway, _ = pair()
+        gateway.is_there = False
+        with recording_omissions() as omissions:
+            listed = await commands.run("list_connections", {})
+        assert (list(listed.rows), omissions.nodes) == ([["a"]], {"node-b"})
+
+    asyncio.run(test())
 
 
 def test_definition_changes_are_forwarded_to_the_controller():

@@ -51,3 +51,9 @@ def test_cells_show_none_as_empty_and_containers_as_json() -> None:
         '{"b": "é"}',
     ]
     assert printable("a\udcff") == "a�"
+
+
+def test_csv_text_cannot_become_a_formula() -> None:
+    row: list[object] = ["=1+1", "+1", "-1", "@a", "\t=1", "\r=1", "a\r=1", "a=1", -1]
+    expected = """'=1+1,'+1,'-1,'@a,'\t=1,"'\r=1","a\r=1",a=1,-1"""
+    assert format_rows([""] * len(row), [row], "csv", False) == expected

@@ -228,7 +228,7 @@ def draw_content(run):
     choice = run.random.choice
     # With mixed sizes, a byte limit would depend on the order of requeues within a turn. Also,
     # the size of paged-out messages is only an estimate after a restart.
-    padding = "" if "bytes" in run.features or run.pages else choice(["", ".", "..."])
+    padding = "" if "bytes" in run.features or run.pages else choice(["", ".", r".\t"])
     has_ids = "deduplication" in run.features or rules.UNTIL_FINISHED in run.features
     content = Content(
         body=f"{run.number():04}{padding}",

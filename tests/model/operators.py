@@ -209,6 +209,9 @@ def count_matches(run):
     """Count the messages that match a filter, in any state."""
     if queue := _queue(run, [WAITING, DELAYED, SCHEDULED, UNACKNOWLEDGED]):
         where, is_meant = run.random.choice(_selections(run))
+        if not where and len(queue.messages) % 2:
+            # Some bodies end with a tab as JSON writes it.
+            where, is_meant = {"body": "\t"}, lambda content: content.body.endswith(r"\t")
         groups = run.ctl("search_queue", name=queue.name, where=where, by="queue")["groups"]
         found = sum(group["messages"] for group in groups)
         meant = [message for message in queue.messages if is_meant(message.content)]

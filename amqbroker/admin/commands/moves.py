@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final, final
 
 import anyio
 
+from amqbroker.admin.audit import DESTINATIONS, add_destinations
 from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed, list_delay_queues
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows, Since
@@ -110,6 +111,8 @@ class MoveProgress:
         self.state = RUNNING
         # The reason why the move is waiting or has failed, or "".
         self.reason = ""
+        # The problems of the search that has chosen the messages.
+        self.search_problems: list[str] = []
         self.cancel_requested = asyncio.Event()
         self.finished = asyncio.Event()
         # The earliest time for the next batch of a rate-limited move.
@@ -125,6 +128,12 @@ class MoveProgress:
             self.request, move.queue.id, move.next_term, move.moved_count, move.scan.end_indexes
         )
 
+    def warning(self) -> str:
+        """Describe the messages that were dropped, left behind or not examined."""
+        own = self.move.warning()
+        others = [text for text in self.search_problems if text not in own]
+        return "; ".join(filter(None, [*others, own]))
+
     def result(self) -> Result:
         """Return the counters for the response to `move_messages` or `cancel_move`."""
         move = self.move
@@ -132,8 +141,14 @@ class MoveProgress:
             "messages": move.moved_count,
             "skipped": move.skipped_count,
             "dropped": move.targets.dropped_count(),
-            "warning": move.warning(),
+            "warning": self.warning(),
+            **self.replay_destinations(),
         }
+
+    def replay_destinations(self) -> dict[str, list[str]]:
+        """Return the field that names the queues to which dead letters have returned, if any."""
+        names = [] if self.destination else self.move.targets.names()
+        return {DESTINATIONS: names} if names else {}
 
     def end_event(self) -> Event:
         """Return the event with the outcome of a move that outlives its command."""
@@ -142,10 +157,11 @@ class MoveProgress:
         details |= {name: text for name, text in optional.items() if text}
         event = queue_event("move_ended", BROKER, self.vhost, self.name, details, False)
         event.queues += [self.destination] if self.destination else []
+        add_destinations(event, self.replay_destinations())
         return event
 
     def _reason_with_warning(self) -> str:
-        return "; ".join([text for text in (self.reason, self.move.warning()) if text])
+        return "; ".join([text for text in (self.reason, self.warning()) if text])
 
     def row(self) -> list[object]:
         """Return this move's row for `list_moves`."""
@@ -210,10 +226,10 @@ class MoveCommands:
         result = progress.result()
         if progress.suspended is not None:
             rest: Any = await self._resume(progress.suspended, wait=True)
-            warning = "; ".join(
-                filter(None, dict.fromkeys([progress.move.warning(), rest["warning"]]))
-            )
+            warning = "; ".join(filter(None, dict.fromkeys([progress.warning(), rest["warning"]])))
             result = {**rest, "dropped": rest["dropped"] + result["dropped"], "warning": warning}
+            if names := progress.replay_destinations().get(DESTINATIONS):
+                result[DESTINATIONS] = list(dict.fromkeys(names + rest.get(DESTINATIONS, [])))
         return {**result, **_named(request.where, [] if extent is None else extent.ids)}
 
     async def resume_move(self, vhost: str, name: str, move: str, wait: bool) -> Result:
@@ -371,14 +387,14 @@ class MoveCommands:
         """Delete or deliver the selected messages of a queue, and wait until that is durable."""
         _check_source(request, queue)
         extent = await self._find_extent(request, queue)
-        count, warning = 0, extent.warning
+        count, warning = 0, "; ".join(extent.problems)
         if extent.indexes:
             # Applications cancel messages concurrently, so these actions wait for each other.
             while (other := self._running(request)) is not None and other.move.action != PUBLISH:
                 await other.finished.wait()
             progress = self._runner.administer(partial(self._register_move, request, queue, extent))
             await self._run(progress, may_wait=False)
-            count, warning = progress.move.moved_count, warning or progress.move.warning()
+            count, warning = progress.move.moved_count, progress.warning()
         result: Result = {"messages": count, "in_flight": extent.in_flight_count}
         if queue.is_delay_queue:
             # The number of matches that have left between the search and the move.
@@ -390,7 +406,7 @@ class MoveCommands:
         extent = Extent(ignores_due=request.action == DELIVER_NOW)
         search = Search(self._runner.node.broker, queue, parse_selection(request.where), extent)
         await run_search(self._runner, search)
-        extent.warning = "; ".join(search.problems)
+        extent.problems = search.problems
         return extent
 
     def _running(self, request: MoveRequest) -> MoveProgress | None:
@@ -436,6 +452,7 @@ class MoveCommands:
             broker, user, request.expires_at_ms, vhost.name, name, bool(destination)
         )
         progress = MoveProgress(request, move, requester)
+        progress.search_problems = [] if extent is None else extent.problems
         self._moves.pop(progress.key(), None)
         self._moves[progress.key()] = progress
         return progress

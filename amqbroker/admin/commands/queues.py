@@ -271,7 +271,8 @@ class QueueCommands:
         first = FirstMatches(checked_count(count))
         search = Search(broker, actions.find_queue(broker, vhost, name), selection, first)
         await run_search(self._runner, search)
-        if search.problems:
+        # A peek promises only some matches, so the filter's doubts matter only if it finds none.
+        if search.problems and not (first.matches and search.problems == selection.doubts):
             raise ManagementError(FAILED, "; ".join(search.problems))
         found = [(each.message, each.redelivered, each.deliveries) for each in first.matches]
         return _message_rows(found, body_bytes_max)

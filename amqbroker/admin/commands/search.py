@@ -12,6 +12,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Final, NamedTuple, final
 
 from amqbroker.admin.registry import Commands, On, Result, Rows
@@ -31,6 +32,7 @@ from amqbroker.management.search.results import describe
 from amqbroker.management.search.walk import PROBLEMS_MAX, Search
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL
+from amqbroker.releases import ESCAPED_TEXT_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
 
@@ -235,11 +237,15 @@ class Tour:
     def progress(self) -> Result:
         """Return the fields of the response that describe the progress."""
         cursor = json.dumps([self._place, self._start]).encode()
+        problems = list(islice(self._problems, PROBLEMS_MAX))
+        if len(self._problems) > PROBLEMS_MAX:
+            problems.append(f"and {len(self._problems) - PROBLEMS_MAX:,} more")
         return {
             "examined": self._examined_count,
             "total": self._total_count,
             "unreadable": len(self._unreadable),
-            "problems": list(self._problems)[:PROBLEMS_MAX],
+            "unreadable_names": [name for _, name in islice(self._unreadable, PROBLEMS_MAX)],
+            "problems": problems,
             "cursor": None if self._place is None else urlsafe_b64encode(cursor).decode(),
         }
 
@@ -250,7 +256,11 @@ class Tour:
         _check_range("time_limit_ms", time_limit_ms, 0, ALL)
         where = arguments["where"]
         assert isinstance(where, Mapping), where
-        parse_selection(where)
+        cluster = self._runner.node.broker.cluster
+        if parse_selection(where).has_escapes() and cluster is not None:
+            older = cluster.why_too_old(ESCAPED_TEXT_RELEASE)
+            if older:
+                self._problems[f"text with JSON escapes may have been missed: {older}"] = True
         delayed = await self._list_delay_queues()
         queues = await self._list_queues()
         self._total_count = sum(delayed.values()) + sum(queues.values())

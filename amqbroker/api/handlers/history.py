@@ -6,7 +6,7 @@ from typing import Final
 
 from amqbroker.admin.commands.history import AGE_S_MAX, EVENTS_MAX, TIME_S_MAX
 from amqbroker.api.api import Api
-from amqbroker.api.auth.access import MANAGEMENT, MONITORING, TAGS, has_tag, may_view_contents
+from amqbroker.api.auth.access import MANAGEMENT, MONITORING, TAGS, has_tag
 from amqbroker.api.http import Item, Request, Response, bad_request
 from amqbroker.auth.users import User
 from amqbroker.history.event_search import contains_text
@@ -29,7 +29,7 @@ async def events(api: Api, request: Request) -> Response:
         where[name] = request.flag(name)
     if not has_tag(user):
         where["tags"] = [tag for tag in TAGS if tag == MANAGEMENT or has_tag(user, tag)]
-        where["vhosts"] = [name for name in api.broker.vhosts if may_view_contents(user, name)]
+        where["vhosts"] = api.visible_vhosts(request)
     count = request.number("count", 100, EVENTS_MAX)
     found: list[Item] = []
     while len(found) < count:
@@ -49,13 +49,15 @@ async def events(api: Api, request: Request) -> Response:
 
 def _without_unreadable(event: Item, user: User) -> Item:
     """Omit the details that describe messages, unless the user may read those messages."""
-    details = event["details"]
-    if details.keys().isdisjoint(MESSAGE_DETAILS) or has_tag(user):
-        return event
+    details, vhost = event["details"], event["vhost"]
+    withheld = [name for name in MESSAGE_DETAILS if name in details]
     kind = "queue" if event["queues"] else "exchange"
-    if user.has_permission("read", kind, event["name"], event["vhost"]):
+    if not withheld or (
+        user.may_access_vhost(vhost) and user.has_permission("read", kind, event["name"], vhost)
+    ):
         return event
-    return {**event, "details": {k: v for k, v in details.items() if k not in MESSAGE_DETAILS}}
+    shown = {name: value for name, value in details.items() if name not in withheld}
+    return {**event, "details": {**shown, "withheld": withheld}}
 
 
 async def history(api: Api, request: Request) -> Response:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from amqbroker.api.api import Api
-from amqbroker.api.auth.access import MONITORING, POLICYMAKER, has_tag, may_view_contents
+from amqbroker.api.auth.access import MONITORING, POLICYMAKER, has_tag
 from amqbroker.api.handlers import administration
 from amqbroker.api.http import Item, Request, Response, no_content, not_authorised
 from amqbroker.api.listings.lists import render_list
@@ -66,8 +66,7 @@ async def upstreams(api: Api, request: Request) -> Response:
             "paused": upstream.is_paused,
             "error": upstream.error,
         }
-        for vhost in api.broker.vhosts.values()
-        if may_view_contents(request.user, vhost.name)
+        for vhost in [api.broker.vhosts[name] for name in api.visible_vhosts(request)]
         for upstream in Upstreams(vhost).by_name.values()
     ]
     return await _list(api, request, items)

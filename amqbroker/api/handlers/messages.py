@@ -376,11 +376,9 @@ async def move(api: Api, request: Request) -> Response:
 
 async def moves(api: Api, request: Request) -> Response:
     """List the message moves that are running or have recently finished."""
-    found = [
-        each
-        for each in await api.rows("list_moves", vhost=request.path_params.get("vhost", ""))
-        if access.may_view_contents(request.user, str(each["vhost"]))
-    ]
+    vhosts = set(api.visible_vhosts(request))
+    rows = await api.rows("list_moves", vhost=request.path_param("vhost"))
+    found = [each for each in rows if each["vhost"] in vhosts]
     return Response(await render_list(api.pacer, found, request))
 
 

@@ -319,6 +319,7 @@ _PROGRESS: Final = {
         "The non-empty queues and exchanges that were skipped, because the user may not read them "
         "or they are exclusive."
     ),
+    "unreadable_names": texts("The names of up to ten of them."),
 }
 SEARCH_RESULT: Final = named(
     "SearchResult", "One part of a search.", messages=list_of(_MATCH), **_PROGRESS
@@ -354,6 +355,7 @@ MOVE_RESULT: Final = named(
     dropped=integer("Dropped by the length limit of a destination on the same node."),
     warning=_WARNING,
     ids=texts("As in the result of a deletion."),
+    destinations=texts("The queues to which dead letters have returned, if any."),
 )
 MOVE: Final = named(
     "Move",

@@ -1,10 +1,11 @@
 // The entry point: renders the view that the URL names, polls for changes, and handles the session.
 
 import { closeDialog, resumeDialog, suspendDialog } from "./components/dialogs.js";
-import { card, emptyState, link } from "./components/elements.js";
+import { card, emptyState, link, notice } from "./components/elements.js";
 import { dismissError } from "./components/toasts.js";
-import { NetworkError, get, logInWithToken, logOut, session } from "./lib/api.js";
+import { NetworkError, get, logInWithToken, logOut, recordOmissions, session } from "./lib/api.js";
 import { h } from "./lib/dom.js";
+import { plural } from "./lib/format.js";
 import { finishSignOn } from "./lib/oauth.js";
 import { render } from "./lib/render.js";
 import { currentRoute } from "./lib/router.js";
@@ -17,6 +18,8 @@ const main = document.getElementById("main");
 // Counts updates, so that a slow response cannot overwrite a newer one.
 let generation = 0;
 let pollTimer = 0;
+// The id of the control that gets the focus back once the next view is rendered.
+let focusId = "";
 
 const routeFor = (id) => ROUTES.find((route) => route.id === id) ?? ROUTES[0];
 
@@ -30,18 +33,21 @@ async function load() {
   session.user ??= await get("whoami");
   renderNavigation(section);
   const isDetail = names.length > 0 && route.detail;
+  const omissions = recordOmissions();
   const [view, cluster] = await Promise.allSettled([
     (isDetail ? route.detail : route.index)(names, query),
     fetchCluster(),
   ]);
   return () => {
-    if (cluster.value) renderCluster(cluster.value);
-    if (view.value) renderView(view.value, isDetail && section);
+    if (cluster.value) renderCluster(cluster.value, omissions.nodes);
+    // The overview's totals cover all virtual hosts, and its findings state their own scope.
+    const hiddenVhosts = isDetail || route.id === "overview" ? 0 : omissions.vhosts;
+    if (view.value) renderView(view.value, isDetail && section, hiddenVhosts);
     else renderError(view.reason, isDetail && section);
   };
 }
 
-function renderView({ title, description, badges, actions, body }, parent) {
+function renderView({ title, description, badges, actions, body }, parent, hiddenVhosts = 0) {
   document.title = `${title} · amqbroker`;
   const header = h(
     "div",
@@ -55,7 +61,14 @@ function renderView({ title, description, badges, actions, body }, parent) {
     ),
     h("div", { class: "actions" }, actions),
   );
-  render(main, [header, body]);
+  const scope = `This page omits ${plural(hiddenVhosts, "virtual host")} in which you have no permissions.`;
+  const focused = document.activeElement;
+  const hadFocus = main.contains(focused);
+  render(main, [header, hiddenVhosts > 0 && notice("info", scope), body]);
+  // An action may remove or hide its own button. The keyboard then continues at the results.
+  if (hadFocus && !focused.checkVisibility()) (document.getElementById("results") ?? main).focus({ preventScroll: true });
+  if (focusId && focused === main) document.getElementById(focusId)?.focus();
+  focusId = "";
 }
 
 function renderError(error, parent) {
@@ -111,6 +124,7 @@ function onNavigate({ oldURL, newURL }) {
   // A tab link changes only the query. Keep the view, the scroll position and the focus.
   const isTabSwitch = oldURL.split("?")[0] === newURL.split("?")[0] && document.activeElement.closest("main nav");
   if (!isTabSwitch) {
+    focusId = document.activeElement.closest("main form") ? document.activeElement.id : "";
     main.replaceChildren(h("p", { class: "loading", role: "status" }, "Loading…"));
     main.focus({ preventScroll: true });
     scrollTo(0, 0);

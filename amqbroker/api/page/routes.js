@@ -11,6 +11,7 @@ import { definitions } from "./views/definitions.js";
 import { events } from "./views/events.js";
 import { exchange, exchanges } from "./views/exchanges.js";
 import { featureFlags } from "./views/feature-flags.js";
+import { help } from "./views/help.js";
 import { limits } from "./views/limits.js";
 import { links } from "./views/links.js";
 import { overview } from "./views/overview.js";
@@ -52,4 +53,5 @@ export const ROUTES = [
     roles: ["administrator"],
   },
   { id: "features", group: "Administration", label: "Feature flags", icon: "flag", index: featureFlags },
+  { id: "help", group: "Administration", label: "Help", icon: "info", index: help },
 ];

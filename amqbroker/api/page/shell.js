@@ -5,18 +5,15 @@ import { icon } from "./components/icons.js";
 import { get, hasRole, session } from "./lib/api.js";
 import { h } from "./lib/dom.js";
 import { render } from "./lib/render.js";
-import { currentRoute, url } from "./lib/router.js";
+import { url } from "./lib/router.js";
 import { ROUTES } from "./routes.js";
 import { startSearch } from "./views/search.js";
 
 const element = (id) => document.getElementById(id);
 
-// The box searches the virtual host of the current view.
 element("find").addEventListener("submit", (event) => {
   event.preventDefault();
-  const { names, query } = currentRoute();
-  const vhost = ["queues", "exchanges"].includes(names[0]) && names[1];
-  startSearch({ q: new FormData(event.currentTarget).get("q"), vhost: vhost || query.get("vhost") });
+  startSearch({ q: new FormData(event.currentTarget).get("q") });
   event.currentTarget.reset();
 });
 
@@ -61,7 +58,7 @@ const alarmsOf = (node) => [
   node.disk_free_alarm && `Disk alarm on node ${node.name}: publishers are blocked.`,
 ];
 
-export function renderCluster({ cluster_name: name, product_version: version, nodes }) {
+export function renderCluster({ cluster_name: name, product_version: version, nodes }, missingNodes) {
   const running = nodes.filter((node) => node.running).length;
   render(element("cluster"), [
     icon("server"),
@@ -69,7 +66,9 @@ export function renderCluster({ cluster_name: name, product_version: version, no
     badge(`v${version}`, "", "amqbroker version"),
     nodes.length > 1 && status(`${running} of ${nodes.length} nodes up`, running === nodes.length ? "ok" : "critical"),
   ]);
-  setAlarm(nodes.flatMap(alarmsOf).filter(Boolean).join(" "));
+  const missing = [...missingNodes].map((node) => `node ${node}`).join(" and ");
+  const warning = missing && `Lists, totals and charts may be incomplete: ${missing} did not respond.`;
+  setAlarm([...nodes.flatMap(alarmsOf), warning].filter(Boolean).join(" "));
 }
 
 export function setAlarm(text) {

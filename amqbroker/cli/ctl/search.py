@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, request, request_long_running
+from amqbroker.cli.client import EXIT_UNAVAILABLE, request, request_long_running, request_rows
 from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
@@ -22,6 +22,10 @@ from amqbroker.cli.output import print_info, print_rows
 REQUEST_MS: Final = 500
 # The number of messages that one request asks for.
 PAGE_SIZE: Final = 1000
+HELD_ADVICE: Final = (
+    "to delete a message that a consumer holds, pause the queue, restart that consumer, delete the "
+    "message and resume the queue. A Celery task can be revoked instead"
+)
 FILTER_HELP: Final = """\b
 FILTER is a list of conditions, all of which must hold:
   NAME=VALUE, NAME:=JSON  a header, such as task=mail.send
@@ -77,6 +81,7 @@ def search_messages(vhost: str, queue: str, exchange: str, count: int, where: Fi
     print_messages(columns, [list(message.values()) for message in messages[:limit]])
     if has_more:
         click.echo(f"stopped after {format_count(limit, 'message')}: see --count", err=True)
+    _mention_other_vhosts(vhost, queue or exchange)
     _fail_if_incomplete(problems)
 
 
@@ -109,6 +114,7 @@ def count_messages(vhost: str, queue: str, exchange: str, by: str, where: Filter
     print_rows(["value", "messages", "bytes"], rows)
     if other:
         click.echo(f"too many values: {format_count(other, 'message')} not listed", err=True)
+    _mention_other_vhosts(vhost, queue or exchange)
     _fail_if_incomplete(problems)
 
 
@@ -133,6 +139,16 @@ def _show_progress(text: str) -> None:
         click.echo(f"\r\x1b[K{text}", err=True, nl=False)
 
 
+def _mention_other_vhosts(vhost: str, named_object: str) -> None:
+    """Say that there are other virtual hosts, unless the user has chosen where to search."""
+    source = click.get_current_context().get_parameter_source("vhost")
+    if named_object or source is not click.core.ParameterSource.DEFAULT:
+        return
+    if others := len(request_rows("list_vhosts", columns=["name"])[1]) - 1:
+        skipped = format_count(others, "other virtual host")
+        click.echo(f"searched '{vhost}', but not {skipped}: see --vhost", err=True)
+
+
 def _fail_if_incomplete(problems: list[str]) -> None:
     if problems:
         fail(EXIT_UNAVAILABLE, "; ".join(dict.fromkeys(problems)))
@@ -140,8 +156,15 @@ def _fail_if_incomplete(problems: list[str]) -> None:
 
 @ctl_command(epilog=FILTER_HELP)
 @_scope_options
+@click.option(
+    "--fail-if-remaining",
+    is_flag=True,
+    help="Exit with 69 if a match was not deleted, or a message could not be examined.",
+)
 @click.argument("where", metavar="FILTER", callback=read_filter)
-def delete_messages(vhost: str, queue: str, exchange: str, where: Filter) -> None:
+def delete_messages(
+    vhost: str, queue: str, exchange: str, fail_if_remaining: bool, where: Filter
+) -> None:
     """Delete the messages that match a filter.
 
     Deletes waiting messages from --queue, or cancels scheduled messages in --exchange. Messages
@@ -154,6 +177,16 @@ def delete_messages(vhost: str, queue: str, exchange: str, where: Filter) -> Non
             _print_result(request("cancel_move", vhost=vhost, name=queue), "deleted")
         raise
     _print_result(result, "deleted")
+    if queue and result["in_flight"]:
+        click.echo(HELD_ADVICE, err=True)
+    if fail_if_remaining:
+        # Search again, because a consumer may have received a match during the deletion.
+        scope = {"vhost": vhost, "name": queue, "exchange": exchange, "where": where}
+        problems: list[str] = []
+        pages = _pages("search_messages", {**scope, "count": 1, "body_bytes_max": 0}, problems)
+        if result["in_flight"] or any(page["messages"] for page in pages):
+            fail(EXIT_UNAVAILABLE, "not all matching messages were deleted")
+        _fail_if_incomplete(problems)
 
 
 @ctl_command(epilog=FILTER_HELP)

@@ -211,7 +211,7 @@ class Extent(Collector):
         # The number of matches that are unacknowledged or being dead-lettered.
         self.in_flight_count = 0
         # The parts of the queue that the search could not read.
-        self.warning = ""
+        self.problems: list[str] = []
         self.ids: list[str] = []
 
     def add(self, match: Match) -> None:

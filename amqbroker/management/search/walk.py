@@ -41,7 +41,8 @@ from amqbroker.store.format.segment_file import FLAG_REDELIVERED, SegmentReader
 from amqbroker.store.line_ids import rank_of
 from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.segment import Segment
-from amqbroker.transfer.selection import UNDATED, Selection
+from amqbroker.transfer.body_text import is_compressed
+from amqbroker.transfer.selection import Selection
 
 # The requests other than reads: let other clients run, or wait until a segment has been written.
 PAUSE: Final = "pause"
@@ -54,6 +55,8 @@ Captured = list[tuple[str, QueueEntry, Message]]
 # The work between two pauses. Examining a message is one unit, plus one for every BYTES_PER_UNIT.
 WORK_PER_STEP: Final = 500
 BYTES_PER_UNIT: Final = 4096
+# The number of records whose headers are checked for compression in one unit.
+HEADERS_PER_UNIT: Final = 4
 # Reads start small, because most searches without a filter need only the first few messages.
 READ_BYTES_MIN: Final = 64 * 1024
 READ_BYTES_MAX: Final = 1024 * 1024
@@ -65,7 +68,7 @@ class Search:
     """One search of a queue, from the position `start`.
 
     If the walk needs more than `steps_max` steps, it ends early, and `end` is the position from
-    which another search continues. `problems` describes the data that could not be read.
+    which another search continues. `problems` describes the data that could not be examined.
     """
 
     def __init__(
@@ -122,7 +125,7 @@ class Search:
                 yield from self._walk_line(source_of(line, self._selection.states))
         if deliveries != traffic.delivered + traffic.gets:
             yield from self._visit_held()
-        self.problems += self._evicted.problems[:PROBLEMS_MAX]
+        self.problems += self._evicted.problems[:PROBLEMS_MAX] + self._selection.doubts
 
     # The walk.
 
@@ -204,16 +207,18 @@ class Search:
     ) -> Steps:
         """Visit the index range of the blocks that were read.
 
-        A block is decoded only if it contains the filter's needle. Otherwise none of its messages
-        can match, so it does not matter which of them are in memory when the walk passes them.
+        No message of a skipped block can match, so it does not matter which of them are in memory
+        when the walk passes them.
         """
-        needle, passed = self._selection.needle, self._index
+        passed = self._index
         while passed < end and self._wants_more(source.line) and reader.next_block():
             if reader.last < self._index:
                 continue
             passed = min(reader.last + 1, end)
-            if not reader.block_contains(needle):
+            if not self._must_decode(reader):
                 self.examined_count += reader.count
+                if self._work >= WORK_PER_STEP:
+                    yield PAUSE
                 continue
             start = self._index
             in_memory = self._advance_to(source, passed)
@@ -229,6 +234,15 @@ class Search:
                     yield PAUSE
             yield from self._visit_entries(in_memory)
         yield from self._visit_entries(self._advance_to(source, passed))
+
+    def _must_decode(self, reader: SegmentReader) -> bool:
+        """Return whether the current block may have a match, or a body that must be reported."""
+        if any(map(reader.block_contains, self._selection.needles)):
+            return True
+        if not self._selection.looks_for_compression():
+            return False
+        self._work += reader.count // HEADERS_PER_UNIT
+        return any(map(is_compressed, reader.headers()))
 
     def _visit_record(
         self,
@@ -328,8 +342,4 @@ class Search:
         self.examined_count += 1
         self.decoded_count += 1
         self._work += message.cost // BYTES_PER_UNIT
-        selection = self._selection
-        is_selected = selection.selects(message, line, index, state, self._trusts_publishers)
-        if selection.has_skipped_undated and UNDATED not in self.problems:
-            self.problems.append(UNDATED)
-        return is_selected
+        return self._selection.selects(message, line, index, state, self._trusts_publishers)

@@ -185,7 +185,7 @@ class Reader(ReadHandler):
         """
         count = piece.last + 1 - self._index
         is_inside = piece.first <= self._index <= piece.last < self._last_index
-        if is_inside and self.offset + count < end and time_in(piece.last_header()) < self.since_ms:
+        if is_inside and self.offset + count < end and time_in(piece.headers()[-1]) < self.since_ms:
             self._index += count
             self.offset += count
 

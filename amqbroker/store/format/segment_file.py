@@ -333,23 +333,22 @@ class SegmentReader:
         """Return whether `text` occurs in the current block's records, without decoding them."""
         return self._plaintext.find(text, self._next_record_offset, self._block_end) >= 0
 
-    def last_header(self) -> bytes:
-        """Return the content header of the current block's last record, which is much faster than
-        decoding the block. Call it before the block's first `next_record`.
+    def headers(self) -> list[bytes]:
+        """Return the content headers of the current block without consecutive repetitions, which is
+        much faster than decoding the block. Call it before the block's first `next_record`.
         """
         data = self._plaintext
         at = self._next_record_offset
-        header_at: i64 = 0
-        header_end: i64 = 0
+        headers: list[bytes] = []
         while at < self._block_end:
             rest = read_i64_be(data, at + 16)
             at += SHORT_RECORD_FIXED_BYTES
             if rest >> FLAGS_SHIFT & FLAG_SAME_HEADER == 0:
                 header_at = at + RECORD_LENGTHS_BYTES + i64(read_i16_be(data, at))
-                header_end = header_at + i64(read_i32_be(data, at + 2))
-                at = header_end
+                at = header_at + i64(read_i32_be(data, at + 2))
+                headers.append(data[header_at:at])
             at += rest & BODY_MASK
-        return data[header_at:header_end]
+        return headers
 
     def next_record(self) -> Message | None:
         """Decode the next record and return its message, or None at the end of the block."""

@@ -59,8 +59,9 @@ def states(process: BrokerProcess) -> list[object]:
 def test_paged_out_dead_letters_move_back_to_their_original_queue(process: BrokerProcess) -> None:
     ch = process.channel()
     bodies = fill_with_dead(ch, 3000, 1000)
-    assert move(process, count=10) == {"messages": 10, "skipped": 0, "dropped": 0, "warning": ""}
-    assert move(process) == {"messages": 2990, "skipped": 0, "dropped": 0, "warning": ""}
+    report = {"skipped": 0, "dropped": 0, "warning": "", "destinations": ["work"]}
+    assert move(process, count=10) == {"messages": 10, **report}
+    assert move(process) == {"messages": 2990, **report}
     assert take_all(ch, "work") == bodies
     assert rows(process, "list_moves") == [["/", "dead", "", "done", 2990, 0, 0, 0, ""]]
 

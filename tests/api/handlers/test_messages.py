@@ -100,7 +100,7 @@ def test_a_move_skips_messages_whose_queue_the_user_may_not_write(api, queue):
     api.put("permissions/%2F/mover", {"configure": "", "write": "^work$", "read": "^q$"})
     mover = api.as_user("mover")
     back = {"destination": "", "where": {"reason": "rejected"}}
-    report = {"messages": 1, "skipped": 1, "dropped": 0, "warning": ""}
+    report = {"messages": 1, "skipped": 1, "dropped": 0, "warning": "", "destinations": ["work"]}
     assert mover.ask("POST", f"{queue}/move", back) == (200, report)
     assert mover.ask("POST", f"{queue}/move", {"destination": "work"})[0] == 401
     assert mover.ask("POST", "queues/%2F/work/move", back)[0] == 401

@@ -182,6 +182,7 @@ def test_a_user_searches_and_changes_only_readable_objects(site):
     site.api = site.api.as_user("management")
     assert site.ids() == ["a"]
     assert site.post("search")["unreadable"] == 3
+    assert sorted(site.post("search")["unreadable_names"]) == ["later", "open-exclusive", "secret"]
     assert site.counts("queue") == {"open": 1}
     assert site.ask("search", queue="secret")[0] == site.ask("search", exchange="later")[0] == 401
     for resource in ("queues/secret", "exchanges/later"):
@@ -305,6 +306,8 @@ def test_newer_than_spares_the_messages_of_unknown_age_after_a_crash(tmp_path):
         deleted = site.post("queues/q/delete-messages", where="newer_than:5m")
         assert (deleted["messages"], site.ids()) == (1, ["old"])
         assert "their age is unknown" in deleted["warning"]
+        assert deleted["warning"] in site.post("search", where="older_than:5m")["problems"][0]
+        assert site.post("search", where="older_than:5m id:other")["problems"] == []
         site.api.put(f"queues/{site.vhost}/other", {})
         moved = site.post("queues/q/move", destination="other", where="newer_than:5m")
         assert (moved["messages"], moved["warning"]) == (0, deleted["warning"])
@@ -330,6 +333,11 @@ def test_an_event_names_the_messages_only_to_users_who_may_read_them(site):
     assert named(limited, "delete_") == [("secret", None), ("open", ["public"]), ("later", None)]
     assert named(limited, "private") == []
     assert named(limited, "ref", count=1) == [("open", ["public"])]
+    site.post("queues/secret/delete-messages", where="routing_key:patient.7")
+    assert named(site.api, "patient") == [("secret", None)]
+    for stranger in (limited, site.api.as_user("administrator")):
+        found = stranger.get(f"events?vhost={site.vhost}")
+        assert ("patient" in str(found), found[0]["details"]["withheld"]) == (False, ["where"])
 
 
 def test_newer_than_spares_the_messages_from_before_a_failover():
@@ -343,3 +351,32 @@ def test_newer_than_spares_the_messages_from_before_a_failover():
         nodes.stop(2)
         wait_until(lambda: site.ids() == ["old"], "the queue has a new leader")
         assert site.ids("newer_than:5m") == []
+
+
+def test_every_use_of_a_filter_reports_compressed_bodies(site):
+    for number in range(12):
+        site.fill(f"q{number}", "packed", headers={"compression": "application/x-gzip"})
+    first, *_, last = site.post("search", where="hidden")["problems"]
+    assert ("queue 'q0'" in first, "compressed bodies" in first, last) == (True, True, "and 2 more")
+    for action, fields in (("delete-messages", {}), ("move", {"destination": "q1"})):
+        done = site.post(f"queues/q0/{action}", where="hidden", **fields)
+        assert done["warning"].count("compressed bodies") == 1
+    peek = {"count": 5, "ackmode": "ack_requeue_true", "encoding": "auto", "where": "hidden"}
+    assert "compressed bodies" in site.ask("queues/q0/get", **peek)[1]["reason"]
+    site.fill("q0", "hidden")
+    assert len(site.post("queues/q0/get", **peek)) == 1
+
+
+@pytest.mark.parametrize("wait", [True, False])
+def test_the_event_of_a_replay_names_its_destinations(site, wait):
+    site.fill("dead")
+    names = [f"q{number}" for number in range(11)]
+    for name in names:
+        site.fill(name, "a", **{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+        site.channel.basic_reject(site.channel.basic_get(name)[0].delivery_tag, requeue=False)
+    wait_until(lambda: len(site.ids(queue="dead")) == 11, "all dead letters have arrived")
+    site.post("queues/dead/move", destination="", wait=wait)
+    timeline = f"events?vhost={site.vhost}&queue=q0&text=move_"
+    wait_until(lambda: site.api.get(timeline), "the replay has ended")
+    details = site.api.get(timeline)[0]["details"]
+    assert (details["destinations"], details["other_destinations"]) == (names[:10], 1)

@@ -56,7 +56,7 @@ OBJECTS = {
 # The fields that appear only in a cluster, after a restart, or in a failed health check.
 RARE_FIELDS = {
     *("in_sync", "slave_nodes", "synchronised_slave_nodes", "recoverable_slaves"),
-    *("interruptions", "found", "current", "alarms"),
+    *("interruptions", "found", "current", "alarms", "destinations"),
 }
 
 

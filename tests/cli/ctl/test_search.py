@@ -49,6 +49,22 @@ def test_delete_messages_reports_the_messages_that_it_cannot_delete(running):
     done = invoke(running, "delete_messages", "--queue", "q", "body-")
     assert done.stdout == "4 messages deleted\n"
     assert "1 matching message in flight could not be deleted" in done.stderr
+    assert (done.exit_code, "pause the queue" in done.stderr) == (0, True)
+
+
+def test_delete_messages_can_fail_if_a_match_may_remain(running, channel):
+    channel.confirm_delivery()
+    channel.basic_publish("", "q", "?", pika.BasicProperties(content_encoding="gzip"))
+    for where, code in {"id:t0": 69, "id:t1": 0, "id:none": 0, "body:body-2": 69}.items():
+        done = invoke(running, "delete_messages", "--fail-if-remaining", "--queue", "q", where)
+        assert done.exit_code == code, (where, done.stderr)
+
+
+@pytest.mark.parametrize("command", ["search_messages", "count_messages"])
+def test_a_search_mentions_the_virtual_hosts_that_it_omits(running, command):
+    invoke(running, "add_vhost", "shop")
+    assert "but not 1 other virtual host" in invoke(running, command).stderr
+    assert invoke(running, command, "-p", "/").stderr == ""
 
 
 @pytest.mark.parametrize(

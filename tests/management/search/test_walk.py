@@ -11,6 +11,7 @@ from pamqp.commands import Basic
 from amqbroker.management.search.collectors import END, START
 from amqbroker.management.search.walk import AWAIT_WRITE, WORK_PER_STEP
 from amqbroker.queues.states import held_count
+from amqbroker.transfer.selection import COMPRESSED
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.queues.paging import LateDiskNode, PagingNode, damage, fill, segment_of
@@ -248,3 +249,25 @@ def test_a_stream_is_searched_in_its_journal_and_its_segments(make_node) -> None
     assert numbers(look(node, where={"id": "<650>"})) == [650]
     assert numbers(look(node, where={"older_than": "1h"})) == []
     assert numbers(look(node, where={"state": "delayed"})) == []
+
+
+@pytest.mark.parametrize("make_node", [MemoryNode, PagingNode])
+@pytest.mark.parametrize("field", ["body", "text"])
+def test_escaped_text_is_found_and_a_compressed_body_is_reported(make_node, field) -> None:
+    node, names = make_node(), [rb'"M\u00fcller"', "Müller".encode()]
+    ch = numbered(node, 20)
+    for body in names:
+        ch.publish(body, key="q", properties=PERSISTENT)
+        node.run()
+
+    def outcome(**where):
+        found = look(node, where=where)
+        return bodies(found), found.search.problems
+
+    assert outcome(**{field: "Müller"}) == (names, [])
+    packed = Basic.Properties(delivery_mode=2, headers={"compression": "application/x-gzip"})
+    ch.publish(b"?", key="q", properties=packed)
+    numbered(node, 20)
+    assert outcome(**{field: "Müller"}) == (names, [COMPRESSED])
+    assert outcome(**{field: "Müller"}, id="other") == outcome(id="other") == ([], [])
+    assert outcome(text="x-gzip") == ([b"?"], [])

@@ -74,7 +74,7 @@ export async function list(resource, noun, columns, query, { parameters, control
   });
   const [result, toolbar] = await Promise.all([get(`${resource}?${request}`), controls]);
   await prepare?.(result.items);
-  const exportCsv = () => perform(() => downloadCsv(resource, columns, request).then(() => "CSV exported."));
+  const exportCsv = () => perform(() => downloadCsv(resource, columns, request));
   return card("", [
     h(
       "div",

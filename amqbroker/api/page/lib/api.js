@@ -17,7 +17,17 @@ export class ApiError extends Error {
 
 export class NetworkError extends Error {}
 
-async function fetchText(method, path, { body, headers, timeout = method === "GET" }) {
+// The nodes and the number of virtual hosts that the responses for the current view leave out.
+let omissions = null;
+export const noOmissions = () => ({ nodes: new Set(), vhosts: 0 });
+export const recordOmissions = () => (omissions = noOmissions());
+
+function addOmissions(record, headers) {
+  for (const name of headers.get("X-Missing-Nodes")?.split(",") ?? []) record.nodes.add(decodeURIComponent(name));
+  record.vhosts ||= Number(headers.get("X-Hidden-Vhosts"));
+}
+
+async function fetchText(method, path, { body, headers, timeout = method === "GET", record = omissions }) {
   try {
     const response = await fetch(`api/${path}`, {
       method,
@@ -25,6 +35,7 @@ async function fetchText(method, path, { body, headers, timeout = method === "GE
       signal: timeout ? AbortSignal.timeout(TIMEOUT_MS) : null,
       headers: { Authorization: session.credentials, "X-Requested-With": "page", ...headers },
     });
+    if (record) addOmissions(record, response.headers);
     return [response, await response.text()];
   } catch {
     throw new NetworkError("Cannot reach the broker.");

@@ -1,7 +1,8 @@
 // File downloads, and CSV export of lists.
 
-import { get } from "./api.js";
+import { get, noOmissions } from "./api.js";
 import { h } from "./dom.js";
+import { plural } from "./format.js";
 import { display } from "./json.js";
 
 // Spreadsheets evaluate a cell that starts with one of these characters.
@@ -16,13 +17,18 @@ function csvCell(value) {
 const valueAt = (item, path) => path.split(".").reduce((value, name) => value?.[name], item);
 
 // Fetch all pages in one request, because the broker sorts the whole list for each request.
+// Return the message for the user.
 export async function downloadCsv(resource, columns, parameters) {
   const exported = columns.filter((column) => column.key);
   const keys = exported.map((column) => column.key);
   const query = new URLSearchParams({ ...Object.fromEntries(parameters), page: "all", columns: keys });
-  const items = await get(`${resource}?${query}`, { timeout: false });
+  const record = noOmissions();
+  const items = await get(`${resource}?${query}`, { timeout: false, record });
   const rows = [exported.map((column) => column.title), ...items.map((item) => keys.map((key) => valueAt(item, key)))];
   download(`${resource.split("/")[0]}.csv`, rows.map((row) => row.map(csvCell).join(",")).join("\r\n"), "text/csv");
+  const missing = [...record.nodes].map((name) => `node ${name}`);
+  if (record.vhosts) missing.push(`${plural(record.vhosts, "virtual host")} that you may not access`);
+  return missing.length ? `CSV exported, without data from ${missing.join(" and ")}.` : "CSV exported.";
 }
 
 export function download(name, text, type) {

@@ -75,15 +75,20 @@ export function filterText(text) {
   return words.map((word) => [word, ...titled(word)].join("|")).join(" ");
 }
 
+function destinationOf({ destination, destinations, other_destinations: others }) {
+  if (!destinations) return destination || "their original queues";
+  return destinations.join(", ") + (others ? ` and ${plural(others, "other queue")}` : "");
+}
+
 // Return the details that are worth reading without opening the event.
 export function gistOf({ action, details, node }) {
-  const { messages, destination, reason, text, from, queues, source, changed, ids } = details;
+  const { messages, reason, text, from, queues, source, changed, ids } = details;
   // A move that runs in the background has its count in the event of its end.
   const hasCount = typeof messages === "number" && details.wait !== false;
   return [
     hasCount && plural(messages, "message"),
     Array.isArray(ids) && ids.join(", "),
-    action.startsWith("move_") && `to ${destination ?? "their original queues"}`,
+    action.startsWith("move_") && `to ${destinationOf(details)}`,
     action === "failover" && `took over ${plural(queues, "queue")}`,
     ["drain", "revive"].includes(action) && `node ${details.node ?? node}`,
     (from ?? source) && `from ${from ?? source}`,

@@ -97,7 +97,7 @@ function days(found) {
     h(
       "section",
       { class: "timeline", key: day },
-      h("h3", {}, day),
+      h("h2", {}, day),
       found.filter((event) => dayOf(event) === day).map(entry),
     ),
   );
@@ -105,8 +105,7 @@ function days(found) {
 
 function entry(event) {
   const { title, tone, icon: iconName } = styleOf(event);
-  const { id, timestamp, vhost, name, queues, details } = event;
-  const subject = queues.includes(name) ? link(["queues", vhost, name], name) : name;
+  const { id, timestamp, vhost, name, details } = event;
   return h(
     "details",
     { class: "event", key: id },
@@ -119,7 +118,7 @@ function entry(event) {
         "span",
         { class: "event-text" },
         h("b", {}, title),
-        name && h("span", { class: "event-subject" }, subject),
+        name && h("span", { class: "event-subject" }, name),
         !["", "/", name].includes(vhost) && muted(`in ${vhost}`),
         details.error && status(details.error === "cancelled" ? "interrupted" : "failed", "critical"),
         muted(gistOf(event)),
@@ -131,13 +130,18 @@ function entry(event) {
   );
 }
 
-function eventProperties({ timestamp, action, node, vhost, queues, details }) {
+function eventProperties({ timestamp, action, node, vhost, queues, details: { withheld, ...details } }) {
   const around = { span: CHART_SPAN_S, end: Math.round(timestamp / 1000 + CHART_SPAN_S / 2) };
   return properties([
     ["Time", dateTime(timestamp)],
     ["Action", code(action)],
     ["Node", node],
     vhost && ["Virtual host", vhost],
+    queues.length > 0 && [
+      queues.length > 1 ? "Queues" : "Queue",
+      queues.map((name) => h("div", {}, link(["queues", vhost, name], name))),
+    ],
+    withheld && ["Filter", muted("Hidden, because you may not read these messages.")],
     ...Object.entries(details).map(([key, value]) => [capitalize(key.replaceAll("_", " ")), code(value)]),
     ["Charts", link(queues.length ? ["queues", vhost, queues[0]] : ["overview"], "Show the hour around this event", around)],
   ]);

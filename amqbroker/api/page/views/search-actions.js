@@ -7,14 +7,28 @@ import { h } from "../lib/dom.js";
 import { number, plural } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 
-const WAITING_STATES = ["ready", "blocked", "delayed", "scheduled"];
+// Return why no action applies to a message, and what to do instead, or "" if it can be selected.
+export function obstacleOf({ state, offset, task }) {
+  if (offset !== null) return "A stream's messages cannot be deleted or moved. Only its retention limits remove them.";
+  if (state === "dead_lettering") {
+    return "A message that is being dead-lettered cannot be deleted or moved until its next queue has accepted it.";
+  }
+  if (state !== "unacknowledged") return "";
+  return task
+    ? "A held task cannot be deleted or moved, because its worker already has it. Use Celery's revoke. " +
+        "Or pause the queue, restart that worker, delete the task and resume the queue."
+    : "A held message cannot be deleted or moved, because its consumer already has it. " +
+        "Pause the queue, close that consumer's connection, delete the message and resume the queue.";
+}
 
-// Messages in flight, and those of a stream, cannot be taken.
-export function selectBox({ ref, state, offset, queue, delayed_exchange: exchange }, position, vhost) {
+export function selectBox(message, position) {
+  const { ref, state, vhost, queue, delayed_exchange: exchange } = message;
+  const obstacle = obstacleOf(message);
   return h("input", {
     type: "checkbox",
     class: "select",
-    disabled: !WAITING_STATES.includes(state) || offset !== null,
+    disabled: obstacle !== "",
+    title: obstacle || null,
     "aria-label": `Select message ${position}`,
     "data-ref": ref,
     "data-state": state,
@@ -36,8 +50,9 @@ async function apply(selected, action, verb, fields = {}) {
   for (const [resource, group] of Map.groupBy(selected, (each) => each.resource)) {
     if (action === "move" && resource.startsWith("exchanges/")) continue;
     const where = { ref: group.map(({ ref }) => ref) };
-    const { messages, warning } = await request("POST", `${resource}/${action}`, { ...fields, where });
+    const { messages, warning, in_flight: held } = await request("POST", `${resource}/${action}`, { ...fields, where });
     done += messages;
+    if (held) notes.push(`${plural(held, "message")} went to a consumer or a dead-letter queue after the search.`);
     if (warning) notes.push(warning);
   }
   const left = selected.length - done;
