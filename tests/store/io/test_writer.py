@@ -36,7 +36,7 @@ class Disk:
         self.written: list[int] = []
         self.may_go_on = threading.Event()
         self.may_go_on.set()
-        self.marked = anyio.Event()
+        self.marked = threading.Event()
         self.unmarked = 0
 
     def mark(self) -> None:
@@ -111,7 +111,7 @@ async def test_batches_written_on_the_event_loop_share_one_journal_mark_update()
         await write(writer, small(position))
     assert disk.unmarked == 3
     assert not disk.marked.is_set()
-    await disk.marked.wait()
+    assert await anyio.to_thread.run_sync(disk.marked.wait, 60)
     writer.close()
 
 
@@ -121,7 +121,7 @@ async def test_a_busy_thread_delays_the_journal_mark_but_updates_it_when_idle() 
     writer.busy_writes_min = 0
     await write(writer, small(1))
     assert (disk.threads, disk.unmarked) == (["journal"], 1)
-    await disk.marked.wait()
+    assert await anyio.to_thread.run_sync(disk.marked.wait, 60)
     writer.close()
 
 
