@@ -72,6 +72,8 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
             fill_features(running, channel)
             if release_of(version) >= release_of("0.5.0"):
                 fill_job_queues(channel)
+            if release_of(version) >= release_of("0.6.0"):
+                fill_timed_queues(channel)
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -361,6 +363,17 @@ def fill_job_queues(channel: BlockingChannel) -> None:
             publish_job(channel, name, number)
     channel.basic_ack(channel.basic_get("unique")[0].delivery_tag)
     channel.basic_reject(channel.basic_get("routeless")[0].delivery_tag, requeue=False)
+
+
+def fill_timed_queues(channel: BlockingChannel) -> None:
+    """Add a scheduled message before a ready one, and spend a queue's daily quota."""
+    channel.queue_declare("scheduled", durable=True, arguments={"x-schedule-header": "eta"})
+    publish(channel, "scheduled", b"later", headers={"eta": "2100-02-01T00:00:00+00:00"})
+    publish(channel, "scheduled", b"now")
+    channel.queue_declare("quota", durable=True, arguments={"x-delivery-rate": "1/d"})
+    for body in (b"today", b"tomorrow"):
+        publish(channel, "quota", body)
+    channel.basic_get("quota", auto_ack=True)
 
 
 PROPERTIES: dict[str, object] = {

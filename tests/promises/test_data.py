@@ -26,6 +26,7 @@ from .make_data import STREAM_LENGTH, connected, publish, publish_job
 RELEASES = sorted(file.stem.removeprefix("data-") for file in HERE.glob("data-*.json"))
 SINCE_0_4 = RELEASES[RELEASES.index("0.4.0") :]
 SINCE_0_5 = RELEASES[RELEASES.index("0.5.0") :]
+SINCE_0_6 = RELEASES[RELEASES.index("0.6.0") :]
 
 
 def recorded(release: str) -> dict[str, object]:
@@ -108,6 +109,19 @@ def test_priorities_unique_jobs_and_waiting_dead_letters_from_an_earlier_release
         channel.exchange_declare("missing", "fanout")
         channel.queue_bind("purged", "missing")
         assert next(channel.consume("purged"))[2] == b"job 0"
+
+
+@pytest.mark.parametrize("release", SINCE_0_6)
+def test_schedules_retry_delays_and_quotas_from_an_earlier_release_still_hold(
+    release: str, tmp_path: Path
+) -> None:
+    with opened(release, tmp_path) as running, connected(running) as channel:
+        assert [each.body for each in running.messages("scheduled", state="scheduled")] == [
+            b"later"
+        ]
+        assert [each.body for each in running.messages("retrying", state="delayed")] == [b"body 0"]
+        assert channel.basic_get("quota")[2] is None
+        assert running.queues()["quota"] == 1
 
 
 @pytest.mark.parametrize("release", SINCE_0_4)
