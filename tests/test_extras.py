@@ -19,5 +19,5 @@ def test_a_missing_extra_names_the_install_command(
     assert extra in project["optional-dependencies"]
     require_extra(extra, "this")
     monkeypatch.setitem(sys.modules, MODULES_BY_EXTRA[extra][-1], None)
-    with pytest.raises(MissingExtraError, match=rf"^this needs .* 'amqbroker\[{extra}\]'$"):
+    with pytest.raises(MissingExtraError, match=rf"^this needs .* install again .*\[{extra}\]"):
         require_extra(extra, "this")

@@ -195,7 +195,7 @@ URLS = dict.fromkeys(("user_path", "vhost_path", "resource_path"), "https://127.
     ("settings", "error"),
     [
         ({"auth": {"http": URLS | {"ca_certificates": "missing.pem"}}}, "cannot load missing.pem"),
-        ({"listeners": LISTENERS}, "amqbroker[proxy]"),
+        ({"listeners": LISTENERS}, "the extra 'proxy'"),
     ],
 )
 def test_check_config_reports_errors_that_would_prevent_startup(

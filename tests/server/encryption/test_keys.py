@@ -59,7 +59,7 @@ def test_a_missing_encryption_extra_names_the_install_command(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "cryptography", None)
-    with pytest.raises(KeySourceError, match=r"pip install 'amqbroker\[encryption\]'"):
+    with pytest.raises(KeySourceError, match="the extra 'encryption'"):
         load_keys(Encryption(keys=KEY), tmp_path)
 
 

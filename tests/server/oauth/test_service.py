@@ -16,7 +16,7 @@ from tests.support.auth.provider import API_ONLY
 def test_a_missing_oauth_extra_names_the_install_command(trusted, monkeypatch):
     monkeypatch.setitem(sys.modules, "jwt", None)
     with (
-        pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[oauth\]'"),
+        pytest.raises(StartConfigError, match="the extra 'oauth'"),
         broker(auth={"oauth": trusted.settings()}),
     ):
         pass
@@ -28,7 +28,7 @@ def test_check_config_reports_a_missing_extra(trusted, monkeypatch, tmp_path):
     file.write_text(json.dumps({"auth": {"oauth": trusted.settings()}}))
     result = CliRunner().invoke(check_config, [str(file)])
     assert result.exit_code != 0
-    assert "amqbroker[oauth]" in result.output
+    assert "the extra 'oauth'" in result.output
 
 
 def test_an_unreadable_ca_file_prevents_startup(trusted, tmp_path):

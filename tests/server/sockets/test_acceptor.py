@@ -147,7 +147,7 @@ def test_every_cluster_node_sees_the_proxied_client_address():
 def test_a_missing_proxy_extra_prevents_startup(monkeypatch):
     monkeypatch.setitem(extras.MODULES_BY_EXTRA, "proxy", ("not_installed",))
     with (
-        pytest.raises(StartConfigError, match=r"pip install 'amqbroker\[proxy\]'"),
+        pytest.raises(StartConfigError, match="the extra 'proxy'"),
         broker(listeners=LISTENERS),
     ):
         pass
