@@ -334,7 +334,7 @@ cluster:
   address: ""
   # Shared secret that nodes need in order to join, at least 16 characters long. It may be empty if nodes use certificates.
   secret: ""
-  # A second accepted secret, for use while the secret is being changed (docs/CLUSTER.md#changing-the-secret).
+  # A second accepted secret, for use while the secret is being changed (docs/MAINTENANCE.md#changing-the-secret).
   previous_secret: ""
   # Mutual TLS between nodes, enabled by setting certificate. Any certificate signed by a CA in ca_certificates is accepted.
   # Files are in PEM format.
@@ -394,7 +394,7 @@ links:
   # Pause all shovels and upstreams at startup, until `amqbroker ctl resume_link`. Use this to try a backup. Not for cluster nodes.
   pause_at_start: false
 
-# OpenTelemetry spans for messages that have a sampled traceparent header (docs/internals/TRACING.md). Needs the extra "tracing".
+# OpenTelemetry spans for messages that have a sampled traceparent header (docs/TRACING.md). Needs the extra "tracing".
 tracing:
   # The URL of an OTLP/HTTP receiver, such as http://localhost:4318. If empty, tracing is off.
   endpoint: ""

@@ -15,6 +15,9 @@ from tests.support.documents import ROOT, blocks, commands
 
 INDEXES = [ROOT / "interop" / "README.md", ROOT / "benchmarks" / "README.md"]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *INDEXES])
+MANUAL_INDEX = ROOT / "docs" / "README.md"
+INTERNALS = ROOT / "docs" / "internals"
+MANUAL = sorted(set(ROOT.glob("docs/**/*.md")) - {MANUAL_INDEX, *INTERNALS.rglob("*.md")})
 SECTIONS = {
     section.name: {field.name for field in msgspec.structs.fields(section.type)}
     for section in msgspec.structs.fields(Config)
@@ -29,6 +32,14 @@ every_document = pytest.mark.parametrize(
 )
 
 
+def links(document: Path) -> list[str]:
+    return re.findall(r"\]\(([^)]+)\)", document.read_text())
+
+
+def linked_from(document: Path) -> set[Path]:
+    return {document.parent / link for link in links(document)}
+
+
 def anchors(document: Path) -> set[str]:
     """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", document.read_text(), re.MULTILINE)
@@ -37,7 +48,7 @@ def anchors(document: Path) -> set[str]:
 
 @every_document
 def test_every_relative_link_and_anchor_resolves(document: Path) -> None:
-    for link in re.findall(r"\]\(([^)]+)\)", document.read_text()):
+    for link in links(document):
         if not link.startswith("https://"):
             name, _, anchor = link.partition("#")
             target = document.parent / name if name else document
@@ -78,17 +89,19 @@ def test_every_python_block_compiles(document: Path) -> None:
         compile(block, str(document), "exec")
 
 
-def test_every_test_file_matches_a_module_or_is_listed_in_tests_md() -> None:
-    page = (ROOT / "docs" / "internals" / "TESTS.md").read_text()
-    named = set(re.findall(r"`((?:\w+/)*test_\w+\.py)`", page))
-    folders = re.findall(r"all of `(\w+)/`", page)
+@pytest.mark.parametrize("page", MANUAL, ids=lambda path: path.name)
+def test_the_manual_does_not_refer_to_the_internals(page: Path) -> None:
+    assert "internals/" not in page.read_text()
+
+
+def test_every_page_is_in_an_index() -> None:
+    assert set(MANUAL) - linked_from(MANUAL_INDEX) == set()
+    architecture = INTERNALS / "ARCHITECTURE.md"
+    assert set(INTERNALS.rglob("*.md")) - linked_from(architecture) == {architecture}
+
+
+def test_every_test_file_matches_a_module_or_has_a_docstring() -> None:
     tests = ROOT / "tests"
-    files = {file.relative_to(tests).as_posix() for file in tests.rglob("test_*.py")}
-    assert named - files == set(), "docs/internals/TESTS.md names tests that do not exist"
-    others = {
-        file
-        for file in files
-        if not (ROOT / "amqbroker" / file.replace("test_", "", 1)).exists()
-        and file.partition("/")[0] not in folders
-    }
-    assert others - named == set(), "docs/internals/TESTS.md does not say which rule these test"
+    for file in tests.rglob("test_*.py"):
+        module = ROOT / "amqbroker" / file.relative_to(tests).as_posix().replace("test_", "", 1)
+        assert module.exists() or file.read_text().startswith('"""'), file

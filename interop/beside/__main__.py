@@ -28,16 +28,17 @@ _SERIES: Final = "3.13."
 _WALKS: Final = 60
 _CLUSTER_SECTION: Final = "\n## In a cluster"
 _LATER_SECTIONS: Final = "\n## Retries"
-_ROW: Final = re.compile(r"^\| `(.+?)` \| (.+) \|$", re.MULTILINE)
+_ROW: Final = re.compile(r"^\| (`.+?`) \| (.+) \|$", re.MULTILINE)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Exit code 0 if nothing differs but what is listed."""
     options = _parser().parse_args(arguments)
     scenarios = catalogue.load()
-    # Only the first two tables list scenarios. Later sections cover what other suites compare.
+    # Only two tables list scenarios. Later sections cover what other suites compare.
     end = _LATER_SECTIONS if options.cluster else _CLUSTER_SECTION
-    listed = dict(_ROW.findall(DIFFERENCES.read_text(encoding="utf-8").split(end)[0]))
+    rows = _ROW.findall(DIFFERENCES.read_text(encoding="utf-8").split(end)[0])
+    listed = {name: text for names, text in rows for name in re.findall(r"`(.+?)`", names)}
     if wrong := [name for name in listed if not any(_is_for(name, s.name) for s in scenarios)]:
         print(f"{DIFFERENCES.name} lists scenarios that are not there: {', '.join(wrong)}")
         return 1

@@ -48,6 +48,13 @@ def probe(self, name):
 def early(name):
     shop.run(name)
 """
+SHARED_ADD: Final = """
+from celery import shared_task
+
+@shared_task
+def add(x, y):
+    return x + y
+"""
 CLASSIC_QUEUES: Final = """
 ID_ONLY = {**ONCE, "x-deduplication-header": "id"}
 task_queues += [
@@ -303,6 +310,14 @@ class Checks:
             )
             assert options == "{'confirm_publish': True} 1\n", options
             project.expect_calls("django.", "fatal", "fatal")
+
+    def django_tests(self) -> None:
+        files = files_of(PAGE, "Django") | files_of(PAGE.with_name("TESTING.md"), "Django")
+        files["mysite/tasks.py"] = SHARED_ADD
+        with ExitStack() as stack:
+            # Nothing listens at the URL in the settings, so the fixture must override it.
+            project = Project(stack, files, {URL: f"amqp://127.0.0.1:{free_port()}//"})
+            assert "3 passed" in project.python("-m", "pytest", "-q", "test_tasks.py")
 
     def readme(self) -> None:
         files = files_of(README, "Use it with Celery", "Use it in tests")

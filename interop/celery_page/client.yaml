@@ -25,4 +25,5 @@ checks:
   - quorum_countdown
   - failover
   - django
+  - django_tests
   - readme

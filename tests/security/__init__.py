@@ -1,1 +1,1 @@
-"""Attacks that must all fail. docs/internals/ATTACKS.md lists them."""
+"""Attacks that must all fail. docs/internals/ATTACKS.md gives an overview."""

@@ -1,1 +1,1 @@
-"""Conformance tests of wire-level behaviour, organized by the numbered compatibility facts."""
+"""Conformance tests of wire-level behaviour."""

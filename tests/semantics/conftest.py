@@ -46,7 +46,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Register the markers."""
-    config.addinivalue_line("markers", "fact(*numbers): the numbered facts a test proves")
     config.addinivalue_line("markers", "not_yet(what): expected to fail for want of this")
     config.addinivalue_line(
         "markers", "differs_on_reference(why): not run on RabbitMQ over a socket"

@@ -1,6 +1,4 @@
 """Pytest markers for the conformance tests.
-
-- `fact` links a test to numbered facts in `docs/internals/COMPATIBILITY.md`.
 - `not_yet` names a missing feature. The test must fail, so the marker has to be removed once it
   passes.
 - `differs_on_reference` skips a test on the reference RabbitMQ release only.
@@ -9,11 +7,6 @@
 from __future__ import annotations
 
 import pytest
-
-
-def fact(*numbers: int) -> pytest.MarkDecorator:
-    """Mark a test as verifying these facts."""
-    return pytest.mark.fact(*numbers)
 
 
 def not_yet(what: str) -> pytest.MarkDecorator:

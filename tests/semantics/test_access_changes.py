@@ -1,5 +1,4 @@
-"""Changes to users, virtual hosts, topic permissions and limits while clients are connected (facts
-34, 40, 42, 69, 119, 132, 236, 237).
+"""Changes to users, virtual hosts, topic permissions and limits while clients are connected.
 
 These tests run in memory only, because such changes cannot be made over AMQP.
 """
@@ -17,7 +16,6 @@ from amqbroker.management.access import users, vhosts
 from tests.support.peer import Channel, Peer
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _broker(bench: Bench) -> Broker:
@@ -45,8 +43,7 @@ def _opening(bench: Bench, user: str = "guest") -> Peer:
 # Limits.
 
 
-@fact(34)
-def test_fact_034_vhost_connection_limit_is_enforced(memory_bench: Bench) -> None:
+def test_vhost_connection_limit_is_enforced(memory_bench: Bench) -> None:
     first = memory_bench.connect()
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-connections": 1})
     _opening(memory_bench).expect_connection_close(
@@ -59,8 +56,7 @@ def test_fact_034_vhost_connection_limit_is_enforced(memory_bench: Bench) -> Non
     memory_bench.connect()
 
 
-@fact(34)
-def test_fact_034_user_connection_limit_is_enforced(memory_bench: Bench) -> None:
+def test_user_connection_limit_is_enforced(memory_bench: Bench) -> None:
     first = _ann(memory_bench).peer
     users.set_user_limits(_broker(memory_bench), "ann", {"max-connections": 1})
     _opening(memory_bench, "ann").expect_connection_close(
@@ -73,8 +69,7 @@ def test_fact_034_user_connection_limit_is_enforced(memory_bench: Bench) -> None
     memory_bench.connect("ann", "ann-pw")
 
 
-@fact(69)
-def test_fact_069_user_channel_limit_counts_all_connections(memory_bench: Bench) -> None:
+def test_user_channel_limit_counts_all_connections(memory_bench: Bench) -> None:
     _ann(memory_bench)
     users.set_user_limits(_broker(memory_bench), "ann", {"max-channels": 2})
     second = memory_bench.connect("ann", "ann-pw")
@@ -90,8 +85,7 @@ def test_fact_069_user_channel_limit_counts_all_connections(memory_bench: Bench)
     memory_bench.connect().open_channel()
 
 
-@fact(132)
-def test_fact_132_vhost_queue_limit_is_enforced(memory_bench: Bench) -> None:
+def test_vhost_queue_limit_is_enforced(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q1")
     vhosts.set_vhost_limits(_broker(memory_bench), "/", {"max-queues": 1})
@@ -105,8 +99,7 @@ def test_fact_132_vhost_queue_limit_is_enforced(memory_bench: Bench) -> None:
     ch.declare_queue("q2")
 
 
-@fact(119)
-def test_fact_119_vhost_default_type_applies_if_flags_allow(memory_bench: Bench) -> None:
+def test_vhost_default_type_applies_if_flags_allow(memory_bench: Bench) -> None:
     vhosts.add_vhost(_broker(memory_bench), "/", default_queue_type="quorum")
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
@@ -119,15 +112,13 @@ def test_fact_119_vhost_default_type_applies_if_flags_allow(memory_bench: Bench)
 # Forced closes.
 
 
-@fact(40)
-def test_fact_040_a_deleted_users_connections_are_closed(memory_bench: Bench) -> None:
+def test_a_deleted_users_connections_are_closed(memory_bench: Bench) -> None:
     peer = _ann(memory_bench).peer
     users.delete_user(_broker(memory_bench), "ann")
     peer.expect_connection_close(320, "CONNECTION_FORCED - user 'ann' is deleted")
 
 
-@fact(40)
-def test_fact_040_a_deleted_vhosts_connections_are_closed(memory_bench: Bench) -> None:
+def test_a_deleted_vhosts_connections_are_closed(memory_bench: Bench) -> None:
     peer = memory_bench.connect("stranger", "stranger-pw", "other")
     here = memory_bench.connect()
     vhosts.delete_vhost(_broker(memory_bench), "other")
@@ -135,8 +126,7 @@ def test_fact_040_a_deleted_vhosts_connections_are_closed(memory_bench: Bench) -
     assert here.is_alive()
 
 
-@fact(42)
-def test_fact_042_certificate_expiry_closes_the_connection(memory_bench: Bench) -> None:
+def test_certificate_expiry_closes_the_connection(memory_bench: Bench) -> None:
     tls = TlsPeer("TLSv1.3", "TLS_AES_256_GCM_SHA384", True, "alice", 0.1, 60.0)
     peer = Peer(memory_bench.node.transport("192.0.2.1", ("EXTERNAL",), tls))
     memory_bench.peers.append(peer)
@@ -153,8 +143,7 @@ def test_fact_042_certificate_expiry_closes_the_connection(memory_bench: Bench) 
 # Permissions.
 
 
-@fact(236)
-def test_fact_236_revocation_applies_to_the_next_method(memory_bench: Bench) -> None:
+def test_revocation_applies_to_the_next_method(memory_bench: Bench) -> None:
     ch = _ann(memory_bench)
     ch.declare_queue("q")
     for _ in range(20):
@@ -174,8 +163,7 @@ def test_fact_236_revocation_applies_to_the_next_method(memory_bench: Bench) -> 
     ch.wait_ready("q", 21)
 
 
-@fact(236)
-def test_fact_236_revocation_spares_existing_consumers(memory_bench: Bench) -> None:
+def test_revocation_spares_existing_consumers(memory_bench: Bench) -> None:
     """As in RabbitMQ 3.13, the read permission is checked only by basic.consume."""
     ch = _ann(memory_bench)
     ch.declare_queue("q")
@@ -202,8 +190,7 @@ def topical(memory_bench: Bench) -> Channel:
     return ch
 
 
-@fact(237)
-def test_fact_237_publishing_needs_write_on_the_routing_key(topical: Channel) -> None:
+def test_publishing_needs_write_on_the_routing_key(topical: Channel) -> None:
     topical.publish(b"m", exchange="amq.topic", key="ann.x")
     topical.expect_nothing()
     for key in ("bob.x", "", "annx"):
@@ -212,9 +199,8 @@ def test_fact_237_publishing_needs_write_on_the_routing_key(topical: Channel) ->
         topical.open()
 
 
-@fact(237)
 @pytest.mark.parametrize("name", ["CC", "BCC"])
-def test_fact_237_cc_and_bcc_keys_need_write(topical: Channel, name: str) -> None:
+def test_cc_and_bcc_keys_need_write(topical: Channel, name: str) -> None:
     topical.publish(
         b"m",
         exchange="amq.topic",
@@ -224,8 +210,7 @@ def test_fact_237_cc_and_bcc_keys_need_write(topical: Channel, name: str) -> Non
     topical.expect_channel_close(403, TOPIC_TEXT.format("write", "bob.x"))
 
 
-@fact(237)
-def test_fact_237_binding_needs_read_on_the_binding_key(topical: Channel) -> None:
+def test_binding_needs_read_on_the_binding_key(topical: Channel) -> None:
     topical.bind("q", "amq.topic", "news.#")
     for method in (Queue.Bind, Queue.Unbind):
         for key in ("#", "*.x", "ann.x"):
@@ -243,10 +228,7 @@ def test_fact_237_binding_needs_read_on_the_binding_key(topical: Channel) -> Non
         )
 
 
-@fact(237)
-def test_fact_237_other_exchanges_and_users_are_unrestricted(
-    topical: Channel, memory_bench: Bench
-) -> None:
+def test_other_exchanges_and_users_are_unrestricted(topical: Channel, memory_bench: Bench) -> None:
     topical.declare_exchange("mine", "topic")
     users.set_topic_permissions(_broker(memory_bench), "/", "ann", "amq.direct", "^$", "^$")
     for exchange in ("mine", "amq.direct"):
@@ -258,8 +240,7 @@ def test_fact_237_other_exchanges_and_users_are_unrestricted(
     guest.expect_nothing()
 
 
-@fact(237)
-def test_fact_237_topic_patterns_expand_variables(memory_bench: Bench) -> None:
+def test_topic_patterns_expand_variables(memory_bench: Bench) -> None:
     """`{username}` and `{vhost}` are expanded. `{client_id}` does not exist in AMQP."""
     ch = _ann(memory_bench)
     users.set_topic_permissions(
@@ -275,8 +256,7 @@ def test_fact_237_topic_patterns_expand_variables(memory_bench: Bench) -> None:
     ch.fails(Queue.Bind(queue="q", exchange="amq.topic", routing_key="news"), 403)
 
 
-@fact(237)
-def test_fact_237_expanded_names_match_literally(memory_bench: Bench) -> None:
+def test_expanded_names_match_literally(memory_bench: Bench) -> None:
     broker = _broker(memory_bench)
     users.add_user(broker, ".*", rabbit_hash(b"secret", b"salt"))
     users.set_permissions(broker, "/", ".*", ".*", ".*", ".*")

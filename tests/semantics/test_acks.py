@@ -1,4 +1,4 @@
-"""Acknowledging, requeueing and prefetch limits (facts 4, 5, 174 to 187)."""
+"""Acknowledging, requeueing and prefetch limits."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _filled(bench: Bench, count: int) -> tuple[Channel, str]:
@@ -33,8 +32,7 @@ def _back_in_queue(ch: Channel, queue: str, count: int) -> list[bytes]:
     return ch.get_bodies(queue)
 
 
-@fact(174)
-def test_fact_174_ack_settles_one_delivery(bench: Bench) -> None:
+def test_ack_settles_one_delivery(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(3):
         ch.must_get(queue)
@@ -42,8 +40,7 @@ def test_fact_174_ack_settles_one_delivery(bench: Bench) -> None:
     assert _back_in_queue(ch, queue, 2) == [b"1", b"3"]
 
 
-@fact(174)
-def test_fact_174_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
+def test_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
     ch, queue = _filled(bench, 4)
     for _ in range(4):
         ch.must_get(queue)
@@ -51,8 +48,7 @@ def test_fact_174_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
     assert _back_in_queue(ch, queue, 1) == [b"4"]
 
 
-@fact(174)
-def test_fact_174_multiple_with_tag_zero_settles_all(bench: Bench) -> None:
+def test_multiple_with_tag_zero_settles_all(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(3):
         ch.must_get(queue)
@@ -60,18 +56,16 @@ def test_fact_174_multiple_with_tag_zero_settles_all(bench: Bench) -> None:
     assert _back_in_queue(ch, queue, 0) == []
 
 
-@fact(174)
 @pytest.mark.parametrize("method", [Basic.Ack, Basic.Nack, Basic.Reject])
 @pytest.mark.parametrize("tag", [0, 7, -1])
-def test_fact_174_unknown_delivery_tag_closes_the_channel(
+def test_unknown_delivery_tag_closes_the_channel(
     ch: Channel, method: type[Basic.Ack | Basic.Nack | Basic.Reject], tag: int
 ) -> None:
     ch.send(method(delivery_tag=tag))
     ch.expect_channel_close(406, _unknown(tag), method=method)
 
 
-@fact(174)
-def test_fact_174_settled_and_no_ack_tags_are_unknown(bench: Bench) -> None:
+def test_settled_and_no_ack_tags_are_unknown(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     ch.must_get(queue)
     ch.ack(1)
@@ -83,8 +77,7 @@ def test_fact_174_settled_and_no_ack_tags_are_unknown(bench: Bench) -> None:
     ch.expect_channel_close(406, _unknown(1), method=Basic.Ack)
 
 
-@fact(175)
-def test_fact_175_multiple_must_name_an_outstanding_tag(bench: Bench) -> None:
+def test_multiple_must_name_an_outstanding_tag(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(3):
         ch.must_get(queue)
@@ -96,8 +89,7 @@ def test_fact_175_multiple_must_name_an_outstanding_tag(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"3"]
 
 
-@fact(175)
-def test_fact_175_multiple_beyond_the_last_tag_settles_nothing(bench: Bench) -> None:
+def test_multiple_beyond_the_last_tag_settles_nothing(bench: Bench) -> None:
     ch, queue = _filled(bench, 2)
     ch.must_get(queue)
     ch.ack(5, multiple=True)
@@ -107,15 +99,13 @@ def test_fact_175_multiple_beyond_the_last_tag_settles_nothing(bench: Bench) -> 
     assert ch.get_bodies(queue) == [b"1", b"2"]
 
 
-@fact(175)
-def test_fact_175_multiple_with_tag_zero_and_nothing_outstanding_is_ignored(ch: Channel) -> None:
+def test_multiple_with_tag_zero_and_nothing_outstanding_is_ignored(ch: Channel) -> None:
     ch.ack(0, multiple=True)
     ch.nack(0, multiple=True)
     ch.expect_nothing()
 
 
-@fact(176)
-def test_fact_176_acks_belong_to_the_delivering_channel(bench: Bench) -> None:
+def test_acks_belong_to_the_delivering_channel(bench: Bench) -> None:
     ch, queue = _filled(bench, 1)
     ch.must_get(queue)
     other = ch.peer.open_channel()
@@ -125,9 +115,8 @@ def test_fact_176_acks_belong_to_the_delivering_channel(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(177)
 @pytest.mark.parametrize("method", ["nack", "reject"])
-def test_fact_177_without_requeue_messages_are_dropped(bench: Bench, method: str) -> None:
+def test_without_requeue_messages_are_dropped(bench: Bench, method: str) -> None:
     ch, queue = _filled(bench, 2)
     tag = ch.must_get(queue).tag
     if method == "nack":
@@ -137,8 +126,7 @@ def test_fact_177_without_requeue_messages_are_dropped(bench: Bench, method: str
     assert _back_in_queue(ch, queue, 1) == [b"2"]
 
 
-@fact(177)
-def test_fact_177_nack_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
+def test_nack_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
     ch, queue = _filled(bench, 4)
     for _ in range(4):
         ch.must_get(queue)
@@ -146,8 +134,7 @@ def test_fact_177_nack_multiple_settles_all_up_to_the_tag(bench: Bench) -> None:
     assert _back_in_queue(ch, queue, 1) == [b"4"]
 
 
-@fact(177)
-def test_fact_177_rejected_messages_are_dead_lettered(bench: Bench) -> None:
+def test_rejected_messages_are_dead_lettered(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -165,8 +152,7 @@ def test_fact_177_rejected_messages_are_dead_lettered(bench: Bench) -> None:
     assert message.headers["x-first-death-reason"] == "rejected"
 
 
-@fact(5, 173)
-def test_fact_005_requeue_restores_original_position(bench: Bench) -> None:
+def test_requeue_restores_original_position(bench: Bench) -> None:
     ch, queue = _filled(bench, 5)
     for _ in range(4):
         ch.must_get(queue)
@@ -178,8 +164,7 @@ def test_fact_005_requeue_restores_original_position(bench: Bench) -> None:
     assert seen == [(b"1", True), (b"3", True), (b"4", True), (b"5", False)]
 
 
-@fact(179)
-def test_fact_179_recover_requeues_all_of_the_channel(bench: Bench) -> None:
+def test_recover_requeues_all_of_the_channel(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     for _ in range(2):
         ch.must_get(queue)
@@ -192,8 +177,7 @@ def test_fact_179_recover_requeues_all_of_the_channel(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"2", b"3"]
 
 
-@fact(179)
-def test_fact_179_recovered_messages_are_delivered_again(bench: Bench) -> None:
+def test_recovered_messages_are_delivered_again(bench: Bench) -> None:
     ch, queue = _filled(bench, 2)
     ch.consume(queue, "c")
     tags = [ch.expect_delivery().tag for _ in range(2)]
@@ -205,16 +189,14 @@ def test_fact_179_recovered_messages_are_delivered_again(bench: Bench) -> None:
     assert [m.tag for m in again] == [tag + 2 for tag in tags]
 
 
-@fact(179)
 @pytest.mark.parametrize("method_id", [100, 110])
-def test_fact_179_recover_without_requeue_is_not_implemented(ch: Channel, method_id: int) -> None:
+def test_recover_without_requeue_is_not_implemented(ch: Channel, method_id: int) -> None:
     ch.peer.send_raw(wire.method(ch.number, 60, method_id, b"\x00"))
     close = ch.peer.expect_connection_close(540, "NOT_IMPLEMENTED - requeue=false")
     assert (close.class_id, close.method_id) == (60, method_id)
 
 
-@fact(180)
-def test_fact_180_lost_connection_requeues_in_place(bench: Bench) -> None:
+def test_lost_connection_requeues_in_place(bench: Bench) -> None:
     ch, queue = _filled(bench, 4)
     watcher = bench.channel()
     for _ in range(3):
@@ -231,8 +213,7 @@ def test_fact_180_lost_connection_requeues_in_place(bench: Bench) -> None:
     ]
 
 
-@fact(174, 177)
-def test_fact_174_multiple_ack_of_older_tags_skips_redelivery(
+def test_multiple_ack_of_older_tags_skips_redelivery(
     bench: Bench,
 ) -> None:
     ch, queue = _filled(bench, 4)
@@ -248,8 +229,7 @@ def test_fact_174_multiple_ack_of_older_tags_skips_redelivery(
     assert ch.get_bodies(queue) == [b"2"]
 
 
-@fact(181)
-def test_fact_181_no_ack_timeout_by_default(memory_bench: Bench) -> None:
+def test_no_ack_timeout_by_default(memory_bench: Bench) -> None:
     ch, queue = _filled(memory_bench, 1)
     ch.consume(queue, "c")
     ch.expect_delivery(b"1")
@@ -258,16 +238,14 @@ def test_fact_181_no_ack_timeout_by_default(memory_bench: Bench) -> None:
     ch.expect_nothing(queue)
 
 
-@fact(182, 2)
-def test_fact_182_prefetch_size_is_not_implemented(ch: Channel) -> None:
+def test_prefetch_size_is_not_implemented(ch: Channel) -> None:
     ch.send(Basic.Qos(prefetch_size=10, prefetch_count=1))
     ch.peer.expect_connection_close(
         540, "NOT_IMPLEMENTED - prefetch_size!=0 (10)", method=Basic.Qos
     )
 
 
-@fact(183, 4)
-def test_fact_183_prefetch_applies_to_later_consumers(bench: Bench) -> None:
+def test_prefetch_applies_to_later_consumers(bench: Bench) -> None:
     ch, queue = _filled(bench, 6)
     ch.qos(1)
     ch.consume(queue, "one")
@@ -279,8 +257,7 @@ def test_fact_183_prefetch_applies_to_later_consumers(bench: Bench) -> None:
     ch.wait_ready(queue, 2)
 
 
-@fact(183)
-def test_fact_183_prefetch_change_spares_existing_consumers(bench: Bench) -> None:
+def test_prefetch_change_spares_existing_consumers(bench: Bench) -> None:
     ch, queue = _filled(bench, 3)
     ch.qos(1)
     ch.consume(queue, "c")
@@ -289,8 +266,7 @@ def test_fact_183_prefetch_change_spares_existing_consumers(bench: Bench) -> Non
     ch.expect_nothing(queue)
 
 
-@fact(183)
-def test_fact_183_zero_prefetch_is_unlimited(bench: Bench) -> None:
+def test_zero_prefetch_is_unlimited(bench: Bench) -> None:
     ch, queue = _filled(bench, 30)
     ch.qos(1)
     ch.qos(0)
@@ -299,8 +275,7 @@ def test_fact_183_zero_prefetch_is_unlimited(bench: Bench) -> None:
         ch.expect_delivery()
 
 
-@fact(184, 186)
-def test_fact_184_global_limit_is_shared_and_immediate(bench: Bench) -> None:
+def test_global_limit_is_shared_and_immediate(bench: Bench) -> None:
     ch, queue = _filled(bench, 9)
     ch.qos(2, global_=True)
     ch.consume(queue, "a")
@@ -318,8 +293,7 @@ def test_fact_184_global_limit_is_shared_and_immediate(bench: Bench) -> None:
     ch.expect_nothing(queue)
 
 
-@fact(184)
-def test_fact_184_consumer_and_global_prefetch_limits_both_apply(bench: Bench) -> None:
+def test_consumer_and_global_prefetch_limits_both_apply(bench: Bench) -> None:
     ch, queue = _filled(bench, 9)
     ch.qos(2)
     ch.qos(3, global_=True)
@@ -339,8 +313,7 @@ def _one_of_four_is_out(bench: Bench) -> tuple[Channel, str]:
     return ch, queue
 
 
-@fact(184)
-def test_fact_184_removing_the_global_limit_resumes_deliveries(bench: Bench) -> None:
+def test_removing_the_global_limit_resumes_deliveries(bench: Bench) -> None:
     ch, queue = _one_of_four_is_out(bench)
     ch.expect_nothing(queue)
     ch.qos(0, global_=True)
@@ -348,8 +321,7 @@ def test_fact_184_removing_the_global_limit_resumes_deliveries(bench: Bench) -> 
         ch.expect_delivery(body)
 
 
-@fact(184)
-def test_fact_184_per_consumer_prefetch_clears_global_limit(bench: Bench) -> None:
+def test_per_consumer_prefetch_clears_global_limit(bench: Bench) -> None:
     ch, queue = _one_of_four_is_out(bench)
     ch.expect_nothing(queue)
     ch.qos(1)
@@ -357,17 +329,15 @@ def test_fact_184_per_consumer_prefetch_clears_global_limit(bench: Bench) -> Non
         ch.expect_delivery(body)
 
 
-@fact(185)
-def test_fact_185_get_is_never_limited(bench: Bench) -> None:
+def test_get_is_never_limited(bench: Bench) -> None:
     ch, queue = _one_of_four_is_out(bench)
     assert ch.must_get(queue).body == b"2"
     assert ch.must_get(queue).body == b"3"
     ch.expect_nothing(queue)
 
 
-@fact(187)
 @pytest.mark.parametrize("how", ["ack", "nack", "reject"])
-def test_fact_187_settling_returns_the_credit(bench: Bench, how: str) -> None:
+def test_settling_returns_the_credit(bench: Bench, how: str) -> None:
     ch, queue = _filled(bench, 3)
     ch.qos(1)
     ch.consume(queue, "c")
@@ -383,8 +353,7 @@ def test_fact_187_settling_returns_the_credit(bench: Bench, how: str) -> None:
     ch.expect_nothing(queue)
 
 
-@fact(187)
-def test_fact_187_credit_is_per_consumer(bench: Bench) -> None:
+def test_credit_is_per_consumer(bench: Bench) -> None:
     ch, queue = _filled(bench, 4)
     ch.qos(1)
     ch.consume(queue, "a")
@@ -396,8 +365,7 @@ def test_fact_187_credit_is_per_consumer(bench: Bench) -> None:
     ch.expect_nothing(queue)
 
 
-@fact(181)
-def test_fact_181_consumer_timeout_cancels_the_consumer(memory_bench: Bench) -> None:
+def test_consumer_timeout_cancels_the_consumer(memory_bench: Bench) -> None:
     """Its messages are requeued, and the channel stays open (RabbitMQ 3.13 closes it)."""
     ch, queue = memory_bench.channel(), memory_bench.name()
     ch.declare_queue(queue, arguments={"x-consumer-timeout": 60_000})
@@ -413,8 +381,7 @@ def test_fact_181_consumer_timeout_cancels_the_consumer(memory_bench: Bench) -> 
     ch.expect_nothing(queue)
 
 
-@fact(184)
-def test_fact_184_longest_paused_consumer_resumes_first(bench: Bench) -> None:
+def test_longest_paused_consumer_resumes_first(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -427,8 +394,7 @@ def test_fact_184_longest_paused_consumer_resumes_first(bench: Bench) -> None:
         ch.ack(ch.expect_delivery(tag=tag).tag)
 
 
-@fact(184)
-def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None:
+def test_global_limit_preserves_round_robin_order(bench: Bench) -> None:
     """The consumer that got the last message before the limit was set gets its next one last."""
     ch = bench.channel()
     queue = bench.name()
@@ -444,8 +410,7 @@ def test_fact_184_global_limit_preserves_round_robin_order(bench: Bench) -> None
         ch.ack(ch.expect_delivery(tag=tag).tag)
 
 
-@fact(184, 187)
-def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None:
+def test_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None:
     """While it is at its own limit, the other consumers use the rest of the channel's limit."""
     ch = bench.channel()
     queue = bench.name()
@@ -467,8 +432,7 @@ def test_fact_184_consumer_at_own_limit_keeps_its_position(bench: Bench) -> None
     ch.expect_delivery(tag="one")
 
 
-@fact(184)
-def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> None:
+def test_changing_global_limit_keeps_unacked_count(bench: Bench) -> None:
     """A message fetched with `basic.get` counts towards neither limit."""
     ch = bench.channel()
     queue = bench.name()
@@ -483,8 +447,7 @@ def test_fact_184_changing_global_limit_keeps_unacked_count(bench: Bench) -> Non
     ch.expect_nothing(queue)
 
 
-@fact(187)
-def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
+def test_multiple_ack_credits_each_consumer(bench: Bench) -> None:
     """After the ack, consumers are served in the order of their tags, each up to its limit."""
     ch = bench.channel()
     queue = bench.name()
@@ -503,8 +466,7 @@ def test_fact_187_multiple_ack_credits_each_consumer(bench: Bench) -> None:
     assert tags == ["a", "a", "b", "b"]
 
 
-@fact(184, 187)
-def test_fact_187_multiple_ack_resumes_consumers_in_the_order_they_were_paused(
+def test_multiple_ack_resumes_consumers_in_the_order_they_were_paused(
     bench: Bench,
 ) -> None:
     """The consumers are paused by a global prefetch limit."""

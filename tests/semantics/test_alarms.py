@@ -1,6 +1,4 @@
-"""Slow and failed disks, and the effects of resource alarms (facts 35, 49 to 52, 150, 154, 157 and
-159).
-"""
+"""Slow and failed disks, and the effects of resource alarms."""
 
 from __future__ import annotations
 
@@ -12,7 +10,6 @@ from tests.support.peer import CAPABILITIES, Channel
 from tests.support.transports import NodeTransport
 
 from .conftest import Bench
-from .marks import fact
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
@@ -26,8 +23,7 @@ def _on_a_slow_disk(bench: Bench) -> Channel:
     return ch
 
 
-@fact(150)
-def test_fact_150_persistent_messages_are_confirmed_when_stored(memory_bench: Bench) -> None:
+def test_persistent_messages_are_confirmed_when_stored(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -36,8 +32,7 @@ def test_fact_150_persistent_messages_are_confirmed_when_stored(memory_bench: Be
     ch.expect_confirms(1)
 
 
-@fact(150)
-def test_fact_150_transient_confirms_do_not_wait_for_the_disk(memory_bench: Bench) -> None:
+def test_transient_confirms_do_not_wait_for_the_disk(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="transient", properties=PERSISTENT)
@@ -46,8 +41,7 @@ def test_fact_150_transient_confirms_do_not_wait_for_the_disk(memory_bench: Benc
     ch.expect_confirms(3)
 
 
-@fact(150, 165)
-def test_fact_150_delivery_does_not_wait_for_the_disk(memory_bench: Bench) -> None:
+def test_delivery_does_not_wait_for_the_disk(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.consume("durable", "c")
     ch.confirm()
@@ -58,8 +52,7 @@ def test_fact_150_delivery_does_not_wait_for_the_disk(memory_bench: Bench) -> No
     ch.expect_confirms(1)
 
 
-@fact(149)
-def test_fact_149_no_confirm_covers_an_unstored_message(memory_bench: Bench) -> None:
+def test_no_confirm_covers_an_unstored_message(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="transient")
@@ -74,8 +67,7 @@ def test_fact_149_no_confirm_covers_an_unstored_message(memory_bench: Bench) -> 
     assert 2 not in confirmed
 
 
-@fact(157)
-def test_fact_157_commit_ok_waits_for_the_disk(memory_bench: Bench) -> None:
+def test_commit_ok_waits_for_the_disk(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -85,8 +77,7 @@ def test_fact_157_commit_ok_waits_for_the_disk(memory_bench: Bench) -> None:
     ch.expect(Tx.CommitOk)
 
 
-@fact(159)
-def test_fact_159_a_method_during_a_commit_closes_the_connection(memory_bench: Bench) -> None:
+def test_a_method_during_a_commit_closes_the_connection(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.call(Tx.Select(), Tx.SelectOk)
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -97,8 +88,7 @@ def test_fact_159_a_method_during_a_commit_closes_the_connection(memory_bench: B
     )
 
 
-@fact(154)
-def test_fact_154_failed_disk_write_is_nacked(memory_bench: Bench) -> None:
+def test_failed_disk_write_is_nacked(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -106,8 +96,7 @@ def test_fact_154_failed_disk_write_is_nacked(memory_bench: Bench) -> None:
     assert ch.expect(Basic.Nack).delivery_tag == 1
 
 
-@fact(154)
-def test_fact_154_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> None:
+def test_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("durable", durable=True)
     # An exclusive queue is local. A node whose disk has failed accepts no forwarded publishes.
@@ -124,8 +113,7 @@ def test_fact_154_publish_after_disk_failure_is_nacked(memory_bench: Bench) -> N
     assert other.expect(Basic.Ack).delivery_tag == 1
 
 
-@fact(154)
-def test_fact_154_durable_declare_fails_after_disk_failure(memory_bench: Bench) -> None:
+def test_durable_declare_fails_after_disk_failure(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.send(Queue.Declare(queue="waits", durable=True))
     late = memory_bench.channel()
@@ -138,8 +126,7 @@ def test_fact_154_durable_declare_fails_after_disk_failure(memory_bench: Bench) 
     late.peer.expect_connection_close(541, why)
 
 
-@fact(51, 20)
-def test_fact_051_capable_publishers_are_notified_of_alarms(memory_bench: Bench) -> None:
+def test_capable_publishers_are_notified_of_alarms(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q")
     memory_bench.node.measured(disk_is_low=True)
@@ -156,7 +143,6 @@ def test_fact_051_capable_publishers_are_notified_of_alarms(memory_bench: Bench)
     assert not ch.peer.waiting()
 
 
-@fact(51)
 @pytest.mark.parametrize(
     ("memory", "disk", "reason"),
     [
@@ -165,7 +151,7 @@ def test_fact_051_capable_publishers_are_notified_of_alarms(memory_bench: Bench)
         (True, True, "low on memory & disk"),
     ],
 )
-def test_fact_051_blocked_reason_names_the_resource(
+def test_blocked_reason_names_the_resource(
     memory_bench: Bench, memory: bool, disk: bool, reason: str
 ) -> None:
     ch = memory_bench.channel()
@@ -174,8 +160,7 @@ def test_fact_051_blocked_reason_names_the_resource(
     assert ch.peer.expect(Connection.Blocked).reason == reason
 
 
-@fact(51)
-def test_fact_051_every_alarm_sends_a_new_notification(memory_bench: Bench) -> None:
+def test_every_alarm_sends_a_new_notification(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     for _ in range(2):
         memory_bench.node.measured(memory_is_low=True)
@@ -185,8 +170,7 @@ def test_fact_051_every_alarm_sends_a_new_notification(memory_bench: Bench) -> N
         ch.peer.expect(Connection.Unblocked)
 
 
-@fact(51)
-def test_fact_051_non_publishers_are_not_notified(memory_bench: Bench) -> None:
+def test_non_publishers_are_not_notified(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     memory_bench.node.measured(memory_is_low=True)
     ch.sync()
@@ -194,8 +178,7 @@ def test_fact_051_non_publishers_are_not_notified(memory_bench: Bench) -> None:
     assert not ch.peer.waiting()
 
 
-@fact(51)
-def test_fact_051_clients_awaiting_a_reply_are_notified(memory_bench: Bench) -> None:
+def test_clients_awaiting_a_reply_are_notified(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     ch.confirm()
     ch.publish(b"1", key="durable", properties=PERSISTENT)
@@ -210,8 +193,7 @@ def test_fact_051_clients_awaiting_a_reply_are_notified(memory_bench: Bench) -> 
     ch.expect_confirms(1)
 
 
-@fact(51, 20)
-def test_fact_051_no_blocked_notification_without_capability(memory_bench: Bench) -> None:
+def test_no_blocked_notification_without_capability(memory_bench: Bench) -> None:
     capabilities = dict(CAPABILITIES)
     del capabilities["connection.blocked"]
     ch = memory_bench.connect(capabilities=capabilities).open_channel()
@@ -222,8 +204,7 @@ def test_fact_051_no_blocked_notification_without_capability(memory_bench: Bench
     assert not ch.peer.waiting()
 
 
-@fact(35, 51)
-def test_fact_035_clients_connect_during_an_alarm(memory_bench: Bench) -> None:
+def test_clients_connect_during_an_alarm(memory_bench: Bench) -> None:
     memory_bench.node.measured(memory_is_low=True)
     ch = memory_bench.channel()
     ch.declare_queue("q")
@@ -232,8 +213,7 @@ def test_fact_035_clients_connect_during_an_alarm(memory_bench: Bench) -> None:
     ch.peer.expect(Connection.Blocked)
 
 
-@fact(52)
-def test_fact_052_flow_control_is_silent(memory_bench: Bench) -> None:
+def test_flow_control_is_silent(memory_bench: Bench) -> None:
     ch = _on_a_slow_disk(memory_bench)
     transport = ch.peer.transport
     assert isinstance(transport, NodeTransport)
@@ -247,8 +227,7 @@ def test_fact_052_flow_control_is_silent(memory_bench: Bench) -> None:
     assert not ch.peer.waiting()
 
 
-@fact(50)
-def test_fact_050_an_alarm_stops_publishers_only(memory_bench: Bench) -> None:
+def test_an_alarm_stops_publishers_only(memory_bench: Bench) -> None:
     publisher, consumer = memory_bench.channel(), memory_bench.channel()
     consumer.declare_queue("q")
     consumer.fill("q", b"1", b"2")
@@ -264,8 +243,7 @@ def test_fact_050_an_alarm_stops_publishers_only(memory_bench: Bench) -> None:
     consumer.expect_nothing()
 
 
-@fact(49)
-def test_fact_049_a_blocked_connection_keeps_exchanging_heartbeats(memory_bench: Bench) -> None:
+def test_a_blocked_connection_keeps_exchanging_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     ch = peer.open_channel()
     memory_bench.node.measured(disk_is_low=True)

@@ -1,4 +1,4 @@
-"""Channel lifecycle, flow, errors and per-channel state (facts 67 to 80)."""
+"""Channel lifecycle, flow, errors and per-channel state."""
 
 from __future__ import annotations
 
@@ -8,11 +8,10 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
-@fact(67, 2)
-def test_fact_067_first_method_on_a_channel_must_be_open(bench: Bench) -> None:
+def test_first_method_on_a_channel_must_be_open(bench: Bench) -> None:
     peer = bench.connect()
     peer.send(9, commands.Basic.Qos(prefetch_count=1))
     peer.expect_connection_close(
@@ -20,8 +19,7 @@ def test_fact_067_first_method_on_a_channel_must_be_open(bench: Bench) -> None:
     )
 
 
-@fact(68, 2)
-def test_fact_068_second_open_ends_the_connection(bench: Bench) -> None:
+def test_second_open_ends_the_connection(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(commands.Channel.Open())
     ch.peer.expect_connection_close(
@@ -29,8 +27,7 @@ def test_fact_068_second_open_ends_the_connection(bench: Bench) -> None:
     )
 
 
-@fact(69)
-def test_fact_069_exceeding_channel_max_closes_the_connection(bench: Bench) -> None:
+def test_exceeding_channel_max_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect(channel_max=2)
     peer.channel(1).open()
     peer.channel(2).open()
@@ -42,8 +39,7 @@ def test_fact_069_exceeding_channel_max_closes_the_connection(bench: Bench) -> N
     assert (close.class_id, close.method_id) == (0, 0)
 
 
-@fact(69)
-def test_fact_069_closed_channels_do_not_count_towards_the_limit(bench: Bench) -> None:
+def test_closed_channels_do_not_count_towards_the_limit(bench: Bench) -> None:
     peer = bench.connect(channel_max=2)
     peer.channel(1).open()
     peer.channel(2).open()
@@ -51,8 +47,7 @@ def test_fact_069_closed_channels_do_not_count_towards_the_limit(bench: Bench) -
     peer.channel(1).open()
 
 
-@fact(70)
-def test_fact_070_close_requeues_removes_consumers_and_frees_the_number(bench: Bench) -> None:
+def test_close_requeues_removes_consumers_and_frees_the_number(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -66,8 +61,7 @@ def test_fact_070_close_requeues_removes_consumers_and_frees_the_number(bench: B
     assert ch.must_get(queue).redelivered
 
 
-@fact(71)
-def test_fact_071_simultaneous_channel_closes_are_both_answered(bench: Bench) -> None:
+def test_simultaneous_channel_closes_are_both_answered(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(commands.Queue.Declare(queue="missing-" + bench.name(), passive=True))
     close = ch.expect(commands.Channel.Close)
@@ -78,8 +72,7 @@ def test_fact_071_simultaneous_channel_closes_are_both_answered(bench: Bench) ->
     ch.open()
 
 
-@fact(72, 8)
-def test_fact_072_channel_in_error_ignores_all_but_close_ok(bench: Bench) -> None:
+def test_channel_in_error_ignores_all_but_close_ok(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     other = ch.peer.open_channel()
@@ -97,9 +90,8 @@ def test_fact_072_channel_in_error_ignores_all_but_close_ok(bench: Bench) -> Non
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(72)
 @differs_on_reference("RabbitMQ answers 504 to a late ack; ours lets late settlements pass")
-def test_fact_072_late_ack_after_close_ok_is_ignored(bench: Bench) -> None:
+def test_late_ack_after_close_ok_is_ignored(bench: Bench) -> None:
     ch = bench.channel()
     ch.fails(commands.Queue.Purge(queue=bench.name("missing")), 404, reopen=False)
     ch.ack(1)
@@ -109,8 +101,7 @@ def test_fact_072_late_ack_after_close_ok_is_ignored(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(73)
-def test_fact_073_channel_error_discards_confirms(bench: Bench) -> None:
+def test_channel_error_discards_confirms(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -123,14 +114,12 @@ def test_fact_073_channel_error_discards_confirms(bench: Bench) -> None:
     assert ch.get(queue) is None
 
 
-@fact(74)
-def test_fact_074_flow_on_is_answered(bench: Bench) -> None:
+def test_flow_on_is_answered(bench: Bench) -> None:
     ch = bench.channel()
     assert ch.call(commands.Channel.Flow(True), commands.Channel.FlowOk).active is True
 
 
-@fact(74)
-def test_fact_074_flow_off_is_not_implemented(bench: Bench) -> None:
+def test_flow_off_is_not_implemented(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(commands.Channel.Flow(False))
     ch.peer.expect_connection_close(
@@ -138,8 +127,7 @@ def test_fact_074_flow_off_is_not_implemented(bench: Bench) -> None:
     )
 
 
-@fact(75)
-def test_fact_075_access_request_gets_a_ticket(bench: Bench) -> None:
+def test_access_request_gets_a_ticket(bench: Bench) -> None:
     transport = bench.raw()
     transport.handshake()
     transport.open_channel()
@@ -153,8 +141,7 @@ def test_fact_075_access_request_gets_a_ticket(bench: Bench) -> None:
     assert answer == wire.method(1, 30, 11, b"\x00\x01")
 
 
-@fact(76)
-def test_fact_076_soft_errors_leave_the_connection_and_other_channels(bench: Bench) -> None:
+def test_soft_errors_leave_the_connection_and_other_channels(bench: Bench) -> None:
     peer = bench.connect()
     healthy, broken = peer.open_channel(), peer.open_channel()
     queue = bench.name()
@@ -164,8 +151,7 @@ def test_fact_076_soft_errors_leave_the_connection_and_other_channels(bench: Ben
     assert peer.is_alive()
 
 
-@fact(76)
-def test_fact_076_hard_errors_end_every_channel(bench: Bench) -> None:
+def test_hard_errors_end_every_channel(bench: Bench) -> None:
     peer = bench.connect()
     one, two = peer.open_channel(), peer.open_channel()
     queue = bench.name()
@@ -175,8 +161,7 @@ def test_fact_076_hard_errors_end_every_channel(bench: Bench) -> None:
     assert not bench.channel().queue_exists(queue)
 
 
-@fact(78)
-def test_fact_078_methods_may_be_pipelined(bench: Bench) -> None:
+def test_methods_may_be_pipelined(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.send(commands.Queue.Declare(queue=queue))
@@ -189,8 +174,7 @@ def test_fact_078_methods_may_be_pipelined(bench: Bench) -> None:
     ch.expect_delivery(b"m")
 
 
-@fact(79)
-def test_fact_079_empty_name_is_the_last_queue_declared_here(bench: Bench) -> None:
+def test_empty_name_is_the_last_queue_declared_here(bench: Bench) -> None:
     ch = bench.channel()
     queue, exchange = bench.name(), bench.name("x")
     ch.declare_exchange(exchange)
@@ -211,8 +195,7 @@ def test_fact_079_empty_name_is_the_last_queue_declared_here(bench: Bench) -> No
     assert not ch.queue_exists(queue)
 
 
-@fact(79)
-def test_fact_079_empty_queue_and_key_bind_by_the_queue_name(bench: Bench) -> None:
+def test_empty_queue_and_key_bind_by_the_queue_name(bench: Bench) -> None:
     ch = bench.channel()
     queue, exchange = bench.name(), bench.name("x")
     ch.declare_exchange(exchange)
@@ -226,8 +209,7 @@ def test_fact_079_empty_queue_and_key_bind_by_the_queue_name(bench: Bench) -> No
     ch.wait_ready(queue, 1)
 
 
-@fact(79)
-def test_fact_079_empty_name_without_a_declared_queue_is_not_found(ch: Channel) -> None:
+def test_empty_name_without_a_declared_queue_is_not_found(ch: Channel) -> None:
     text = "NOT_FOUND - no previously declared queue"
     for question in (
         commands.Basic.Get(queue=""),
@@ -240,8 +222,7 @@ def test_fact_079_empty_name_without_a_declared_queue_is_not_found(ch: Channel) 
         ch.fails(question, 404, text)
 
 
-@fact(79)
-def test_fact_079_passive_declare_of_the_empty_name_is_not_expanded(bench: Bench) -> None:
+def test_passive_declare_of_the_empty_name_is_not_expanded(bench: Bench) -> None:
     ch = bench.channel()
     ch.declare_queue(bench.name())
     ch.fails(
@@ -249,8 +230,7 @@ def test_fact_079_passive_declare_of_the_empty_name_is_not_expanded(bench: Bench
     )
 
 
-@fact(80)
-def test_fact_080_nowait_suppresses_the_reply(bench: Bench) -> None:
+def test_nowait_suppresses_the_reply(bench: Bench) -> None:
     ch = bench.channel()
     queue, exchange = bench.name(), bench.name("x")
     ch.send(commands.Exchange.Declare(exchange=exchange, exchange_type="fanout", nowait=True))
@@ -270,8 +250,7 @@ def test_fact_080_nowait_suppresses_the_reply(bench: Bench) -> None:
     assert not ch.exchange_exists(exchange)
 
 
-@fact(80)
-def test_fact_080_nowait_still_reports_errors(bench: Bench) -> None:
+def test_nowait_still_reports_errors(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name("missing")
     ch.fails(

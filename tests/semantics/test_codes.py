@@ -1,4 +1,4 @@
-"""Which reply codes close the channel and which close the connection (fact 76)."""
+"""Which reply codes close the channel and which close the connection."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pamqp.commands import Basic, Channel, Connection, Exchange, Queue
 from tests.support import wire
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 SOFT: list[tuple[int, str, Callable[[str], base.Frame]]] = [
     (403, "ACCESS_REFUSED", lambda _: Exchange.Delete(exchange="amq.direct")),
@@ -28,9 +28,8 @@ HARD: list[tuple[int, str, bytes]] = [
 ]
 
 
-@fact(76)
 @pytest.mark.parametrize(("code", "name", "make"), SOFT)
-def test_fact_076_soft_codes_close_the_channel(
+def test_soft_codes_close_the_channel(
     bench: Bench, code: int, name: str, make: Callable[[str], base.Frame]
 ) -> None:
     ch = bench.channel()
@@ -42,8 +41,7 @@ def test_fact_076_soft_codes_close_the_channel(
     assert ch.peer.is_alive()
 
 
-@fact(76)
-def test_fact_076_resource_locked_closes_the_channel(bench: Bench) -> None:
+def test_resource_locked_closes_the_channel(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -52,11 +50,8 @@ def test_fact_076_resource_locked_closes_the_channel(bench: Bench) -> None:
     assert ch.peer.is_alive()
 
 
-@fact(76, 44)
 @pytest.mark.parametrize(("code", "name", "data"), HARD)
-def test_fact_076_hard_codes_close_the_connection(
-    bench: Bench, code: int, name: str, data: bytes
-) -> None:
+def test_hard_codes_close_the_connection(bench: Bench, code: int, name: str, data: bytes) -> None:
     ch = bench.channel()
     ch.peer.send_raw(data)
     close = ch.peer.expect(Connection.Close)
@@ -64,8 +59,7 @@ def test_fact_076_hard_codes_close_the_connection(
     assert close.reply_text.startswith(f"{name} - ")
 
 
-@fact(76)
-def test_fact_076_not_allowed_closes_the_connection(bench: Bench) -> None:
+def test_not_allowed_closes_the_connection(bench: Bench) -> None:
     ch = bench.connect(channel_max=1).open_channel()
     ch.peer.send(2, Channel.Open())
     close = ch.peer.expect(Connection.Close)

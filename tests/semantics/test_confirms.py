@@ -1,4 +1,4 @@
-"""Publisher confirms and transactions (facts 147 to 160)."""
+"""Publisher confirms and transactions."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pamqp.commands import Basic, Confirm, Tx
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
@@ -25,8 +25,7 @@ def _rollback(ch: Channel) -> None:
     ch.call(Tx.Rollback(), Tx.RollbackOk)
 
 
-@fact(147)
-def test_fact_147_repeated_confirm_select_keeps_the_sequence(bench: Bench) -> None:
+def test_repeated_confirm_select_keeps_the_sequence(bench: Bench) -> None:
     ch = bench.channel()
     ch.confirm()
     ch.publish(exchange="amq.fanout")
@@ -36,8 +35,7 @@ def test_fact_147_repeated_confirm_select_keeps_the_sequence(bench: Bench) -> No
     ch.expect_confirms(2, first=2)
 
 
-@fact(147)
-def test_fact_147_confirm_and_tx_exclude_each_other(bench: Bench) -> None:
+def test_confirm_and_tx_exclude_each_other(bench: Bench) -> None:
     ch = bench.channel()
     ch.confirm()
     ch.fails(Tx.Select(), 406, "PRECONDITION_FAILED - cannot switch from confirm to tx mode")
@@ -45,8 +43,7 @@ def test_fact_147_confirm_and_tx_exclude_each_other(bench: Bench) -> None:
     ch.fails(Confirm.Select(), 406, "PRECONDITION_FAILED - cannot switch from tx to confirm mode")
 
 
-@fact(148)
-def test_fact_148_sequence_starts_at_one_after_select(bench: Bench) -> None:
+def test_sequence_starts_at_one_after_select(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -61,8 +58,7 @@ def test_fact_148_sequence_starts_at_one_after_select(bench: Bench) -> None:
     assert other.expect(Basic.Ack).delivery_tag == 1
 
 
-@fact(149)
-def test_fact_149_every_publish_is_confirmed_once(bench: Bench) -> None:
+def test_every_publish_is_confirmed_once(bench: Bench) -> None:
     ch = bench.channel()
     durable, transient = bench.name(), bench.name()
     ch.declare_queue(durable, durable=True)
@@ -78,8 +74,7 @@ def test_fact_149_every_publish_is_confirmed_once(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(149)
-def test_fact_149_multiple_does_not_jump_over_a_nack(bench: Bench) -> None:
+def test_multiple_does_not_jump_over_a_nack(bench: Bench) -> None:
     ch = bench.channel()
     full, free = bench.name(), bench.name()
     ch.declare_queue(full, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -100,12 +95,9 @@ def test_fact_149_multiple_does_not_jump_over_a_nack(bench: Bench) -> None:
     assert nacked == {5, 10, 15, 20, 25, 30}
 
 
-@fact(150)
 @pytest.mark.parametrize("durable", [False, True])
 @pytest.mark.parametrize("mode", [1, 2])
-def test_fact_150_confirmed_messages_are_in_the_queue(
-    bench: Bench, durable: bool, mode: int
-) -> None:
+def test_confirmed_messages_are_in_the_queue(bench: Bench, durable: bool, mode: int) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=durable)
@@ -115,8 +107,7 @@ def test_fact_150_confirmed_messages_are_in_the_queue(
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(150)
-def test_fact_150_a_message_consumed_at_once_is_still_confirmed(bench: Bench) -> None:
+def test_a_message_consumed_at_once_is_still_confirmed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -127,8 +118,7 @@ def test_fact_150_a_message_consumed_at_once_is_still_confirmed(bench: Bench) ->
     assert seen == {"Message", "Ack"}
 
 
-@fact(151)
-def test_fact_151_rejection_by_one_queue_causes_a_nack(bench: Bench) -> None:
+def test_rejection_by_one_queue_causes_a_nack(bench: Bench) -> None:
     ch = bench.channel()
     x, full, free = bench.name("x"), bench.name(), bench.name()
     ch.declare_exchange(x, "fanout")
@@ -145,8 +135,7 @@ def test_fact_151_rejection_by_one_queue_causes_a_nack(bench: Bench) -> None:
     assert ch.get_bodies(full) == [b"0"]
 
 
-@fact(153)
-def test_fact_153_refusal_is_silent_without_confirms(bench: Bench) -> None:
+def test_refusal_is_silent_without_confirms(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -155,8 +144,7 @@ def test_fact_153_refusal_is_silent_without_confirms(bench: Bench) -> None:
     assert ch.get_bodies(queue) == []
 
 
-@fact(154)
-def test_fact_154_unroutable_is_acked_never_nacked(bench: Bench) -> None:
+def test_unroutable_is_acked_never_nacked(bench: Bench) -> None:
     ch = bench.channel()
     ch.confirm()
     ch.publish(key=bench.name("missing"), mandatory=True, properties=PERSISTENT)
@@ -164,8 +152,7 @@ def test_fact_154_unroutable_is_acked_never_nacked(bench: Bench) -> None:
     assert ch.expect(Basic.Ack).delivery_tag == 1
 
 
-@fact(155)
-def test_fact_155_repeated_tx_select_keeps_the_transaction(bench: Bench) -> None:
+def test_repeated_tx_select_keeps_the_transaction(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -176,15 +163,13 @@ def test_fact_155_repeated_tx_select_keeps_the_transaction(bench: Bench) -> None
     ch.wait_ready(queue, 1)
 
 
-@fact(155)
-def test_fact_155_commit_and_rollback_need_tx_select(ch: Channel) -> None:
+def test_commit_and_rollback_need_tx_select(ch: Channel) -> None:
     text = "PRECONDITION_FAILED - channel is not transactional"
     ch.fails(Tx.Commit(), 406, text)
     ch.fails(Tx.Rollback(), 406, text)
 
 
-@fact(156)
-def test_fact_156_publishes_wait_for_the_commit(bench: Bench) -> None:
+def test_publishes_wait_for_the_commit(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -199,8 +184,7 @@ def test_fact_156_publishes_wait_for_the_commit(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"2"]
 
 
-@fact(156)
-def test_fact_156_acks_wait_for_the_commit(bench: Bench) -> None:
+def test_acks_wait_for_the_commit(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -219,16 +203,14 @@ def test_fact_156_acks_wait_for_the_commit(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"2"
 
 
-@fact(156)
-def test_fact_156_missing_exchange_is_reported_at_once(bench: Bench) -> None:
+def test_missing_exchange_is_reported_at_once(bench: Bench) -> None:
     ch = bench.channel()
     _select(ch)
     ch.publish(exchange=bench.name("missing"))
     ch.expect_channel_close(404, method=Basic.Publish)
 
 
-@fact(156)
-def test_fact_156_routing_happens_at_publish(bench: Bench) -> None:
+def test_routing_happens_at_publish(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, "fanout")
@@ -242,16 +224,14 @@ def test_fact_156_routing_happens_at_publish(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"after"]
 
 
-@fact(156)
-def test_fact_156_unknown_tag_is_reported_at_once(bench: Bench) -> None:
+def test_unknown_tag_is_reported_at_once(bench: Bench) -> None:
     ch = bench.channel()
     _select(ch)
     ch.ack(5)
     ch.expect_channel_close(406, "PRECONDITION_FAILED - unknown delivery tag 5", method=Basic.Ack)
 
 
-@fact(157)
-def test_fact_157_returns_are_sent_at_commit(bench: Bench) -> None:
+def test_returns_are_sent_at_commit(bench: Bench) -> None:
     ch = bench.channel()
     _select(ch)
     ch.publish(b"m", exchange="amq.direct", key="nobody", mandatory=True)
@@ -261,8 +241,7 @@ def test_fact_157_returns_are_sent_at_commit(bench: Bench) -> None:
     ch.expect(Tx.CommitOk)
 
 
-@fact(157)
-def test_fact_157_commit_skips_a_deleted_queue(bench: Bench) -> None:
+def test_commit_skips_a_deleted_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     _select(ch)
@@ -281,8 +260,7 @@ def test_fact_157_commit_skips_a_deleted_queue(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"m"
 
 
-@fact(157)
-def test_fact_157_persistent_publishes_and_acks_commit_together(bench: Bench) -> None:
+def test_persistent_publishes_and_acks_commit_together(bench: Bench) -> None:
     ch = bench.channel()
     source, target = bench.name(), bench.name()
     ch.declare_queue(source, durable=True)
@@ -300,9 +278,8 @@ def test_fact_157_persistent_publishes_and_acks_commit_together(bench: Bench) ->
     assert ch.get_bodies(source) == []
 
 
-@fact(158, 247)
 @differs_on_reference("its other queues get their messages")
-def test_fact_158_refused_publish_fails_the_commit(bench: Bench) -> None:
+def test_refused_publish_fails_the_commit(bench: Bench) -> None:
     ch = bench.channel()
     full, free = bench.name(), bench.name()
     ch.declare_queue(full, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -316,9 +293,8 @@ def test_fact_158_refused_publish_fails_the_commit(bench: Bench) -> None:
     assert ch.get_bodies(free) == []
 
 
-@fact(159)
 @differs_on_reference("whether the commit is still pending is a race there")
-def test_fact_159_later_methods_see_the_committed_state(bench: Bench) -> None:
+def test_later_methods_see_the_committed_state(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -329,8 +305,7 @@ def test_fact_159_later_methods_see_the_committed_state(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(160)
-def test_fact_160_rollback_drops_publishes_and_forgets_acks(bench: Bench) -> None:
+def test_rollback_drops_publishes_and_forgets_acks(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -350,8 +325,7 @@ def test_fact_160_rollback_drops_publishes_and_forgets_acks(bench: Bench) -> Non
     ch.wait_ready(queue, 0)
 
 
-@fact(160)
-def test_fact_160_a_closed_channel_rolls_back(bench: Bench) -> None:
+def test_a_closed_channel_rolls_back(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -365,8 +339,7 @@ def test_fact_160_a_closed_channel_rolls_back(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1"]
 
 
-@fact(152)
-def test_fact_152_queue_deletion_acks_pending_publishes(bench: Bench) -> None:
+def test_queue_deletion_acks_pending_publishes(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)

@@ -1,4 +1,4 @@
-"""Connections from the protocol header to connection.open (facts 1, 9, 11 to 36)."""
+"""Connections from the protocol header to connection.open."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.support import wire
 from tests.support.peer import CAPABILITIES, Peer
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 REFUSED = (
     "ACCESS_REFUSED - Login was refused using authentication mechanism {}. "
@@ -23,9 +23,8 @@ def _greeted(bench: Bench) -> Peer:
     return peer
 
 
-@fact(11)
 @pytest.mark.parametrize("header", [b"AMQP\x00\x00\x09\x01", b"AMQP\x01\x01\x00\x09"])
-def test_fact_011_both_0_9_protocol_headers_are_accepted(bench: Bench, header: bytes) -> None:
+def test_both_0_9_protocol_headers_are_accepted(bench: Bench, header: bytes) -> None:
     peer = bench.raw()
     start = peer.greet(header)
     assert (start.version_major, start.version_minor) == (0, 9)
@@ -35,25 +34,22 @@ def test_fact_011_both_0_9_protocol_headers_are_accepted(bench: Bench, header: b
     assert peer.is_alive()
 
 
-@fact(11)
-def test_fact_011_header_may_arrive_byte_by_byte(bench: Bench) -> None:
+def test_header_may_arrive_byte_by_byte(bench: Bench) -> None:
     peer = bench.raw()
     for byte in b"AMQP\x00\x00\x09":
         peer.send_raw(bytes([byte]))
     peer.greet(b"\x01")
 
 
-@fact(12)
 @differs_on_reference("RabbitMQ 3 still speaks 0-8")
 @pytest.mark.parametrize("header", [b"AMQP\x01\x01\x08\x00", b"AMQP\x01\x01\x09\x01"])
-def test_fact_012_headers_of_0_8_are_unknown(bench: Bench, header: bytes) -> None:
+def test_headers_of_0_8_are_unknown(bench: Bench, header: bytes) -> None:
     peer = bench.raw()
     peer.send_raw(header)
     peer.expect_dropped()
     assert peer.protocol_header == b"AMQP\x00\x00\x09\x01"
 
 
-@fact(13, 14)
 @pytest.mark.parametrize(
     "header",
     [
@@ -64,7 +60,7 @@ def test_fact_012_headers_of_0_8_are_unknown(bench: Bench, header: bytes) -> Non
         b"nonsense",
     ],
 )
-def test_fact_013_other_protocol_headers_are_answered_with_the_0_9_1_header(
+def test_other_protocol_headers_are_answered_with_the_0_9_1_header(
     bench: Bench, header: bytes
 ) -> None:
     peer = bench.raw()
@@ -73,22 +69,19 @@ def test_fact_013_other_protocol_headers_are_answered_with_the_0_9_1_header(
     assert peer.protocol_header == b"AMQP\x00\x00\x09\x01"
 
 
-@fact(15)
-def test_fact_015_closing_a_socket_without_sending_is_harmless(bench: Bench) -> None:
+def test_closing_a_socket_without_sending_is_harmless(bench: Bench) -> None:
     bench.raw().drop()
     assert bench.connect().is_alive()
 
 
-@fact(16)
-def test_fact_016_connection_start_offers_plain_amqplain_and_en_us(bench: Bench) -> None:
+def test_connection_start_offers_plain_amqplain_and_en_us(bench: Bench) -> None:
     peer = _greeted(bench)
     assert peer.start is not None
     assert peer.start.locales == "en_US"
     assert set(peer.start.mechanisms.split(" ")) == {"PLAIN", "AMQPLAIN"}
 
 
-@fact(17, 1)
-def test_fact_017_server_properties_have_the_standard_keys_in_sorted_order(bench: Bench) -> None:
+def test_server_properties_have_the_standard_keys_in_sorted_order(bench: Bench) -> None:
     properties = _greeted(bench).server_properties
     for key in ("cluster_name", "copyright", "information", "platform", "product", "version"):
         assert isinstance(properties[key], str), key
@@ -96,16 +89,14 @@ def test_fact_017_server_properties_have_the_standard_keys_in_sorted_order(bench
     assert list(properties) == sorted(properties)
 
 
-@fact(1)
-def test_fact_001_product_and_version_identify_as_rabbitmq(bench: Bench) -> None:
+def test_product_and_version_identify_as_rabbitmq(bench: Bench) -> None:
     properties = _greeted(bench).server_properties
     assert properties["product"] == "RabbitMQ"
     version = str(properties["version"])
     assert [int(part) for part in version.split(".")] >= [3, 3]
 
 
-@fact(18, 19)
-def test_fact_018_server_capabilities_match_rabbitmq(bench: Bench) -> None:
+def test_server_capabilities_match_rabbitmq(bench: Bench) -> None:
     capabilities = _greeted(bench).server_properties["capabilities"]
     # RabbitMQ has this one since 4.3.7.
     assert capabilities.pop("accept_consumer_cancel_ok", bench.broker.is_reference)
@@ -125,8 +116,7 @@ def test_fact_018_server_capabilities_match_rabbitmq(bench: Bench) -> None:
     }
 
 
-@fact(21)
-def test_fact_021_connection_name_is_accepted(bench: Bench) -> None:
+def test_connection_name_is_accepted(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in(properties={"connection_name": "a name of my own"})
     peer.tune_ok()
@@ -134,17 +124,15 @@ def test_fact_021_connection_name_is_accepted(bench: Bench) -> None:
     assert peer.is_alive()
 
 
-@fact(22)
 @pytest.mark.parametrize("response", ["guest\0guest", "other\0guest\0guest", "", "\0guest"])
-def test_fact_022_malformed_plain_response_ends_the_connection(bench: Bench, response: str) -> None:
+def test_malformed_plain_response_ends_the_connection(bench: Bench, response: str) -> None:
     peer = _greeted(bench)
     peer.start_ok("PLAIN", response, capabilities={})
     bench.let_handshake_fail()
     peer.expect_dropped(10.0)
 
 
-@fact(23)
-def test_fact_023_amqplain_login_succeeds(bench: Bench) -> None:
+def test_amqplain_login_succeeds(bench: Bench) -> None:
     peer = _greeted(bench)
     response = wire.pairs({"LOGIN": wire.text("guest"), "PASSWORD": wire.text("guest")})
     peer.start_ok("AMQPLAIN", response.decode())
@@ -153,32 +141,28 @@ def test_fact_023_amqplain_login_succeeds(bench: Bench) -> None:
     assert peer.is_alive()
 
 
-@fact(23, 26)
-def test_fact_023_amqplain_with_a_wrong_password_is_refused(bench: Bench) -> None:
+def test_amqplain_with_a_wrong_password_is_refused(bench: Bench) -> None:
     peer = _greeted(bench)
     response = wire.pairs({"LOGIN": wire.text("guest"), "PASSWORD": wire.text("wrong")})
     peer.start_ok("AMQPLAIN", response.decode())
     peer.expect_connection_close(403, REFUSED.format("AMQPLAIN"))
 
 
-@fact(24)
-def test_fact_024_login_goes_straight_to_tune(bench: Bench) -> None:
+def test_login_goes_straight_to_tune(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in()
     peer.expect(Connection.Tune)
 
 
-@fact(25)
-def test_fact_025_unknown_mechanism_is_dropped_silently(bench: Bench) -> None:
+def test_unknown_mechanism_is_dropped_silently(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.start_ok("CARRIER-PIGEON", "coo")
     bench.let_handshake_fail()
     peer.expect_dropped(10.0)
 
 
-@fact(26, 9, 44, 77)
 @pytest.mark.parametrize(("user", "password"), [("guest", "wrong"), ("nobody", "guest")])
-def test_fact_026_failed_login_is_reported_to_capable_clients(
+def test_failed_login_is_reported_to_capable_clients(
     bench: Bench, user: str, password: str
 ) -> None:
     peer = _greeted(bench)
@@ -187,22 +171,19 @@ def test_fact_026_failed_login_is_reported_to_capable_clients(
     assert (close.class_id, close.method_id) == (0, 0)
 
 
-@fact(9)
-def test_fact_009_failed_login_is_silent_without_capability(bench: Bench) -> None:
+def test_failed_login_is_silent_without_capability(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in("guest", "wrong", capabilities={})
     bench.let_handshake_fail()
     peer.expect_dropped(10.0)
 
 
-@fact(28)
-def test_fact_028_tune_proposes_rabbitmqs_default_limits(bench: Bench) -> None:
+def test_tune_proposes_rabbitmqs_default_limits(bench: Bench) -> None:
     peer = bench.connect()
     assert peer.tune is not None
     assert (peer.tune.channel_max, peer.tune.frame_max, peer.tune.heartbeat) == (2047, 131072, 60)
 
 
-@fact(29)
 @differs_on_reference("RabbitMQ logs this text, and drops the connection in silence")
 @pytest.mark.parametrize(
     ("channel_max", "frame_max", "text"),
@@ -234,7 +215,7 @@ def test_fact_028_tune_proposes_rabbitmqs_default_limits(bench: Bench) -> None:
         ),
     ],
 )
-def test_fact_029_tune_ok_out_of_range_closes_the_connection(
+def test_tune_ok_out_of_range_closes_the_connection(
     bench: Bench, channel_max: int, frame_max: int, text: str
 ) -> None:
     peer = _greeted(bench)
@@ -243,8 +224,7 @@ def test_fact_029_tune_ok_out_of_range_closes_the_connection(
     peer.expect_connection_close(530, f"NOT_ALLOWED - {text}", method=Connection.Tune)
 
 
-@fact(30)
-def test_fact_030_bodies_are_split_at_the_smallest_frame_max(bench: Bench) -> None:
+def test_bodies_are_split_at_the_smallest_frame_max(bench: Bench) -> None:
     ch = bench.connect(frame_max=4096).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -258,16 +238,14 @@ def test_fact_030_bodies_are_split_at_the_smallest_frame_max(bench: Bench) -> No
     assert ch.peer.largest_payload == 4088
 
 
-@fact(31)
-def test_fact_031_a_large_frame_before_tune_drops_the_connection(bench: Bench) -> None:
+def test_a_large_frame_before_tune_drops_the_connection(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in(properties={"padding": "x" * 5000})
     bench.let_handshake_fail()
     peer.expect_dropped(10.0)
 
 
-@fact(34)
-def test_fact_034_opening_a_missing_vhost_is_not_allowed(bench: Bench) -> None:
+def test_opening_a_missing_vhost_is_not_allowed(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.log_in()
     peer.tune_ok()
@@ -275,8 +253,7 @@ def test_fact_034_opening_a_missing_vhost_is_not_allowed(bench: Bench) -> None:
     peer.expect_connection_close(530, "NOT_ALLOWED - vhost foo not found", method=Connection.Open)
 
 
-@fact(36)
-def test_fact_036_a_handshake_method_after_open_closes_the_connection(bench: Bench) -> None:
+def test_a_handshake_method_after_open_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send(0, Connection.TuneOk(2047, 131072, 0))
     peer.expect_connection_close(
@@ -286,16 +263,14 @@ def test_fact_036_a_handshake_method_after_open_closes_the_connection(bench: Ben
     )
 
 
-@fact(36)
-def test_fact_036_wrong_method_in_the_handshake_is_dropped_silently(bench: Bench) -> None:
+def test_wrong_method_in_the_handshake_is_dropped_silently(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.send(0, Connection.TuneOk(2047, 131072, 0))
     bench.let_handshake_fail()
     peer.expect_dropped(10.0)
 
 
-@fact(33)
-def test_fact_033_an_unfinished_handshake_times_out(memory_bench: Bench) -> None:
+def test_an_unfinished_handshake_times_out(memory_bench: Bench) -> None:
     silent, slow, quick = memory_bench.raw(), memory_bench.raw(), memory_bench.raw()
     slow.greet()
     slow.log_in()
@@ -309,8 +284,7 @@ def test_fact_033_an_unfinished_handshake_times_out(memory_bench: Bench) -> None
     assert quick.is_alive()
 
 
-@fact(20)
-def test_fact_020_capabilities_of_the_client_are_optional(bench: Bench) -> None:
+def test_capabilities_of_the_client_are_optional(bench: Bench) -> None:
     peer = _greeted(bench)
     peer.send(0, Connection.StartOk({}, "PLAIN", "\0guest\0guest", "en_US"))
     peer.tune_ok()
@@ -318,8 +292,7 @@ def test_fact_020_capabilities_of_the_client_are_optional(bench: Bench) -> None:
     assert peer.is_alive()
 
 
-@fact(20)
-def test_fact_020_a_capability_must_be_true(bench: Bench) -> None:
+def test_a_capability_must_be_true(bench: Bench) -> None:
     capabilities = dict(CAPABILITIES)
     capabilities["consumer_cancel_notify"] = False
     ch = bench.connect(capabilities=capabilities).open_channel()
@@ -330,14 +303,12 @@ def test_fact_020_a_capability_must_be_true(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(32)
 @pytest.mark.parametrize("interval", [0, 1, 600])
-def test_fact_032_any_heartbeat_is_accepted(bench: Bench, interval: int) -> None:
+def test_any_heartbeat_is_accepted(bench: Bench, interval: int) -> None:
     assert bench.connect(heartbeat=interval).is_alive()
 
 
-@fact(32)
-def test_fact_032_zero_disables_heartbeats(memory_bench: Bench) -> None:
+def test_zero_disables_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=0)
     memory_bench.advance(3600)
     assert not peer.waiting()
@@ -345,17 +316,15 @@ def test_fact_032_zero_disables_heartbeats(memory_bench: Bench) -> None:
     assert peer.is_alive()
 
 
-@fact(41)
 @pytest.mark.parametrize("secret", ["guest", "not the password", ""])
-def test_fact_041_update_secret_is_answered_with_ok(bench: Bench, secret: str) -> None:
+def test_update_secret_is_answered_with_ok(bench: Bench, secret: str) -> None:
     peer = bench.connect()
     peer.send(0, Connection.UpdateSecret(new_secret=secret, reason="renewed"))
     peer.expect(Connection.UpdateSecretOk)
     assert peer.is_alive()
 
 
-@fact(43)
-def test_fact_043_long_reply_texts_are_truncated(bench: Bench) -> None:
+def test_long_reply_texts_are_truncated(bench: Bench) -> None:
     ch = bench.channel()
     name = "n" * 250
     close = ch.fails(Queue.Declare(queue=name, passive=True), 404)
@@ -363,8 +332,7 @@ def test_fact_043_long_reply_texts_are_truncated(bench: Bench) -> None:
     assert close.reply_text == whole[:252] + "..."
 
 
-@fact(44)
-def test_fact_044_close_names_the_offending_method(bench: Bench) -> None:
+def test_close_names_the_offending_method(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     for question in (

@@ -1,6 +1,4 @@
-"""Consumer creation, delivery, cancellation and round-robin dispatch (facts 161 to 173, 188, 189,
-194 and 195).
-"""
+"""Consumer creation, delivery, cancellation and round-robin dispatch."""
 
 from __future__ import annotations
 
@@ -16,11 +14,10 @@ from tests.support import wire
 from tests.support.peer import CAPABILITIES, Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
-@fact(161)
-def test_fact_161_an_empty_consumer_tag_is_generated_by_the_server(bench: Bench) -> None:
+def test_an_empty_consumer_tag_is_generated_by_the_server(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -29,8 +26,7 @@ def test_fact_161_an_empty_consumer_tag_is_generated_by_the_server(bench: Bench)
     assert all(re.fullmatch(r"amq\.ctag-[A-Za-z0-9_-]{22}", tag) for tag in tags)
 
 
-@fact(161)
-def test_fact_161_tags_are_unique_in_a_channel_only(bench: Bench) -> None:
+def test_tags_are_unique_in_a_channel_only(bench: Bench) -> None:
     peer = bench.connect()
     a, b = peer.open_channel(), peer.open_channel()
     queue = bench.name()
@@ -39,8 +35,7 @@ def test_fact_161_tags_are_unique_in_a_channel_only(bench: Bench) -> None:
     assert b.consume(queue, "same") == "same"
 
 
-@fact(162, 2)
-def test_fact_162_reusing_a_tag_ends_the_connection(bench: Bench) -> None:
+def test_reusing_a_tag_ends_the_connection(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -51,8 +46,7 @@ def test_fact_162_reusing_a_tag_ends_the_connection(bench: Bench) -> None:
     )
 
 
-@fact(162)
-def test_fact_162_a_cancelled_tag_can_be_reused(bench: Bench) -> None:
+def test_a_cancelled_tag_can_be_reused(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -61,8 +55,7 @@ def test_fact_162_a_cancelled_tag_can_be_reused(bench: Bench) -> None:
     ch.consume(queue, "same")
 
 
-@fact(163, 7)
-def test_fact_163_consume_and_get_on_a_missing_queue_are_not_found(bench: Bench) -> None:
+def test_consume_and_get_on_a_missing_queue_are_not_found(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name("missing")
     text = f"NOT_FOUND - no queue '{queue}' in vhost '/'"
@@ -70,8 +63,7 @@ def test_fact_163_consume_and_get_on_a_missing_queue_are_not_found(bench: Bench)
     ch.fails(Basic.Get(queue=queue), 404, text)
 
 
-@fact(164)
-def test_fact_164_exclusive_consumer_shuts_out_others(bench: Bench) -> None:
+def test_exclusive_consumer_shuts_out_others(bench: Bench) -> None:
     ch, other = bench.channel(), bench.channel()
     queue = bench.name()
     text = f"ACCESS_REFUSED - queue '{queue}' in vhost '/' in exclusive use"
@@ -83,8 +75,7 @@ def test_fact_164_exclusive_consumer_shuts_out_others(bench: Bench) -> None:
     other.consume(queue)
 
 
-@fact(164)
-def test_fact_164_exclusive_needs_a_queue_without_consumers(bench: Bench) -> None:
+def test_exclusive_needs_a_queue_without_consumers(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -97,8 +88,7 @@ def test_fact_164_exclusive_needs_a_queue_without_consumers(bench: Bench) -> Non
     )
 
 
-@fact(165)
-def test_fact_165_consume_ok_precedes_the_first_delivery(bench: Bench) -> None:
+def test_consume_ok_precedes_the_first_delivery(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -110,8 +100,7 @@ def test_fact_165_consume_ok_precedes_the_first_delivery(bench: Bench) -> None:
         ch.expect_delivery(number, f"c{number!r}")
 
 
-@fact(166)
-def test_fact_166_no_local_is_ignored(bench: Bench) -> None:
+def test_no_local_is_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -128,8 +117,7 @@ def _delivered(ch: Channel, count: int) -> list[tuple[str, bytes]]:
     return out
 
 
-@fact(167)
-def test_fact_167_consumers_are_served_round_robin(bench: Bench) -> None:
+def test_consumers_are_served_round_robin(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -142,8 +130,7 @@ def test_fact_167_consumers_are_served_round_robin(bench: Bench) -> None:
     assert tags[3:] == tags[:3]
 
 
-@fact(167)
-def test_fact_167_resumed_consumer_is_last_in_rotation(bench: Bench) -> None:
+def test_resumed_consumer_is_last_in_rotation(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -162,9 +149,8 @@ def test_fact_167_resumed_consumer_is_last_in_rotation(bench: Bench) -> None:
     assert [tag for tag, _ in _delivered(ch, 3)] == ["c", "b", "a"]
 
 
-@fact(167)
 @pytest.mark.parametrize("order", [(-5, None, 10), (10, None, -5), (None, 10, -5)])
-def test_fact_167_higher_priority_consumers_are_served_first(
+def test_higher_priority_consumers_are_served_first(
     bench: Bench, order: tuple[int | None, ...]
 ) -> None:
     ch = bench.channel()
@@ -180,8 +166,7 @@ def test_fact_167_higher_priority_consumers_are_served_first(
     assert [tag for tag, _ in _delivered(ch, 6)] == ["high"] * 2 + ["none"] * 2 + ["low"] * 2
 
 
-@fact(167)
-def test_fact_167_message_is_offered_to_consumers_at_publish(bench: Bench) -> None:
+def test_message_is_offered_to_consumers_at_publish(bench: Bench) -> None:
     """This also holds when all the methods arrive in one read."""
     peer = bench.connect()
     ch = peer.open_channel()
@@ -197,8 +182,7 @@ def test_fact_167_message_is_offered_to_consumers_at_publish(bench: Bench) -> No
     assert _delivered(ch, 3) == [("low", b"1"), ("high", b"2"), ("low", b"3")]
 
 
-@fact(167)
-def test_fact_167_priority_must_be_an_integer(bench: Bench) -> None:
+def test_priority_must_be_an_integer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -206,8 +190,7 @@ def test_fact_167_priority_must_be_an_integer(bench: Bench) -> None:
     assert close.reply_text.startswith("PRECONDITION_FAILED - invalid arg 'x-priority' for queue")
 
 
-@fact(168)
-def test_fact_168_no_ack_ignores_prefetch_and_settles(bench: Bench) -> None:
+def test_no_ack_ignores_prefetch_and_settles(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -221,8 +204,7 @@ def test_fact_168_no_ack_ignores_prefetch_and_settles(bench: Bench) -> None:
     ch.wait_ready(queue, 0)
 
 
-@fact(168)
-def test_fact_168_global_prefetch_blocks_no_ack_consumers(bench: Bench) -> None:
+def test_global_prefetch_blocks_no_ack_consumers(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -238,8 +220,7 @@ def test_fact_168_global_prefetch_blocks_no_ack_consumers(bench: Bench) -> None:
     assert [body for _, body in _delivered(ch, 2)] == [b"2", b"3"]
 
 
-@fact(169)
-def test_fact_169_delivery_tags_count_all_messages_of_a_channel(bench: Bench) -> None:
+def test_delivery_tags_count_all_messages_of_a_channel(bench: Bench) -> None:
     peer = bench.connect()
     ch, other = peer.open_channel(), peer.open_channel()
     queue = bench.name()
@@ -256,9 +237,8 @@ def test_fact_169_delivery_tags_count_all_messages_of_a_channel(bench: Bench) ->
     assert ch.expect_delivery(b"6", "d").tag == 5
 
 
-@fact(171, 70)
 @pytest.mark.parametrize("how", ["nack", "reject", "recover", "close"])
-def test_fact_171_a_requeued_message_is_marked_redelivered(bench: Bench, how: str) -> None:
+def test_a_requeued_message_is_marked_redelivered(bench: Bench, how: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -278,8 +258,7 @@ def test_fact_171_a_requeued_message_is_marked_redelivered(bench: Bench, how: st
     assert ch.must_get(queue).redelivered
 
 
-@fact(172)
-def test_fact_172_deliver_carries_exchange_and_routing_key(bench: Bench) -> None:
+def test_deliver_carries_exchange_and_routing_key(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -294,8 +273,7 @@ def test_fact_172_deliver_carries_exchange_and_routing_key(bench: Bench) -> None
     assert (message.method["exchange"], message.method["routing_key"]) == ("", queue)
 
 
-@fact(172)
-def test_fact_172_get_ok_carries_exchange_and_routing_key(bench: Bench) -> None:
+def test_get_ok_carries_exchange_and_routing_key(bench: Bench) -> None:
     ch = bench.channel()
     queue, x, inner = bench.name(), bench.name("x"), bench.name("i")
     ch.declare_queue(queue)
@@ -309,8 +287,7 @@ def test_fact_172_get_ok_carries_exchange_and_routing_key(bench: Bench) -> None:
     assert (message.method["exchange"], message.method["routing_key"]) == (x, "k")
 
 
-@fact(173)
-def test_fact_173_publish_order_is_kept(bench: Bench) -> None:
+def test_publish_order_is_kept(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -328,14 +305,12 @@ def test_fact_173_publish_order_is_kept(bench: Bench) -> None:
     assert seen == bodies
 
 
-@fact(188, 7)
-def test_fact_188_cancelling_an_unknown_tag_succeeds(ch: Channel) -> None:
+def test_cancelling_an_unknown_tag_succeeds(ch: Channel) -> None:
     ok = ch.call(Basic.Cancel(consumer_tag="never"), Basic.CancelOk)
     assert ok.consumer_tag == "never"
 
 
-@fact(188)
-def test_fact_188_outstanding_messages_survive_a_cancel(bench: Bench) -> None:
+def test_outstanding_messages_survive_a_cancel(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -354,8 +329,7 @@ def test_fact_188_outstanding_messages_survive_a_cancel(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"2", b"3"]
 
 
-@fact(189, 20)
-def test_fact_189_queue_deletion_notifies_capable_clients(bench: Bench) -> None:
+def test_queue_deletion_notifies_capable_clients(bench: Bench) -> None:
     ch, other = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -366,8 +340,7 @@ def test_fact_189_queue_deletion_notifies_capable_clients(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(189)
-def test_fact_189_consumers_are_cancelled_in_tag_order(bench: Bench) -> None:
+def test_consumers_are_cancelled_in_tag_order(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -378,9 +351,8 @@ def test_fact_189_consumers_are_cancelled_in_tag_order(bench: Bench) -> None:
     assert tags == ["a", "b", "t10", "t9"]
 
 
-@fact(189)
 @differs_on_reference("RabbitMQ ends the connection with 503")
-def test_fact_189_cancel_ok_from_client_is_accepted(bench: Bench) -> None:
+def test_cancel_ok_from_client_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -391,8 +363,7 @@ def test_fact_189_cancel_ok_from_client_is_accepted(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(189, 20)
-def test_fact_189_no_cancel_notification_without_capability(bench: Bench) -> None:
+def test_no_cancel_notification_without_capability(bench: Bench) -> None:
     capabilities = dict(CAPABILITIES)
     del capabilities["consumer_cancel_notify"]
     ch = bench.connect(capabilities=capabilities).open_channel()
@@ -403,11 +374,8 @@ def test_fact_189_no_cancel_notification_without_capability(bench: Bench) -> Non
     ch.expect_nothing()
 
 
-@fact(189)
 @pytest.mark.parametrize("durable", [False, True])
-def test_fact_189_delete_ok_precedes_the_cancels_on_the_same_channel(
-    bench: Bench, durable: bool
-) -> None:
+def test_delete_ok_precedes_the_cancels_on_the_same_channel(bench: Bench, durable: bool) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=durable)
@@ -418,8 +386,7 @@ def test_fact_189_delete_ok_precedes_the_cancels_on_the_same_channel(
     assert seen == [Queue.DeleteOk, Basic.Cancel, Basic.Cancel]
 
 
-@fact(192)
-def test_fact_192_get_works_beside_consumers(bench: Bench) -> None:
+def test_get_works_beside_consumers(bench: Bench) -> None:
     ch, other = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -432,7 +399,6 @@ def test_fact_192_get_works_beside_consumers(bench: Bench) -> None:
     assert other.must_get(queue).body == b"2"
 
 
-@fact(192)
 @pytest.mark.parametrize("argument", ["", "x-message-ttl", "x-max-priority", "x-max-length"])
 @pytest.mark.parametrize("no_ack", [True, False])
 @pytest.mark.parametrize(
@@ -443,7 +409,7 @@ def test_fact_192_get_works_beside_consumers(bench: Bench) -> None:
         (partial(Queue.Declare, passive=True), Queue.DeclareOk),
     ],
 )
-def test_fact_192_message_is_reserved_for_waiting_consumer(
+def test_message_is_reserved_for_waiting_consumer(
     bench: Bench, question: Callable[..., Frame], answer: type[Frame], no_ack: bool, argument: str
 ) -> None:
     """A get, purge or declare right after the publish sees an empty queue."""
@@ -465,8 +431,7 @@ def test_fact_192_message_is_reserved_for_waiting_consumer(
     assert [each.body for each in deliveries] == [b"1", b"2"]
 
 
-@fact(192)
-def test_fact_192_message_beyond_prefetch_is_not_reserved(bench: Bench) -> None:
+def test_message_beyond_prefetch_is_not_reserved(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -481,8 +446,7 @@ def test_fact_192_message_beyond_prefetch_is_not_reserved(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"3"
 
 
-@fact(192)
-def test_fact_192_get_works_on_a_single_active_consumer_queue(bench: Bench) -> None:
+def test_get_works_on_a_single_active_consumer_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -493,8 +457,7 @@ def test_fact_192_get_works_on_a_single_active_consumer_queue(bench: Bench) -> N
     assert ch.must_get(queue).body == b"2"
 
 
-@fact(191)
-def test_fact_191_get_ok_counts_remaining_messages(bench: Bench) -> None:
+def test_get_ok_counts_remaining_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -504,8 +467,7 @@ def test_fact_191_get_ok_counts_remaining_messages(bench: Bench) -> None:
     assert ch.get(queue) is None
 
 
-@fact(191)
-def test_fact_191_get_ok_count_excludes_expired_messages(bench: Bench) -> None:
+def test_get_ok_count_excludes_expired_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -518,8 +480,7 @@ def test_fact_191_get_ok_count_excludes_expired_messages(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"2"
 
 
-@fact(193)
-def test_fact_193_get_keeps_a_queue_from_expiring(memory_bench: Bench) -> None:
+def test_get_keeps_a_queue_from_expiring(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     memory_bench.advance(9)
@@ -528,8 +489,7 @@ def test_fact_193_get_keeps_a_queue_from_expiring(memory_bench: Bench) -> None:
     assert ch.queue_exists("q")
 
 
-@fact(194)
-def test_fact_194_one_active_consumer_the_others_wait(bench: Bench) -> None:
+def test_one_active_consumer_the_others_wait(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -543,8 +503,7 @@ def test_fact_194_one_active_consumer_the_others_wait(bench: Bench) -> None:
     ch.expect_delivery(b"4", "b")
 
 
-@fact(194)
-def test_fact_194_next_consumer_takes_over_on_connection_loss(bench: Bench) -> None:
+def test_next_consumer_takes_over_on_connection_loss(bench: Bench) -> None:
     first, second = bench.channel(), bench.channel()
     queue = bench.name()
     first.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -557,8 +516,7 @@ def test_fact_194_next_consumer_takes_over_on_connection_loss(bench: Bench) -> N
     assert message.redelivered
 
 
-@fact(194)
-def test_fact_194_exclusive_consumers_are_refused(bench: Bench) -> None:
+def test_exclusive_consumers_are_refused(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -569,8 +527,7 @@ def test_fact_194_exclusive_consumers_are_refused(bench: Bench) -> None:
     )
 
 
-@fact(194)
-def test_fact_194_the_next_active_consumer_is_chosen_by_priority_then_age(bench: Bench) -> None:
+def test_the_next_active_consumer_is_chosen_by_priority_then_age(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -584,8 +541,7 @@ def test_fact_194_the_next_active_consumer_is_chosen_by_priority_then_age(bench:
         ch.expect_delivery(b"m", chosen)
 
 
-@fact(195)
-def test_fact_195_a_higher_priority_consumer_does_not_replace_the_active_one(bench: Bench) -> None:
+def test_a_higher_priority_consumer_does_not_replace_the_active_one(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-single-active-consumer": True})
@@ -595,8 +551,7 @@ def test_fact_195_a_higher_priority_consumer_does_not_replace_the_active_one(ben
     ch.expect_delivery(b"m", "a")
 
 
-@fact(60)
-def test_fact_060_empty_message_has_no_body_frame(bench: Bench) -> None:
+def test_empty_message_has_no_body_frame(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

@@ -12,7 +12,7 @@ from tests.support.messages import Message
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
 def _deaths(message: Message) -> list[FieldTable]:
@@ -64,9 +64,8 @@ def _wait_get(ch: Channel, queue: str) -> Message:
 # Reasons and routing.
 
 
-@fact(209, 177)
 @pytest.mark.parametrize("how", ["reject", "nack"])
-def test_fact_209_a_rejected_message_has_the_reason_rejected(bench: Bench, how: str) -> None:
+def test_a_rejected_message_has_the_reason_rejected(bench: Bench, how: str) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
     tag = ch.must_get(queue).tag
@@ -77,16 +76,14 @@ def test_fact_209_a_rejected_message_has_the_reason_rejected(bench: Bench, how: 
     assert _death(_wait_get(ch, dead))["reason"] == "rejected"
 
 
-@fact(209, 221)
-def test_fact_209_exceeding_the_delivery_limit_has_the_reason_delivery_limit(bench: Bench) -> None:
+def test_exceeding_the_delivery_limit_has_the_reason_delivery_limit(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, queue_type="quorum", delivery_limit=0)
     ch.fill(queue, b"1")
     ch.nack(ch.must_get(queue).tag)
     assert _death(_wait_get(ch, dead))["reason"] == "delivery_limit"
 
 
-@fact(209, 213)
-def test_fact_209_an_expired_message_has_the_reason_expired(bench: Bench) -> None:
+def test_an_expired_message_has_the_reason_expired(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1", properties=Basic.Properties(expiration="100"))
     bench.let_pass(0.3)
@@ -96,8 +93,7 @@ def test_fact_209_an_expired_message_has_the_reason_expired(bench: Bench) -> Non
     assert message.properties.expiration is None
 
 
-@fact(209)
-def test_fact_209_expiry_by_queue_ttl_records_no_original_expiration(bench: Bench) -> None:
+def test_expiry_by_queue_ttl_records_no_original_expiration(bench: Bench) -> None:
     ch, queue, dead = _pair(bench, message_ttl=100)
     ch.publish(b"1", key=queue)
     bench.let_pass(0.3)
@@ -106,9 +102,8 @@ def test_fact_209_expiry_by_queue_ttl_records_no_original_expiration(bench: Benc
     assert "original-expiration" not in _death(message)
 
 
-@fact(209)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_209_an_overflowing_message_has_the_reason_maxlen(bench: Bench, limit: str) -> None:
+def test_an_overflowing_message_has_the_reason_maxlen(bench: Bench, limit: str) -> None:
     ch, queue, dead = _pair(bench, **{limit: 1})
     ch.fill(queue, b"1")
     ch.publish(b"2", key=queue)
@@ -118,8 +113,7 @@ def test_fact_209_an_overflowing_message_has_the_reason_maxlen(bench: Bench, lim
     assert ch.get_bodies(queue) == [b"2"]
 
 
-@fact(210)
-def test_fact_210_the_dead_letter_exchange_is_resolved_for_each_message(bench: Bench) -> None:
+def test_the_dead_letter_exchange_is_resolved_for_each_message(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead, exchange = bench.name(), bench.name("dead"), bench.name("dlx")
     ch.declare_queue(queue, arguments={"x-dead-letter-exchange": exchange})
@@ -133,8 +127,7 @@ def test_fact_210_the_dead_letter_exchange_is_resolved_for_each_message(bench: B
     assert _wait_get(ch, dead).body == b"2"
 
 
-@fact(211)
-def test_fact_211_original_routing_keys_are_kept(bench: Bench) -> None:
+def test_original_routing_keys_are_kept(bench: Bench) -> None:
     ch = bench.channel()
     exchange, source = bench.name("dlx"), bench.name("x")
     queue, first, second = bench.name(), bench.name("first"), bench.name("second")
@@ -155,8 +148,7 @@ def test_fact_211_original_routing_keys_are_kept(bench: Bench) -> None:
         assert _death(message)["routing-keys"] == ["k", "copy"]
 
 
-@fact(211)
-def test_fact_211_bcc_keys_are_kept(bench: Bench) -> None:
+def test_bcc_keys_are_kept(bench: Bench) -> None:
     """BCC keys keep routing the dead letter, but are never shown to consumers."""
     ch = bench.channel()
     source, between, last = bench.name("x"), bench.name("between"), bench.name("last")
@@ -186,8 +178,7 @@ def test_fact_211_bcc_keys_are_kept(bench: Bench) -> None:
         assert [death["routing-keys"] for death in _deaths(message)] == [keys[:2]] * 2
 
 
-@fact(211)
-def test_fact_211_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> None:
+def test_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     copy = bench.name("copy")
     ch.declare_queue(copy)
@@ -201,8 +192,7 @@ def test_fact_211_dead_letter_routing_key_replaces_all_keys(bench: Bench) -> Non
     ch.wait_ready(copy, 1)
 
 
-@fact(211)
-def test_fact_211_replaced_keys_are_not_used_again(bench: Bench) -> None:
+def test_replaced_keys_are_not_used_again(bench: Bench) -> None:
     """A second dead-lettering uses the routing key that the first one set, not the CC keys."""
     ch = bench.channel()
     last, queue, between = bench.name("last"), bench.name(), bench.name("between")
@@ -237,9 +227,8 @@ def _full(bench: Bench, **arguments: FieldValue) -> tuple[Channel, str, str]:
     return ch, queue, dead
 
 
-@fact(212)
 @differs_on_reference("its classic queues drop what is refused")
-def test_fact_212_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
+def test_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
     ch, queue, dead = _full(bench)
     ch.fill(queue, b"1", b"2")
     _reject(ch, queue, b"1")
@@ -252,9 +241,8 @@ def test_fact_212_rejected_dead_letter_waits_for_capacity(bench: Bench) -> None:
     ch.wait_ready(dead, 0)
 
 
-@fact(212)
 @pytest.mark.parametrize("reason", ["maxlen", "at-most-once"])
-def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: str) -> None:
+def test_at_most_once_dead_letters_are_dropped(bench: Bench, reason: str) -> None:
     """Messages dropped by a length limit never wait for a full target queue.
 
     If they did, their source queue would grow beyond its limit.
@@ -276,8 +264,7 @@ def test_fact_212_at_most_once_dead_letters_are_dropped(bench: Bench, reason: st
     ch.wait_ready(dead, 0)
 
 
-@fact(212)
-def test_fact_212_full_target_may_dead_letter_again(bench: Bench) -> None:
+def test_full_target_may_dead_letter_again(bench: Bench) -> None:
     """With `reject-publish-dlx`, the second dead-lettering has the reason `maxlen`."""
     ch, queue, full = _full(bench)
     last = bench.name("last")
@@ -301,8 +288,7 @@ def test_fact_212_full_target_may_dead_letter_again(bench: Bench) -> None:
     assert deaths == [(full, "maxlen"), (queue, "rejected")]
 
 
-@fact(213)
-def test_fact_213_dead_lettering_removes_the_expiration_property(bench: Bench) -> None:
+def test_dead_lettering_removes_the_expiration_property(bench: Bench) -> None:
     ch, queue, dead = _pair(bench)
     properties = Basic.Properties(
         content_type="text/plain",
@@ -329,8 +315,7 @@ def test_fact_213_dead_lettering_removes_the_expiration_property(bench: Bench) -
         assert getattr(message.properties, name) == getattr(properties, name)
 
 
-@fact(220)
-def test_fact_220_unroutable_dead_letters_are_dropped(bench: Bench) -> None:
+def test_unroutable_dead_letters_are_dropped(bench: Bench) -> None:
     ch = bench.channel()
     queue, exchange = bench.name(), bench.name("dlx")
     ch.declare_exchange(exchange, "direct")
@@ -342,8 +327,7 @@ def test_fact_220_unroutable_dead_letters_are_dropped(bench: Bench) -> None:
     ch.wait_ready(queue, 0)
 
 
-@fact(220)
-def test_fact_220_dead_letters_follow_an_alternate_exchange(bench: Bench) -> None:
+def test_dead_letters_follow_an_alternate_exchange(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     exchange, alternate = bench.name("dlx"), bench.name("ae")
@@ -357,8 +341,7 @@ def test_fact_220_dead_letters_follow_an_alternate_exchange(bench: Bench) -> Non
     assert _wait_get(ch, dead).body == b"1"
 
 
-@fact(220)
-def test_fact_220_dead_letters_can_be_routed_by_a_headers_exchange(bench: Bench) -> None:
+def test_dead_letters_can_be_routed_by_a_headers_exchange(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead, other = bench.name(), bench.name("dead"), bench.name("other")
     ch.declare_queue(queue, arguments={"x-dead-letter-exchange": "amq.headers"})
@@ -374,8 +357,7 @@ def test_fact_220_dead_letters_can_be_routed_by_a_headers_exchange(bench: Bench)
 # The x-death header.
 
 
-@fact(214)
-def test_fact_214_x_death_records_the_queue_reason_time_and_route(bench: Bench) -> None:
+def test_x_death_records_the_queue_reason_time_and_route(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -399,8 +381,7 @@ def test_fact_214_x_death_records_the_queue_reason_time_and_route(bench: Bench) 
     }
 
 
-@fact(214)
-def test_fact_214_x_death_lists_the_newest_entry_first(bench: Bench) -> None:
+def test_x_death_lists_the_newest_entry_first(bench: Bench) -> None:
     ch, second, dead = _pair(bench)
     first = bench.name("first")
     ch.declare_queue(
@@ -415,8 +396,7 @@ def test_fact_214_x_death_lists_the_newest_entry_first(bench: Bench) -> None:
     assert deaths[0]["routing-keys"] == [second]
 
 
-@fact(215, 218)
-def test_fact_215_repeated_death_is_counted_and_listed_first(bench: Bench) -> None:
+def test_repeated_death_is_counted_and_listed_first(bench: Bench) -> None:
     """The message cycles between two queues, and is rejected in each."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
@@ -445,8 +425,7 @@ def test_fact_215_repeated_death_is_counted_and_listed_first(bench: Bench) -> No
     ]
 
 
-@fact(215)
-def test_fact_215_time_is_that_of_the_first_death(memory_bench: Bench) -> None:
+def test_time_is_that_of_the_first_death(memory_bench: Bench) -> None:
     bench = memory_bench
     ch = bench.channel()
     queue = bench.name()
@@ -484,24 +463,21 @@ def _died_twice(bench: Bench, exchange: str) -> tuple[str, str, FieldTable]:
     return first, second, _wait_get(ch, dead).headers
 
 
-@fact(216)
-def test_fact_216_x_first_death_headers_describe_the_first_death(bench: Bench) -> None:
+def test_x_first_death_headers_describe_the_first_death(bench: Bench) -> None:
     first, _, headers = _died_twice(bench, "")
     assert headers["x-first-death-reason"] == "rejected"
     assert headers["x-first-death-queue"] == first
     assert headers["x-first-death-exchange"] == ""
 
 
-@fact(216)
-def test_fact_216_x_last_death_headers_describe_the_latest_death(bench: Bench) -> None:
+def test_x_last_death_headers_describe_the_latest_death(bench: Bench) -> None:
     _, second, headers = _died_twice(bench, "amq.fanout")
     assert headers["x-last-death-reason"] == "delivery_limit"
     assert headers["x-last-death-queue"] == second
     assert headers["x-last-death-exchange"] == "amq.fanout"
 
 
-@fact(217)
-def test_fact_217_published_x_death_is_trusted(bench: Bench) -> None:
+def test_published_x_death_is_trusted(bench: Bench) -> None:
     """A client that republishes a dead letter with its headers continues the count."""
     ch, queue, dead = _pair(bench)
     ch.fill(queue, b"1")
@@ -514,8 +490,7 @@ def test_fact_217_published_x_death_is_trusted(bench: Bench) -> None:
     assert _death(_wait_get(ch, dead))["count"] == 2
 
 
-@fact(217)
-def test_fact_217_entries_without_a_count_are_discarded(bench: Bench) -> None:
+def test_entries_without_a_count_are_discarded(bench: Bench) -> None:
     """Such entries could never be merged, so x-death would grow without bound."""
     if bench.broker.is_reference:
         pytest.skip("RabbitMQ 3.10 joins them")
@@ -528,9 +503,8 @@ def test_fact_217_entries_without_a_count_are_discarded(bench: Bench) -> None:
     assert [(death["queue"], death["count"]) for death in deaths] == [(queue, 1)]
 
 
-@fact(217)
 @pytest.mark.parametrize("value", ["text", 5, [], [1, "a"], [{"queue": 1}], {"queue": "q"}])
-def test_fact_217_malformed_x_death_is_tolerated(bench: Bench, value: FieldValue) -> None:
+def test_malformed_x_death_is_tolerated(bench: Bench, value: FieldValue) -> None:
     if bench.broker.is_reference and not isinstance(value, list):
         pytest.skip("the reference's queue crashes")
     if bench.broker.is_reference and value:
@@ -550,8 +524,7 @@ def test_fact_217_malformed_x_death_is_tolerated(bench: Bench, value: FieldValue
 # Cycles.
 
 
-@fact(218)
-def test_fact_218_cycle_without_rejection_drops_the_message(bench: Bench) -> None:
+def test_cycle_without_rejection_drops_the_message(bench: Bench) -> None:
     """Two queues dead-letter to each other by their delivery limits."""
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
@@ -575,8 +548,7 @@ def test_fact_218_cycle_without_rejection_drops_the_message(bench: Bench) -> Non
     ch.wait_ready(right, 0)
 
 
-@fact(218)
-def test_fact_218_cycle_with_rejection_keeps_the_message(bench: Bench) -> None:
+def test_cycle_with_rejection_keeps_the_message(bench: Bench) -> None:
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     ch.declare_queue(
@@ -604,8 +576,7 @@ def test_fact_218_cycle_with_rejection_keeps_the_message(bench: Bench) -> None:
         ch.wait_ready(left, 1)
 
 
-@fact(218)
-def test_fact_218_expiry_cycle_drops_the_message(bench: Bench) -> None:
+def test_expiry_cycle_drops_the_message(bench: Bench) -> None:
     ch = bench.channel()
     left, right = bench.name("left"), bench.name("right")
     for name, other in ((left, right), (right, left)):
@@ -624,8 +595,7 @@ def test_fact_218_expiry_cycle_drops_the_message(bench: Bench) -> None:
     ch.wait_ready(right, 0)
 
 
-@fact(218, 215)
-def test_fact_218_a_ttl_retry_loop_keeps_the_message_and_counts_each_round(bench: Bench) -> None:
+def test_a_ttl_retry_loop_keeps_the_message_and_counts_each_round(bench: Bench) -> None:
     """The usual retry pattern: a rejected message waits in a TTL queue and then returns."""
     ch = bench.channel()
     work, wait = bench.name("work"), bench.name("wait")
@@ -652,8 +622,7 @@ def test_fact_218_a_ttl_retry_loop_keeps_the_message_and_counts_each_round(bench
         ch.wait_ready(work, 1)
 
 
-@fact(219)
-def test_fact_219_expired_dead_letters_to_same_queue_are_dropped(bench: Bench) -> None:
+def test_expired_dead_letters_to_same_queue_are_dropped(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(
@@ -669,8 +638,7 @@ def test_fact_219_expired_dead_letters_to_same_queue_are_dropped(bench: Bench) -
     ch.wait_ready(queue, 0)
 
 
-@fact(219)
-def test_fact_219_queue_may_dead_letter_to_itself(bench: Bench) -> None:
+def test_queue_may_dead_letter_to_itself(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(

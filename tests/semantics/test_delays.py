@@ -1,4 +1,4 @@
-"""Delayed messages (fact 246)."""
+"""Delayed messages."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pamqp.commands import Basic, Confirm, Exchange, Tx
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 pytestmark = differs_on_reference("the exchange type is a plug-in there")
 
@@ -27,8 +27,7 @@ def _ready(ch: Channel, queue: str) -> int:
     return ch.declare_queue(queue, passive=True).message_count or 0
 
 
-@fact(246)
-def test_fact_246_messages_are_routed_when_their_delay_has_passed(bench: Bench) -> None:
+def test_messages_are_routed_when_their_delay_has_passed(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch), bench.name()
     ch.declare_queue(queue)
@@ -48,9 +47,8 @@ def test_fact_246_messages_are_routed_when_their_delay_has_passed(bench: Bench) 
     assert ch.get_bodies(queue) == [b"last"]
 
 
-@fact(246)
 @pytest.mark.parametrize("delay", ["300", 300.5])
-def test_fact_246_delay_may_be_a_string_or_a_float(bench: Bench, delay: object) -> None:
+def test_delay_may_be_a_string_or_a_float(bench: Bench, delay: object) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -61,11 +59,8 @@ def test_fact_246_delay_may_be_a_string_or_a_float(bench: Bench, delay: object) 
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(246)
 @pytest.mark.parametrize("delay", [0, -5000, "soon", True, 4_294_967_296, "9" * 5000, None])
-def test_fact_246_message_without_valid_delay_is_routed_at_once(
-    bench: Bench, delay: object
-) -> None:
+def test_message_without_valid_delay_is_routed_at_once(bench: Bench, delay: object) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -74,8 +69,7 @@ def test_fact_246_message_without_valid_delay_is_routed_at_once(
     ch.wait_ready(queue, 1)
 
 
-@fact(246)
-def test_fact_246_bindings_are_evaluated_after_the_delay(bench: Bench) -> None:
+def test_bindings_are_evaluated_after_the_delay(bench: Bench) -> None:
     ch = bench.channel()
     x, before, after = _exchange(bench, ch, "topic"), bench.name(), bench.name()
     ch.declare_queue(before)
@@ -88,8 +82,7 @@ def test_fact_246_bindings_are_evaluated_after_the_delay(bench: Bench) -> None:
     assert (_ready(ch, before), _ready(ch, after)) == (0, 1)
 
 
-@fact(246)
-def test_fact_246_a_delayed_message_is_confirmed_and_not_returned(bench: Bench) -> None:
+def test_a_delayed_message_is_confirmed_and_not_returned(bench: Bench) -> None:
     ch = bench.channel()
     x = _exchange(bench, ch)
     ch.call(Confirm.Select(), Confirm.SelectOk)
@@ -97,8 +90,7 @@ def test_fact_246_a_delayed_message_is_confirmed_and_not_returned(bench: Bench) 
     ch.expect(Basic.Ack)
 
 
-@fact(246)
-def test_fact_246_a_delay_begins_with_the_commit(bench: Bench) -> None:
+def test_a_delay_begins_with_the_commit(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -112,8 +104,7 @@ def test_fact_246_a_delay_begins_with_the_commit(bench: Bench) -> None:
     assert _ready(ch, queue) == 1
 
 
-@fact(246)
-def test_fact_246_the_time_to_live_begins_after_the_delay(bench: Bench) -> None:
+def test_the_time_to_live_begins_after_the_delay(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -127,8 +118,7 @@ def test_fact_246_the_time_to_live_begins_after_the_delay(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(246)
-def test_fact_246_exchange_chain_delays_only_once(bench: Bench) -> None:
+def test_exchange_chain_delays_only_once(bench: Bench) -> None:
     ch = bench.channel()
     first, second, queue = _exchange(bench, ch), _exchange(bench, ch), bench.name()
     entry = bench.name("x")
@@ -146,11 +136,8 @@ def test_fact_246_exchange_chain_delays_only_once(bench: Bench) -> None:
     assert message.method.exchange == entry
 
 
-@fact(246)
 @pytest.mark.parametrize("arguments", [{}, {"x-delayed-type": 1}, {"x-delayed-type": "nope"}])
-def test_fact_246_invalid_delayed_type_is_rejected(
-    bench: Bench, arguments: dict[str, object]
-) -> None:
+def test_invalid_delayed_type_is_rejected(bench: Bench, arguments: dict[str, object]) -> None:
     ch = bench.channel()
     declare = Exchange.Declare(
         exchange=bench.name("x"),
@@ -160,8 +147,7 @@ def test_fact_246_invalid_delayed_type_is_rejected(
     ch.fails(declare, 406)
 
 
-@fact(246)
-def test_fact_246_redeclaration_must_match_delayed_type(bench: Bench) -> None:
+def test_redeclaration_must_match_delayed_type(bench: Bench) -> None:
     ch = bench.channel()
     x = _exchange(bench, ch, "fanout")
     ch.declare_exchange(x, "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -171,8 +157,7 @@ def test_fact_246_redeclaration_must_match_delayed_type(bench: Bench) -> None:
     ch.fails(declare, 406)
 
 
-@fact(246)
-def test_fact_246_deleting_exchange_drops_delayed_messages(bench: Bench) -> None:
+def test_deleting_exchange_drops_delayed_messages(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = _exchange(bench, ch, "fanout"), bench.name()
     ch.declare_queue(queue)
@@ -184,9 +169,8 @@ def test_fact_246_deleting_exchange_drops_delayed_messages(bench: Bench) -> None
     assert _ready(ch, queue) == 0
 
 
-@fact(246)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_fact_246_delayed_messages_survive_a_restart(memory_bench: Bench, clean: bool) -> None:
+def test_delayed_messages_survive_a_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     arguments: dict[str, object] = {"x-delayed-type": "fanout"}
     ch.declare_exchange("x", "x-delayed-message", durable=True, arguments=arguments)

@@ -11,7 +11,7 @@ from pamqp.common import FieldTable
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
 def _limited(bench: Bench, limit: int | None) -> tuple[Channel, str]:
@@ -24,8 +24,7 @@ def _limited(bench: Bench, limit: int | None) -> tuple[Channel, str]:
     return ch, queue
 
 
-@fact(221)
-def test_fact_221_over_the_limit_a_message_is_dropped(bench: Bench) -> None:
+def test_over_the_limit_a_message_is_dropped(bench: Bench) -> None:
     ch, queue = _limited(bench, 2)
     ch.fill(queue, b"1", b"2")
     counts = []
@@ -40,8 +39,7 @@ def test_fact_221_over_the_limit_a_message_is_dropped(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"2"
 
 
-@fact(221)
-def test_fact_221_no_limit_by_default(bench: Bench) -> None:
+def test_no_limit_by_default(bench: Bench) -> None:
     ch, queue = _limited(bench, None)
     ch.fill(queue, b"1")
     for count in range(30):
@@ -53,8 +51,7 @@ def test_fact_221_no_limit_by_default(bench: Bench) -> None:
         ch.wait_ready(queue, 1)
 
 
-@fact(221)
-def test_fact_221_redeliveries_carry_the_delivery_count(bench: Bench) -> None:
+def test_redeliveries_carry_the_delivery_count(bench: Bench) -> None:
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1", properties=Basic.Properties(headers={"mine": 1}))
     ch.consume(queue)
@@ -64,9 +61,8 @@ def test_fact_221_redeliveries_carry_the_delivery_count(bench: Bench) -> None:
     assert second.redelivered
 
 
-@fact(221)
 @differs_on_reference("its classic queues have no delivery limit")
-def test_fact_221_delivery_limit_applies_to_all_queue_types(bench: Bench) -> None:
+def test_delivery_limit_applies_to_all_queue_types(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-delivery-limit": 1})
@@ -83,7 +79,6 @@ def test_fact_221_delivery_limit_applies_to_all_queue_types(bench: Bench) -> Non
     assert ch.must_get(other).headers == {}
 
 
-@fact(178)
 @pytest.mark.parametrize(
     "give_back",
     [
@@ -94,7 +89,7 @@ def test_fact_221_delivery_limit_applies_to_all_queue_types(bench: Bench) -> Non
     ],
     ids=["nack", "nack multiple", "reject", "recover"],
 )
-def test_fact_178_every_requeue_counts_towards_the_limit(
+def test_every_requeue_counts_towards_the_limit(
     bench: Bench, give_back: Callable[[Channel, int], object]
 ) -> None:
     ch, queue = _limited(bench, 5)
@@ -104,8 +99,7 @@ def test_fact_178_every_requeue_counts_towards_the_limit(
     assert ch.must_get(queue).headers["x-delivery-count"] == 1
 
 
-@fact(178)
-def test_fact_178_channel_loss_counts_towards_the_limit(bench: Bench) -> None:
+def test_channel_loss_counts_towards_the_limit(bench: Bench) -> None:
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1")
     other = bench.channel()
@@ -115,9 +109,8 @@ def test_fact_178_channel_loss_counts_towards_the_limit(bench: Bench) -> None:
     assert ch.must_get(queue).headers["x-delivery-count"] == 1
 
 
-@fact(221)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_fact_221_delivery_count_survives_restart(memory_bench: Bench, clean: bool) -> None:
+def test_delivery_count_survives_restart(memory_bench: Bench, clean: bool) -> None:
     bench = memory_bench
     ch, queue = _limited(bench, 5)
     ch.fill(queue, b"1", b"2", properties=Basic.Properties(delivery_mode=2))

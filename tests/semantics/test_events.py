@@ -1,4 +1,4 @@
-"""Broker events published to the event exchange (fact 243).
+"""Broker events published to the event exchange.
 
 In RabbitMQ this exchange is a plugin, so an external broker may not have it.
 """
@@ -14,7 +14,6 @@ from tests.support.node import core
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 EVENTS = "amq.rabbitmq.event"
 
@@ -39,8 +38,7 @@ def _names(ch: Channel) -> list[str]:
     return [name for name, _ in _events(ch)]
 
 
-@fact(243)
-def test_fact_243_event_data_is_in_headers(memory_bench: Bench) -> None:
+def test_event_data_is_in_headers(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "queue.*")
     ch.declare_queue("q", auto_delete=True, arguments={"x-max-length": 5})
     event = ch.must_get("events", no_ack=True)
@@ -64,8 +62,7 @@ def test_fact_243_event_data_is_in_headers(memory_bench: Bench) -> None:
     assert (name, facts["name"]) == ("queue.deleted", "q")
 
 
-@fact(243)
-def test_fact_243_exchanges_and_bindings_publish_created_and_deleted_events(
+def test_exchanges_and_bindings_publish_created_and_deleted_events(
     memory_bench: Bench,
 ) -> None:
     ch = _listener(memory_bench, "#")
@@ -86,8 +83,7 @@ def test_fact_243_exchanges_and_bindings_publish_created_and_deleted_events(
     ]
 
 
-@fact(243)
-def test_fact_243_binding_event_names_source_and_destination(memory_bench: Bench) -> None:
+def test_binding_event_names_source_and_destination(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "binding.created")
     _events(ch)
     ch.declare_exchange("x", "fanout")
@@ -101,8 +97,7 @@ def test_fact_243_binding_event_names_source_and_destination(memory_bench: Bench
     ]
 
 
-@fact(243)
-def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -> None:
+def test_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     other = memory_bench.connect().open_channel()
@@ -115,8 +110,7 @@ def test_fact_243_consumer_deleted_precedes_queue_deleted(memory_bench: Bench) -
     assert names == ["consumer.deleted", "queue.deleted"]
 
 
-@fact(243)
-def test_fact_243_connections_channels_and_consumers_publish_events(memory_bench: Bench) -> None:
+def test_connections_channels_and_consumers_publish_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "#")
     _events(ch)
     peer = memory_bench.connect()
@@ -145,8 +139,7 @@ def test_fact_243_connections_channels_and_consumers_publish_events(memory_bench
     assert facts["connection.created"]["user"] == "guest"
 
 
-@fact(243)
-def test_fact_243_a_failed_login_publishes_an_event(memory_bench: Bench) -> None:
+def test_a_failed_login_publishes_an_event(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "user.authentication.failure")
     peer = memory_bench.raw()
     peer.greet()
@@ -156,8 +149,7 @@ def test_fact_243_a_failed_login_publishes_an_event(memory_bench: Bench) -> None
     assert "invalid credentials" in str(facts["error"])
 
 
-@fact(243)
-def test_fact_243_alarms_publish_set_and_cleared_events(memory_bench: Bench) -> None:
+def test_alarms_publish_set_and_cleared_events(memory_bench: Bench) -> None:
     ch = _listener(memory_bench, "alarm.*")
     memory_bench.node.measured(memory_is_low=True)
     memory_bench.node.measured(memory_is_low=False)
@@ -167,8 +159,7 @@ def test_fact_243_alarms_publish_set_and_cleared_events(memory_bench: Bench) -> 
     ]
 
 
-@fact(243)
-def test_fact_243_event_exchange_rejects_publish_and_delete(memory_bench: Bench) -> None:
+def test_event_exchange_rejects_publish_and_delete(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.publish(exchange=EVENTS, key="queue.created")
     ch.expect_channel_close(403, method=Basic.Publish)

@@ -1,4 +1,4 @@
-"""Declaring, deleting, binding and unbinding exchanges (facts 81 to 100)."""
+"""Declaring, deleting, binding and unbinding exchanges."""
 
 from __future__ import annotations
 
@@ -10,12 +10,10 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 ON_DEFAULT = "ACCESS_REFUSED - operation not permitted on the default exchange"
 
 
-@fact(81)
 @pytest.mark.parametrize(
     ("exchange", "kind"),
     [
@@ -26,12 +24,11 @@ ON_DEFAULT = "ACCESS_REFUSED - operation not permitted on the default exchange"
         ("amq.match", "headers"),
     ],
 )
-def test_fact_081_predeclared_exchanges_exist(ch: Channel, exchange: str, kind: str) -> None:
+def test_predeclared_exchanges_exist(ch: Channel, exchange: str, kind: str) -> None:
     ch.declare_exchange(exchange, kind, durable=True)
 
 
-@fact(81, 89)
-def test_fact_081_trace_exchange_is_internal(ch: Channel) -> None:
+def test_trace_exchange_is_internal(ch: Channel) -> None:
     ch.declare_exchange("amq.rabbitmq.trace", "topic", durable=True, internal=True)
     ch.publish(exchange="amq.rabbitmq.trace")
     ch.expect_channel_close(
@@ -40,8 +37,7 @@ def test_fact_081_trace_exchange_is_internal(ch: Channel) -> None:
     )
 
 
-@fact(82)
-def test_fact_082_every_queue_is_bound_to_the_default_exchange(bench: Bench) -> None:
+def test_every_queue_is_bound_to_the_default_exchange(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -49,8 +45,7 @@ def test_fact_082_every_queue_is_bound_to_the_default_exchange(bench: Bench) -> 
     assert ch.must_get(queue).body == b"m"
 
 
-@fact(82)
-def test_fact_082_default_exchange_cannot_be_changed(bench: Bench) -> None:
+def test_default_exchange_cannot_be_changed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -67,8 +62,7 @@ def test_fact_082_default_exchange_cannot_be_changed(bench: Bench) -> None:
         ch.fails(question, 403, ON_DEFAULT)
 
 
-@fact(83)
-def test_fact_083_prefix_of_new_exchanges_is_reserved(ch: Channel) -> None:
+def test_prefix_of_new_exchanges_is_reserved(ch: Channel) -> None:
     ch.fails(
         Exchange.Declare(exchange="amq.mine", exchange_type="direct"),
         403,
@@ -77,9 +71,8 @@ def test_fact_083_prefix_of_new_exchanges_is_reserved(ch: Channel) -> None:
     ch.declare_exchange("amq.topic", "topic", durable=True)
 
 
-@fact(84)
 @pytest.mark.parametrize("exchange", ["amq.direct", "amq.nothing"])
-def test_fact_084_system_exchanges_cannot_be_deleted(ch: Channel, exchange: str) -> None:
+def test_system_exchanges_cannot_be_deleted(ch: Channel, exchange: str) -> None:
     ch.fails(
         Exchange.Delete(exchange=exchange),
         403,
@@ -87,8 +80,7 @@ def test_fact_084_system_exchanges_cannot_be_deleted(ch: Channel, exchange: str)
     )
 
 
-@fact(85)
-def test_fact_085_an_unknown_exchange_type_is_refused(bench: Bench) -> None:
+def test_an_unknown_exchange_type_is_refused(bench: Bench) -> None:
     """The type is validated before it is compared with that of an existing exchange."""
     existing = bench.name("x")
     bench.channel().declare_exchange(existing)
@@ -107,8 +99,7 @@ def _mismatch(exchange: str, what: str, received: str, current: str) -> str:
     )
 
 
-@fact(86)
-def test_fact_086_redeclaring_an_exchange_with_other_properties_fails(bench: Bench) -> None:
+def test_redeclaring_an_exchange_with_other_properties_fails(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "direct", durable=True)
@@ -142,8 +133,7 @@ def test_fact_086_redeclaring_an_exchange_with_other_properties_fails(bench: Ben
     )
 
 
-@fact(87)
-def test_fact_087_only_known_arguments_are_compared(bench: Bench) -> None:
+def test_only_known_arguments_are_compared(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, arguments={"alternate-exchange": "amq.fanout", "x-anything": 1})
@@ -156,8 +146,7 @@ def test_fact_087_only_known_arguments_are_compared(bench: Bench) -> None:
     )
 
 
-@fact(88, 7)
-def test_fact_088_passive_declare_checks_existence_only(bench: Bench) -> None:
+def test_passive_declare_checks_existence_only(bench: Bench) -> None:
     ch = bench.channel()
     x, missing = bench.name("x"), bench.name("missing")
     ch.declare_exchange(x, "topic")
@@ -176,8 +165,7 @@ def test_fact_088_passive_declare_checks_existence_only(bench: Bench) -> None:
     )
 
 
-@fact(89)
-def test_fact_089_internal_exchange_takes_messages_from_exchanges_only(bench: Bench) -> None:
+def test_internal_exchange_takes_messages_from_exchanges_only(bench: Bench) -> None:
     ch = bench.channel()
     outer, inner, queue = bench.name("outer"), bench.name("inner"), bench.name()
     ch.declare_exchange(outer, "fanout")
@@ -195,8 +183,7 @@ def test_fact_089_internal_exchange_takes_messages_from_exchanges_only(bench: Be
     )
 
 
-@fact(90)
-def test_fact_090_if_unused_checks_only_outgoing_bindings(bench: Bench) -> None:
+def test_if_unused_checks_only_outgoing_bindings(bench: Bench) -> None:
     ch = bench.channel()
     source, destination, queue = bench.name("s"), bench.name("d"), bench.name()
     ch.declare_exchange(source)
@@ -212,8 +199,7 @@ def test_fact_090_if_unused_checks_only_outgoing_bindings(bench: Bench) -> None:
     ch.call(Exchange.Delete(exchange=source, if_unused=True), Exchange.DeleteOk)
 
 
-@fact(91)
-def test_fact_091_last_unbind_auto_deletes_exchange(bench: Bench) -> None:
+def test_last_unbind_auto_deletes_exchange(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, auto_delete=True)
@@ -227,8 +213,7 @@ def test_fact_091_last_unbind_auto_deletes_exchange(bench: Bench) -> None:
     assert not ch.exchange_exists(x)
 
 
-@fact(91)
-def test_fact_091_deleting_last_queue_auto_deletes_exchange(bench: Bench) -> None:
+def test_deleting_last_queue_auto_deletes_exchange(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, "fanout", auto_delete=True)
@@ -238,8 +223,7 @@ def test_fact_091_deleting_last_queue_auto_deletes_exchange(bench: Bench) -> Non
     assert not ch.exchange_exists(x)
 
 
-@fact(91)
-def test_fact_091_auto_delete_ignores_incoming_bindings(bench: Bench) -> None:
+def test_auto_delete_ignores_incoming_bindings(bench: Bench) -> None:
     ch = bench.channel()
     x, source = bench.name("x"), bench.name("s")
     ch.declare_exchange(x, auto_delete=True)
@@ -249,8 +233,7 @@ def test_fact_091_auto_delete_ignores_incoming_bindings(bench: Bench) -> None:
     assert ch.exchange_exists(x)
 
 
-@fact(91)
-def test_fact_091_auto_delete_cascades_through_exchanges(bench: Bench) -> None:
+def test_auto_delete_cascades_through_exchanges(bench: Bench) -> None:
     ch = bench.channel()
     first, second, queue = bench.name("a"), bench.name("b"), bench.name()
     ch.declare_exchange(first, "fanout", auto_delete=True)
@@ -263,8 +246,7 @@ def test_fact_091_auto_delete_cascades_through_exchanges(bench: Bench) -> None:
     assert not ch.exchange_exists(first)
 
 
-@fact(93)
-def test_fact_093_alternate_exchange_must_be_a_string(bench: Bench) -> None:
+def test_alternate_exchange_must_be_a_string(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     arguments = wire.table({"alternate-exchange": wire.int32(5)})
@@ -278,8 +260,7 @@ def test_fact_093_alternate_exchange_must_be_a_string(bench: Bench) -> None:
     )
 
 
-@fact(95, 7)
-def test_fact_095_bind_error_names_missing_source_first(bench: Bench) -> None:
+def test_bind_error_names_missing_source_first(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     no_queue, no_x = bench.name("noq"), bench.name("nox")
@@ -298,8 +279,7 @@ def test_fact_095_bind_error_names_missing_source_first(bench: Bench) -> None:
     ch.fails(ebind(destination=no_x, source=x, routing_key="k"), 404, missing_x)
 
 
-@fact(96)
-def test_fact_096_binding_twice_is_one_binding(bench: Bench) -> None:
+def test_binding_twice_is_one_binding(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_queue(queue)
@@ -314,8 +294,7 @@ def test_fact_096_binding_twice_is_one_binding(bench: Bench) -> None:
     ch.wait_ready(queue, 1)
 
 
-@fact(96)
-def test_fact_096_arguments_are_part_of_the_binding(bench: Bench) -> None:
+def test_arguments_are_part_of_the_binding(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_queue(queue)
@@ -331,8 +310,7 @@ def test_fact_096_arguments_are_part_of_the_binding(bench: Bench) -> None:
     ch.wait_ready(queue, 1)
 
 
-@fact(97, 7)
-def test_fact_097_removing_a_missing_binding_succeeds(bench: Bench) -> None:
+def test_removing_a_missing_binding_succeeds(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_queue(queue)
@@ -346,8 +324,7 @@ def test_fact_097_removing_a_missing_binding_succeeds(bench: Bench) -> None:
     )
 
 
-@fact(97)
-def test_fact_097_unbinding_a_locked_queue_fails_only_if_the_binding_exists(bench: Bench) -> None:
+def test_unbinding_a_locked_queue_fails_only_if_the_binding_exists(bench: Bench) -> None:
     own, other = bench.channel(), bench.channel()
     queue, x = bench.name(), bench.name("x")
     own.declare_queue(queue, exclusive=True)
@@ -358,15 +335,13 @@ def test_fact_097_unbinding_a_locked_queue_fails_only_if_the_binding_exists(benc
     own.unbind(queue, x, "k")
 
 
-@fact(97, 7)
-def test_fact_097_deleting_a_missing_exchange_succeeds(bench: Bench) -> None:
+def test_deleting_a_missing_exchange_succeeds(bench: Bench) -> None:
     ch = bench.channel()
     ch.call(Exchange.Delete(exchange=bench.name("missing")), Exchange.DeleteOk)
     ch.call(Exchange.Delete(exchange=bench.name("missing"), if_unused=True), Exchange.DeleteOk)
 
 
-@fact(99)
-def test_fact_099_binding_a_locked_queue_fails(bench: Bench) -> None:
+def test_binding_a_locked_queue_fails(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -375,8 +350,7 @@ def test_fact_099_binding_a_locked_queue_fails(bench: Bench) -> None:
     assert f"locked queue '{queue}' in vhost '/'" in close.reply_text
 
 
-@fact(100)
-def test_fact_100_binding_is_removed_with_transient_queue(bench: Bench) -> None:
+def test_binding_is_removed_with_transient_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue, x = bench.name(), bench.name("x")
     ch.declare_exchange(x, "fanout", durable=True)

@@ -1,4 +1,4 @@
-"""Time to live of messages (facts 6, 196 to 200 and 207)."""
+"""Time to live of messages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from amqbroker.management.policies import set_policy
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _expiring(ms: int, **others: int) -> Basic.Properties:
@@ -20,8 +19,7 @@ def _ready(ch: Channel, queue: str) -> int:
     return ch.declare_queue(queue, passive=True).message_count or 0
 
 
-@fact(6, 198)
-def test_fact_006_only_the_head_expires(bench: Bench) -> None:
+def test_only_the_head_expires(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -33,9 +31,8 @@ def test_fact_006_only_the_head_expires(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(196)
 @pytest.mark.parametrize("first", ["queue", "message"])
-def test_fact_196_the_lower_ttl_applies(bench: Bench, first: str) -> None:
+def test_the_lower_ttl_applies(bench: Bench, first: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200 if first == "queue" else 60_000})
@@ -44,8 +41,7 @@ def test_fact_196_the_lower_ttl_applies(bench: Bench, first: str) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(196)
-def test_fact_196_each_queue_applies_its_own_ttl(bench: Bench) -> None:
+def test_each_queue_applies_its_own_ttl(bench: Bench) -> None:
     ch = bench.channel()
     x, short, long = bench.name("x"), bench.name(), bench.name()
     ch.declare_exchange(x, "fanout")
@@ -59,8 +55,7 @@ def test_fact_196_each_queue_applies_its_own_ttl(bench: Bench) -> None:
     assert (_ready(ch, short), _ready(ch, long)) == (0, 1)
 
 
-@fact(196)
-def test_fact_196_expiration_is_delivered_unchanged(bench: Bench) -> None:
+def test_expiration_is_delivered_unchanged(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 30_000})
@@ -68,8 +63,7 @@ def test_fact_196_expiration_is_delivered_unchanged(bench: Bench) -> None:
     assert ch.must_get(queue).properties.expiration == "60000"
 
 
-@fact(196)
-def test_fact_196_policy_ttl_applies_only_to_new_messages(memory_bench: Bench) -> None:
+def test_policy_ttl_applies_only_to_new_messages(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q")
     ch.fill("q", b"before")
@@ -81,8 +75,7 @@ def test_fact_196_policy_ttl_applies_only_to_new_messages(memory_bench: Bench) -
     assert ch.get_bodies("q") == [b"before"]
 
 
-@fact(199)
-def test_fact_199_requeue_expires_before_exclusive_queue_deletion(memory_bench: Bench) -> None:
+def test_requeue_expires_before_exclusive_queue_deletion(memory_bench: Bench) -> None:
     ch, other = memory_bench.channel(), memory_bench.channel()
     other.declare_queue("dead")
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -95,9 +88,8 @@ def test_fact_199_requeue_expires_before_exclusive_queue_deletion(memory_bench: 
     assert other.must_get("dead").body == b"out"
 
 
-@fact(197)
 @pytest.mark.parametrize("whose", ["queue", "message"])
-def test_fact_197_zero_ttl_reaches_only_waiting_consumers(bench: Bench, whose: str) -> None:
+def test_zero_ttl_reaches_only_waiting_consumers(bench: Bench, whose: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 0} if whose == "queue" else {})
@@ -116,8 +108,7 @@ def test_fact_197_zero_ttl_reaches_only_waiting_consumers(bench: Bench, whose: s
     ch.expect_nothing(queue)
 
 
-@fact(197)
-def test_fact_197_zero_ttl_message_is_confirmed(bench: Bench) -> None:
+def test_zero_ttl_message_is_confirmed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-message-ttl": 0})
@@ -127,8 +118,7 @@ def test_fact_197_zero_ttl_message_is_confirmed(bench: Bench) -> None:
     assert ch.get(queue) is None
 
 
-@fact(198)
-def test_fact_198_expiry_needs_no_consumer(bench: Bench) -> None:
+def test_expiry_needs_no_consumer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 300})
@@ -138,8 +128,7 @@ def test_fact_198_expiry_needs_no_consumer(bench: Bench) -> None:
     assert ch.delete_queue(queue) == 0
 
 
-@fact(198)
-def test_fact_198_each_message_expires_after_its_own_ttl(bench: Bench) -> None:
+def test_each_message_expires_after_its_own_ttl(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -151,8 +140,7 @@ def test_fact_198_each_message_expires_after_its_own_ttl(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(198)
-def test_fact_198_unacked_messages_do_not_expire(bench: Bench) -> None:
+def test_unacked_messages_do_not_expire(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200})
@@ -164,8 +152,7 @@ def test_fact_198_unacked_messages_do_not_expire(bench: Bench) -> None:
     assert ch.get(queue) is None
 
 
-@fact(199)
-def test_fact_199_requeue_keeps_the_expiry_time(bench: Bench) -> None:
+def test_requeue_keeps_the_expiry_time(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 600})
@@ -177,8 +164,7 @@ def test_fact_199_requeue_keeps_the_expiry_time(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(199)
-def test_fact_199_message_requeued_after_its_ttl_expires(bench: Bench) -> None:
+def test_message_requeued_after_its_ttl_expires(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 200})
@@ -191,8 +177,7 @@ def test_fact_199_message_requeued_after_its_ttl_expires(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(200)
-def test_fact_200_expired_messages_are_never_delivered(bench: Bench) -> None:
+def test_expired_messages_are_never_delivered(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -205,8 +190,7 @@ def test_fact_200_expired_messages_are_never_delivered(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(207)
-def test_fact_207_higher_priority_blocks_expiry_of_lower(bench: Bench) -> None:
+def test_higher_priority_blocks_expiry_of_lower(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 3})
@@ -218,8 +202,7 @@ def test_fact_207_higher_priority_blocks_expiry_of_lower(bench: Bench) -> None:
     assert ch.get(queue) is None
 
 
-@fact(207)
-def test_fact_207_highest_nonempty_priority_expires(bench: Bench) -> None:
+def test_highest_nonempty_priority_expires(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 3})
@@ -229,9 +212,8 @@ def test_fact_207_highest_nonempty_priority_expires(bench: Bench) -> None:
     assert _ready(ch, queue) == 0
 
 
-@fact(198)
 @pytest.mark.parametrize("mode", [1, 2])
-def test_fact_198_quorum_queues_expire_too(bench: Bench, mode: int) -> None:
+def test_quorum_queues_expire_too(bench: Bench, mode: int) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-queue-type": "quorum"})

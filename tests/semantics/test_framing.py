@@ -1,4 +1,4 @@
-"""Frames, contents and field tables (facts 54 to 66)."""
+"""Frames, contents and field tables."""
 
 from __future__ import annotations
 
@@ -13,11 +13,10 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
-@fact(54)
-def test_fact_054_frames_may_arrive_fragmented(bench: Bench) -> None:
+def test_frames_may_arrive_fragmented(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -34,8 +33,7 @@ def test_fact_054_frames_may_arrive_fragmented(bench: Bench) -> None:
     assert ch.must_get(queue).body == b"hello"
 
 
-@fact(55)
-def test_fact_055_frames_of_exactly_frame_max_are_accepted_and_sent(bench: Bench) -> None:
+def test_frames_of_exactly_frame_max_are_accepted_and_sent(bench: Bench) -> None:
     ch = bench.connect(frame_max=8192).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -47,8 +45,7 @@ def test_fact_055_frames_of_exactly_frame_max_are_accepted_and_sent(bench: Bench
     assert (message.body_frames, ch.peer.largest_payload) == (3, 8184)
 
 
-@fact(55)
-def test_fact_055_frame_max_may_be_exceeded_by_eight_bytes(bench: Bench) -> None:
+def test_frame_max_may_be_exceeded_by_eight_bytes(bench: Bench) -> None:
     ch = bench.connect(frame_max=8192).open_channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -56,8 +53,7 @@ def test_fact_055_frame_max_may_be_exceeded_by_eight_bytes(bench: Bench) -> None
     ch.wait_ready(queue, 1)
 
 
-@fact(55)
-def test_fact_055_larger_frames_end_the_connection(bench: Bench) -> None:
+def test_larger_frames_end_the_connection(bench: Bench) -> None:
     ch = bench.connect(frame_max=8192).open_channel()
     ch.peer.send_raw(wire.publish(ch.number, "", "q") + wire.header(ch.number, 8193))
     ch.peer.send_raw(wire.body(ch.number, bytes(8193)))
@@ -67,8 +63,7 @@ def test_fact_055_larger_frames_end_the_connection(bench: Bench) -> None:
     assert "frame_too_large" in close.reply_text
 
 
-@fact(56)
-def test_fact_056_a_wrong_end_octet_is_a_frame_error(bench: Bench) -> None:
+def test_a_wrong_end_octet_is_a_frame_error(bench: Bench) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.frame(wire.METHOD, ch.number, b"\0\x14\0\x14\x01", b"\xcf"))
     close = ch.peer.expect(Connection.Close)
@@ -77,9 +72,8 @@ def test_fact_056_a_wrong_end_octet_is_a_frame_error(bench: Bench) -> None:
     assert "invalid_frame_end_marker" in close.reply_text
 
 
-@fact(56)
 @pytest.mark.parametrize("kind", [0, 4, 7, 200])
-def test_fact_056_an_unknown_frame_type_is_a_frame_error(bench: Bench, kind: int) -> None:
+def test_an_unknown_frame_type_is_a_frame_error(bench: Bench, kind: int) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.frame(kind, ch.number, b"payload"))
     close = ch.peer.expect(Connection.Close)
@@ -91,28 +85,24 @@ def test_fact_056_an_unknown_frame_type_is_a_frame_error(bench: Bench, kind: int
 NOT_A_METHOD = "UNEXPECTED_FRAME - expected method frame, got non method frame instead"
 
 
-@fact(57)
-def test_fact_057_a_header_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
+def test_a_header_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.header(ch.number, 5))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
-@fact(57)
-def test_fact_057_a_body_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
+def test_a_body_frame_instead_of_a_method_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.body(ch.number, b"m"))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
-@fact(57, 60)
-def test_fact_057_a_body_frame_after_empty_content_is_unexpected(bench: Bench) -> None:
+def test_a_body_frame_after_empty_content_is_unexpected(bench: Bench) -> None:
     ch = bench.channel()
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 0))
     ch.peer.send_raw(wire.body(ch.number, b"m"))
     ch.peer.expect_connection_close(505, NOT_A_METHOD)
 
 
-@fact(58)
-def test_fact_058_a_method_frame_instead_of_a_header_is_unexpected(ch: Channel) -> None:
+def test_a_method_frame_instead_of_a_header_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k"))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -123,8 +113,7 @@ def test_fact_058_a_method_frame_instead_of_a_header_is_unexpected(ch: Channel) 
     )
 
 
-@fact(58)
-def test_fact_058_a_content_header_of_another_class_is_unexpected(ch: Channel) -> None:
+def test_a_content_header_of_another_class_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(
         wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 1, class_id=50)
     )
@@ -135,8 +124,7 @@ def test_fact_058_a_content_header_of_another_class_is_unexpected(ch: Channel) -
     )
 
 
-@fact(58)
-def test_fact_058_a_method_frame_instead_of_a_body_is_unexpected(ch: Channel) -> None:
+def test_a_method_frame_instead_of_a_body_is_unexpected(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 9))
     ch.send(Basic.Qos(prefetch_count=1))
     ch.peer.expect_connection_close(
@@ -146,9 +134,8 @@ def test_fact_058_a_method_frame_instead_of_a_body_is_unexpected(ch: Channel) ->
     )
 
 
-@fact(59)
 @differs_on_reference("RabbitMQ waits for more without an answer")
-def test_fact_059_a_body_larger_than_announced_is_a_frame_error(ch: Channel) -> None:
+def test_a_body_larger_than_announced_is_a_frame_error(ch: Channel) -> None:
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, 3))
     ch.peer.send_raw(wire.body(ch.number, b"abcd"))
     close = ch.peer.expect_connection_close(501)
@@ -157,9 +144,8 @@ def test_fact_059_a_body_larger_than_announced_is_a_frame_error(ch: Channel) -> 
     ), close.reply_text
 
 
-@fact(59)
 @differs_on_reference("RabbitMQ counts what arrives")
-def test_fact_059_a_body_over_the_hard_limit_is_a_frame_error(ch: Channel) -> None:
+def test_a_body_over_the_hard_limit_is_a_frame_error(ch: Channel) -> None:
     size = 536870913
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, size))
     close = ch.peer.expect_connection_close(501)
@@ -168,8 +154,7 @@ def test_fact_059_a_body_over_the_hard_limit_is_a_frame_error(ch: Channel) -> No
     ), close.reply_text
 
 
-@fact(61)
-def test_fact_061_contents_of_two_channels_may_interleave(bench: Bench) -> None:
+def test_contents_of_two_channels_may_interleave(bench: Bench) -> None:
     peer = bench.connect()
     a, b = peer.open_channel(), peer.open_channel()
     one, two = bench.name(), bench.name()
@@ -192,8 +177,7 @@ def test_fact_061_contents_of_two_channels_may_interleave(bench: Bench) -> None:
     assert b.must_get(two).body == b"bbBB"
 
 
-@fact(62)
-def test_fact_062_content_on_channel_zero_closes_the_connection(bench: Bench) -> None:
+def test_content_on_channel_zero_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.header(0, 1))
     peer.expect_connection_close(505)
@@ -204,17 +188,15 @@ def test_fact_062_content_on_channel_zero_closes_the_connection(bench: Bench) ->
     )
 
 
-@fact(62)
-def test_fact_062_a_channel_method_on_channel_zero_closes_the_connection(bench: Bench) -> None:
+def test_a_channel_method_on_channel_zero_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send(0, Basic.Qos(prefetch_count=1))
     peer.expect_connection_close(504, method=Basic.Qos)
 
 
-@fact(63)
 @differs_on_reference("there the connection is dropped without a word")
 @pytest.mark.parametrize(("class_id", "method_id"), [(60, 222), (77, 10), (10, 99)])
-def test_fact_063_an_unknown_method_closes_the_connection(
+def test_an_unknown_method_closes_the_connection(
     bench: Bench, class_id: int, method_id: int
 ) -> None:
     ch = bench.channel()
@@ -223,8 +205,7 @@ def test_fact_063_an_unknown_method_closes_the_connection(
     ch.peer.expect_connection_close(503)
 
 
-@fact(63)
-def test_fact_063_a_server_method_from_a_client_closes_the_connection(bench: Bench) -> None:
+def test_a_server_method_from_a_client_closes_the_connection(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(Queue.DeclareOk(queue="q", message_count=0, consumer_count=0))
     ch.peer.expect_connection_close(
@@ -272,9 +253,8 @@ VALUES = {
 }
 
 
-@fact(64)
 @pytest.mark.parametrize("name", list(FIELDS))
-def test_fact_064_field_types_pass_unchanged(bench: Bench, name: str) -> None:
+def test_field_types_pass_unchanged(bench: Bench, name: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -286,8 +266,7 @@ def test_fact_064_field_types_pass_unchanged(bench: Bench, name: str) -> None:
     assert ch.must_get(queue).headers == {name: VALUES[name]}
 
 
-@fact(64)
-def test_fact_064_uppercase_l_is_a_signed_integer(bench: Bench) -> None:
+def test_uppercase_l_is_a_signed_integer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(
@@ -300,8 +279,7 @@ def test_fact_064_uppercase_l_is_a_signed_integer(bench: Bench) -> None:
     )
 
 
-@fact(64)
-def test_fact_064_lowercase_s_is_an_integer_not_a_string(bench: Bench) -> None:
+def test_lowercase_s_is_an_integer_not_a_string(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(
@@ -311,8 +289,7 @@ def test_fact_064_lowercase_s_is_an_integer_not_a_string(bench: Bench) -> None:
     assert close.reply_text.endswith("{value_negative,-5}")
 
 
-@fact(65)
-def test_fact_065_a_name_of_255_bytes_is_accepted(bench: Bench) -> None:
+def test_a_name_of_255_bytes_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name() + "-"
     queue += "q" * (255 - len(queue))
@@ -323,8 +300,7 @@ def test_fact_065_a_name_of_255_bytes_is_accepted(bench: Bench) -> None:
     assert ch.must_get(queue).method["routing_key"] == queue
 
 
-@fact(65)
-def test_fact_065_names_are_utf8(bench: Bench) -> None:
+def test_names_are_utf8(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name("очередь-キュー")
     ch.peer.send_raw(wire.queue_declare(ch.number, queue, {}))
@@ -337,8 +313,7 @@ def test_fact_065_names_are_utf8(bench: Bench) -> None:
     assert ch.expect(Queue.DeclareOk).queue == queue
 
 
-@fact(65)
-def test_fact_065_line_ends_are_stripped_from_names(bench: Bench) -> None:
+def test_line_ends_are_stripped_from_names(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(wire.queue_declare(ch.number, queue + "\r\n", {}))
@@ -347,8 +322,7 @@ def test_fact_065_line_ends_are_stripped_from_names(bench: Bench) -> None:
     assert ch.expect(Queue.DeclareOk).queue == queue
 
 
-@fact(66)
-def test_fact_066_every_header_arrives(bench: Bench) -> None:
+def test_every_header_arrives(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

@@ -1,4 +1,4 @@
-"""Queue length limits and overflow behaviour (facts 201 to 205).
+"""Queue length limits and overflow behaviour.
 
 Tests that set policies run in memory only.
 """
@@ -15,7 +15,7 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
@@ -43,8 +43,7 @@ def _ready(ch: Channel, queue: str) -> int:
     return ch.declare_queue(queue, passive=True).message_count or 0
 
 
-@fact(201, 202)
-def test_fact_201_max_length_counts_ready_messages(bench: Bench) -> None:
+def test_max_length_counts_ready_messages(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2)
     _publish(ch, queue, b"1", b"2", b"3")
     assert _ready(ch, queue) == 2
@@ -54,8 +53,7 @@ def test_fact_201_max_length_counts_ready_messages(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"3", b"4"]
 
 
-@fact(201)
-def test_fact_201_max_length_bytes_counts_only_message_bodies(bench: Bench) -> None:
+def test_max_length_bytes_counts_only_message_bodies(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=10)
     headers = Basic.Properties(headers={"padding": "x" * 500})
     for body in (b"1234", b"5678"):
@@ -70,15 +68,13 @@ def test_fact_201_max_length_bytes_counts_only_message_bodies(bench: Bench) -> N
     assert ch.get_bodies(queue) == [b"abcdef", b"g"]
 
 
-@fact(201)
-def test_fact_201_empty_bodies_have_no_bytes(bench: Bench) -> None:
+def test_empty_bodies_have_no_bytes(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=0)
     _publish(ch, queue, b"", b"x", b"")
     assert ch.get_bodies(queue) == [b""]
 
 
-@fact(201)
-def test_fact_201_length_and_byte_limits_both_apply(bench: Bench) -> None:
+def test_length_and_byte_limits_both_apply(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=3, max_length_bytes=6)
     _publish(ch, queue, b"1", b"2", b"3", b"4")
     assert _ready(ch, queue) == 3
@@ -86,8 +82,7 @@ def test_fact_201_length_and_byte_limits_both_apply(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"4", b"55555"]
 
 
-@fact(201)
-def test_fact_201_requeue_over_the_limit_drops_the_head(bench: Bench) -> None:
+def test_requeue_over_the_limit_drops_the_head(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2)
     _publish(ch, queue, b"1", b"2")
     out = [ch.must_get(queue).tag for _ in range(2)]
@@ -97,8 +92,7 @@ def test_fact_201_requeue_over_the_limit_drops_the_head(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"3", b"4"]
 
 
-@fact(201)
-def test_fact_201_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench) -> None:
+def test_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=0)
     ch.qos(1)
     ch.consume(queue, "c")
@@ -109,8 +103,7 @@ def test_fact_201_a_requeue_over_the_limit_drops_before_it_delivers(bench: Bench
     ch.expect_delivery(b"2")
 
 
-@fact(201)
-def test_fact_201_requeue_drops_at_most_the_number_requeued(bench: Bench) -> None:
+def test_requeue_drops_at_most_the_number_requeued(bench: Bench) -> None:
     """An ack, three publishes and a nack arrive in one read.
 
     The consumer gets the messages that the ack makes room for before the length limit is applied.
@@ -135,9 +128,8 @@ def test_fact_201_requeue_drops_at_most_the_number_requeued(bench: Bench) -> Non
     assert ch.get_bodies(queue) == [b"8", b"n", b"n", b"n"]
 
 
-@fact(202)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_202_drop_head_may_drop_the_new_message(bench: Bench, limit: str) -> None:
+def test_drop_head_may_drop_the_new_message(bench: Bench, limit: str) -> None:
     ch, queue = _limited(bench, **{limit: 0 if limit == "max_length" else 4})
     ch.confirm()
     ch.publish(b"12345", key=queue, mandatory=True)
@@ -146,15 +138,13 @@ def test_fact_202_drop_head_may_drop_the_new_message(bench: Bench, limit: str) -
     assert _ready(ch, queue) == 0
 
 
-@fact(202)
-def test_fact_202_one_large_message_may_drop_many(bench: Bench) -> None:
+def test_one_large_message_may_drop_many(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=5)
     _publish(ch, queue, b"1", b"2", b"3", b"4", b"5", b"678")
     assert ch.get_bodies(queue) == [b"4", b"5", b"678"]
 
 
-@fact(202)
-def test_fact_202_dropped_messages_are_confirmed(bench: Bench) -> None:
+def test_dropped_messages_are_confirmed(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-max-length": 1})
@@ -165,8 +155,7 @@ def test_fact_202_dropped_messages_are_confirmed(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"19"]
 
 
-@fact(202)
-def test_fact_202_drop_head_drops_highest_priority_first(bench: Bench) -> None:
+def test_drop_head_drops_highest_priority_first(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=2, max_priority=5)
     for priority in (1, 4, 2):
         ch.publish(b"%d" % priority, key=queue, properties=Basic.Properties(priority=priority))
@@ -174,8 +163,7 @@ def test_fact_202_drop_head_drops_highest_priority_first(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"2", b"1"]
 
 
-@fact(203)
-def test_fact_203_a_waiting_consumer_gets_a_message_before_drop_head_applies(bench: Bench) -> None:
+def test_a_waiting_consumer_gets_a_message_before_drop_head_applies(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=0)
     ch.qos(2)
     ch.consume(queue, "c")
@@ -186,8 +174,7 @@ def test_fact_203_a_waiting_consumer_gets_a_message_before_drop_head_applies(ben
     assert _ready(ch, queue) == 0
 
 
-@fact(203)
-def test_fact_203_reject_publish_refuses_a_message_even_if_a_consumer_is_waiting(
+def test_reject_publish_refuses_a_message_even_if_a_consumer_is_waiting(
     bench: Bench,
 ) -> None:
     ch, queue = _limited(bench, max_length=0, overflow="reject-publish")
@@ -198,8 +185,7 @@ def test_fact_203_reject_publish_refuses_a_message_even_if_a_consumer_is_waiting
     ch.expect_nothing(queue)
 
 
-@fact(203)
-def test_fact_203_deliveries_free_queue_capacity(bench: Bench) -> None:
+def test_deliveries_free_queue_capacity(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     consumer = bench.channel()
     consumer.qos(5)
@@ -214,7 +200,6 @@ def test_fact_203_deliveries_free_queue_capacity(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"6"]
 
 
-@fact(204)
 @pytest.mark.parametrize(
     "kind",
     [
@@ -225,7 +210,7 @@ def test_fact_203_deliveries_free_queue_capacity(bench: Bench) -> None:
         ),
     ],
 )
-def test_fact_204_refused_messages_are_nacked(bench: Bench, kind: str) -> None:
+def test_refused_messages_are_nacked(bench: Bench, kind: str) -> None:
     ch, queue = _limited(bench, max_length=2, overflow="reject-publish", queue_type=kind)
     ch.confirm()
     for number in range(1, 6):
@@ -237,8 +222,7 @@ def test_fact_204_refused_messages_are_nacked(bench: Bench, kind: str) -> None:
     assert ch.get_bodies(queue) == [b"2", b"6"]
 
 
-@fact(204)
-def test_fact_204_byte_limit_rejects_publishes(bench: Bench) -> None:
+def test_byte_limit_rejects_publishes(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=5, overflow="reject-publish")
     ch.confirm()
     for body in (b"123", b"456", b"78", b"", b"9"):
@@ -261,8 +245,7 @@ def _expect_outcomes(ch: Channel, acked: set[int], nacked: set[int]) -> None:
     assert seen == {"Ack": acked, "Nack": nacked}
 
 
-@fact(204)
-def test_fact_204_a_requeue_is_never_refused(bench: Bench) -> None:
+def test_a_requeue_is_never_refused(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     _publish(ch, queue, b"1")
     out = ch.must_get(queue)
@@ -272,9 +255,8 @@ def test_fact_204_a_requeue_is_never_refused(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"2"]
 
 
-@fact(247)
 @differs_on_reference("its acks hold, and some publishes")
-def test_fact_247_commit_with_rejected_publish_has_no_effect(bench: Bench) -> None:
+def test_commit_with_rejected_publish_has_no_effect(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     source = bench.name()
     ch.declare_queue(source)
@@ -292,9 +274,8 @@ def test_fact_247_commit_with_rejected_publish_has_no_effect(bench: Bench) -> No
     assert ch.get_bodies(source) == [b"s"]
 
 
-@fact(247)
 @differs_on_reference("it asks whether a consumer takes a message when the next one has come")
-def test_fact_247_consumers_free_capacity_for_a_commit(bench: Bench) -> None:
+def test_consumers_free_capacity_for_a_commit(bench: Bench) -> None:
     """The consumer takes two of the three messages, and the queue has room for the third."""
     ch, queue = _limited(bench, max_length=1, overflow="reject-publish")
     consumer = bench.channel()
@@ -309,9 +290,8 @@ def test_fact_247_consumers_free_capacity_for_a_commit(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"2"]
 
 
-@fact(247)
 @differs_on_reference("it takes the first one")
-def test_fact_247_commit_needs_capacity_for_all_bytes(bench: Bench) -> None:
+def test_commit_needs_capacity_for_all_bytes(bench: Bench) -> None:
     ch, queue = _limited(bench, max_length_bytes=5, overflow="reject-publish")
     ch.call(Tx.Select(), Tx.SelectOk)
     for body in (b"123", b"45"):
@@ -326,8 +306,7 @@ def test_fact_247_commit_needs_capacity_for_all_bytes(bench: Bench) -> None:
     assert ch.get_bodies(queue) == []
 
 
-@fact(204)
-def test_fact_204_refused_messages_may_be_dead_lettered(bench: Bench) -> None:
+def test_refused_messages_may_be_dead_lettered(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -351,8 +330,7 @@ def test_fact_204_refused_messages_may_be_dead_lettered(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1"]
 
 
-@fact(202)
-def test_fact_202_dropped_messages_may_be_dead_lettered(bench: Bench) -> None:
+def test_dropped_messages_may_be_dead_lettered(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -376,9 +354,8 @@ def _set_policy(bench: Bench, queue: str, **settings: object) -> None:
     bench.node.run()
 
 
-@fact(205)
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
-def test_fact_205_a_lowered_limit_drops_at_once(memory_bench: Bench, limit: str) -> None:
+def test_a_lowered_limit_drops_at_once(memory_bench: Bench, limit: str) -> None:
     ch, queue = _limited(memory_bench, **{limit: 4})
     ch.fill(queue, b"1", b"2", b"3", b"4")
     _set_policy(memory_bench, queue, **{limit: 2})
@@ -388,8 +365,7 @@ def test_fact_205_a_lowered_limit_drops_at_once(memory_bench: Bench, limit: str)
     assert ch.get_bodies(queue) == [b"4", b"5", b"6", b"7"]
 
 
-@fact(205)
-def test_fact_205_lowered_limit_drops_nothing_with_reject_publish(memory_bench: Bench) -> None:
+def test_lowered_limit_drops_nothing_with_reject_publish(memory_bench: Bench) -> None:
     ch, queue = _limited(memory_bench, overflow="reject-publish")
     ch.fill(queue, b"1", b"2", b"3")
     _set_policy(memory_bench, queue, max_length=1)

@@ -5,7 +5,6 @@ from urllib.request import urlopen
 import pytest
 
 from amqbroker.testing import broker
-from tests.semantics.marks import fact
 from tests.support.admin.api import Api
 
 
@@ -17,13 +16,11 @@ def overview():
         yield Api(running).get("overview")
 
 
-@fact(244)
-def test_fact_244_api_reports_its_version(overview):
+def test_api_reports_its_version(overview):
     assert overview["rabbitmq_version"].startswith("3.13.")
 
 
-@fact(245)
-def test_fact_245_metrics_use_rabbitmq_names(overview):
+def test_metrics_use_rabbitmq_names(overview):
     ports = {each["protocol"]: each["port"] for each in overview["listeners"]}
     with urlopen(f"http://127.0.0.1:{ports['http/prometheus']}/metrics") as answer:
         assert "\nrabbitmq_queue_messages_ready 0" in answer.read().decode()

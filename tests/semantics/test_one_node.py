@@ -1,4 +1,4 @@
-"""RabbitMQ's clustering features on a single node (facts 53, 134 and 190)."""
+"""RabbitMQ's clustering features on a single node."""
 
 from __future__ import annotations
 
@@ -8,13 +8,11 @@ from pamqp.commands import Basic, Connection
 from tests.support.peer import CAPABILITIES
 
 from .conftest import Bench
-from .marks import fact
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
 
-@fact(53)
-def test_fact_053_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
+def test_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
     capabilities = {**CAPABILITIES, "connection.blocked": True}
     peers = [memory_bench.connect(capabilities=capabilities) for _ in range(3)]
     channels = [peer.open_channel() for peer in peers]
@@ -24,9 +22,8 @@ def test_fact_053_an_alarm_blocks_every_publisher(memory_bench: Bench) -> None:
         assert ch.peer.expect(Connection.Blocked).reason == "low on disk"
 
 
-@fact(134)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_fact_134_a_durable_queue_is_never_down(memory_bench: Bench, clean: bool) -> None:
+def test_a_durable_queue_is_never_down(memory_bench: Bench, clean: bool) -> None:
     """A standalone broker has no other node on which the queue could be unavailable."""
     memory_bench.channel().declare_queue("q", durable=True)
     memory_bench.broker.restart(clean=clean)
@@ -35,8 +32,7 @@ def test_fact_134_a_durable_queue_is_never_down(memory_bench: Bench, clean: bool
     ch.declare_queue("q", durable=True)
 
 
-@fact(190)
-def test_fact_190_cancel_on_ha_failover_is_accepted(bench: Bench) -> None:
+def test_cancel_on_ha_failover_is_accepted(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

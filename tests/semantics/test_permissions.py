@@ -1,6 +1,4 @@
-"""Users, virtual hosts and permissions (facts 27, 34, 35, 93, 98, 122, 125, 140, 143, 163, 234,
-235).
-"""
+"""Users, virtual hosts and permissions."""
 
 from __future__ import annotations
 
@@ -10,7 +8,6 @@ from pamqp.commands import Basic, Connection, Exchange, Queue
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _alice(bench: Bench) -> Channel:
@@ -24,8 +21,7 @@ def _refused(access: str, kind: str, name: str) -> str:
     )
 
 
-@fact(34)
-def test_fact_034_a_vhost_without_permission_is_refused(broker_with_users: Bench) -> None:
+def test_a_vhost_without_permission_is_refused(broker_with_users: Bench) -> None:
     peer = broker_with_users.raw()
     peer.greet()
     peer.log_in("stranger", "stranger-pw")
@@ -38,8 +34,7 @@ def test_fact_034_a_vhost_without_permission_is_refused(broker_with_users: Bench
     )
 
 
-@fact(35)
-def test_fact_035_existence_is_checked_before_permission(broker_with_users: Bench) -> None:
+def test_existence_is_checked_before_permission(broker_with_users: Bench) -> None:
     peer = broker_with_users.raw()
     peer.greet()
     peer.log_in("stranger", "stranger-pw")
@@ -48,8 +43,7 @@ def test_fact_035_existence_is_checked_before_permission(broker_with_users: Benc
     peer.expect_connection_close(530, "NOT_ALLOWED - vhost nowhere not found")
 
 
-@fact(34)
-def test_fact_034_vhosts_are_isolated(broker_with_users: Bench) -> None:
+def test_vhosts_are_isolated(broker_with_users: Bench) -> None:
     here = broker_with_users.channel()
     there = broker_with_users.connect("stranger", "stranger-pw", "other").open_channel()
     queue = broker_with_users.name()
@@ -65,8 +59,7 @@ def test_fact_034_vhosts_are_isolated(broker_with_users: Bench) -> None:
     )
 
 
-@fact(27)
-def test_fact_027_guest_logs_in_only_from_localhost(memory_bench: Bench) -> None:
+def test_guest_logs_in_only_from_localhost(memory_bench: Bench) -> None:
     peer = memory_bench.raw("192.0.2.7")
     peer.greet()
     peer.log_in()
@@ -77,8 +70,7 @@ def test_fact_027_guest_logs_in_only_from_localhost(memory_bench: Bench) -> None
     )
 
 
-@fact(27)
-def test_fact_027_other_users_can_log_in_remotely(broker_with_users: Bench) -> None:
+def test_other_users_can_log_in_remotely(broker_with_users: Bench) -> None:
     if not broker_with_users.in_memory:
         pytest.skip("needs an address of another host")
     peer = broker_with_users.raw("192.0.2.7")
@@ -86,8 +78,7 @@ def test_fact_027_other_users_can_log_in_remotely(broker_with_users: Bench) -> N
     assert peer.is_alive()
 
 
-@fact(140)
-def test_fact_140_publishing_needs_write_on_the_exchange(broker_with_users: Bench) -> None:
+def test_publishing_needs_write_on_the_exchange(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     for exchange, shown in (("amq.direct", "amq.direct"), ("", "amq.default")):
         ch.publish(exchange=exchange, key="k")
@@ -95,8 +86,7 @@ def test_fact_140_publishing_needs_write_on_the_exchange(broker_with_users: Benc
         ch.open()
 
 
-@fact(137, 140)
-def test_fact_137_permission_is_checked_before_existence(broker_with_users: Bench) -> None:
+def test_permission_is_checked_before_existence(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     ch.publish(exchange=broker_with_users.name("missing"))
     ch.expect_channel_close(403, method=Basic.Publish)
@@ -105,8 +95,7 @@ def test_fact_137_permission_is_checked_before_existence(broker_with_users: Benc
     ch.expect_channel_close(404, method=Basic.Publish)
 
 
-@fact(163)
-def test_fact_163_consuming_needs_read(broker_with_users: Bench) -> None:
+def test_consuming_needs_read(broker_with_users: Bench) -> None:
     owner, ch = broker_with_users.channel(), _alice(broker_with_users)
     queue = broker_with_users.name("theirs")
     owner.declare_queue(queue)
@@ -118,8 +107,7 @@ def test_fact_163_consuming_needs_read(broker_with_users: Bench) -> None:
         ch.fails(question, 403, _refused("read", "queue", queue))
 
 
-@fact(98)
-def test_fact_098_binding_needs_write_and_read(broker_with_users: Bench) -> None:
+def test_binding_needs_write_and_read(broker_with_users: Bench) -> None:
     owner, ch = broker_with_users.channel(), _alice(broker_with_users)
     mine, theirs = broker_with_users.name("mine"), broker_with_users.name("theirs")
     my_x, their_x = broker_with_users.name("mine"), broker_with_users.name("theirs")
@@ -151,8 +139,7 @@ def test_fact_098_binding_needs_write_and_read(broker_with_users: Bench) -> None
     )
 
 
-@fact(234, 235)
-def test_fact_234_declaring_and_deleting_need_configure(broker_with_users: Bench) -> None:
+def test_declaring_and_deleting_need_configure(broker_with_users: Bench) -> None:
     owner, ch = broker_with_users.channel(), _alice(broker_with_users)
     queue, x = broker_with_users.name("theirs"), broker_with_users.name("theirs")
     owner.declare_queue(queue)
@@ -163,8 +150,7 @@ def test_fact_234_declaring_and_deleting_need_configure(broker_with_users: Bench
         ch.fails(other, 403, _refused("configure", "exchange", x))
 
 
-@fact(234)
-def test_fact_234_matching_names_are_allowed(broker_with_users: Bench) -> None:
+def test_matching_names_are_allowed(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     queue, x = broker_with_users.name("mine"), broker_with_users.name("mine")
     ch.declare_queue(queue)
@@ -176,8 +162,7 @@ def test_fact_234_matching_names_are_allowed(broker_with_users: Bench) -> None:
     ch.delete_queue(queue)
 
 
-@fact(93)
-def test_fact_093_alternate_exchange_needs_write(broker_with_users: Bench) -> None:
+def test_alternate_exchange_needs_write(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     ch.fails(
         Exchange.Declare(
@@ -190,8 +175,7 @@ def test_fact_093_alternate_exchange_needs_write(broker_with_users: Bench) -> No
     )
 
 
-@fact(122)
-def test_fact_122_dead_letter_exchange_needs_write(broker_with_users: Bench) -> None:
+def test_dead_letter_exchange_needs_write(broker_with_users: Bench) -> None:
     ch = _alice(broker_with_users)
     ch.fails(
         Queue.Declare(
@@ -203,8 +187,7 @@ def test_fact_122_dead_letter_exchange_needs_write(broker_with_users: Bench) -> 
     )
 
 
-@fact(125)
-def test_fact_125_passive_declare_needs_no_permission(broker_with_users: Bench) -> None:
+def test_passive_declare_needs_no_permission(broker_with_users: Bench) -> None:
     owner, ch = broker_with_users.channel(), _alice(broker_with_users)
     theirs = broker_with_users.name("theirs")
     owner.declare_queue(theirs)
@@ -212,8 +195,7 @@ def test_fact_125_passive_declare_needs_no_permission(broker_with_users: Bench) 
     assert ch.declare_queue(theirs, passive=True).message_count == 1
 
 
-@fact(143)
-def test_fact_143_impersonators_may_name_another_user(broker_with_users: Bench) -> None:
+def test_impersonators_may_name_another_user(broker_with_users: Bench) -> None:
     ch = broker_with_users.connect("impersonator", "impersonator-pw").open_channel()
     queue = broker_with_users.name()
     ch.declare_queue(queue)

@@ -1,4 +1,4 @@
-"""The effects of policies on clients (facts 92, 135, 136). These tests run in memory only."""
+"""The effects of policies on clients. These tests run in memory only."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from amqbroker.management import policies
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _set(bench: Bench, name: str, pattern: str, priority: int = 0, **settings: object) -> None:
@@ -30,8 +29,7 @@ def _lifetime_s(bench: Bench, ch: Channel, queue: str) -> int:
     return 0
 
 
-@fact(135)
-def test_fact_135_smaller_of_argument_and_policy_applies(memory_bench: Bench) -> None:
+def test_smaller_of_argument_and_policy_applies(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     _set(memory_bench, "p", "^q", expires=25_000)
     ch.declare_queue("q1", arguments={"x-expires": 45_000})
@@ -40,8 +38,7 @@ def test_fact_135_smaller_of_argument_and_policy_applies(memory_bench: Bench) ->
     assert _lifetime_s(memory_bench, ch, "q2") == 20
 
 
-@fact(135, 92)
-def test_fact_135_string_argument_overrides_policy(memory_bench: Bench) -> None:
+def test_string_argument_overrides_policy(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     for name in ("argued", "set"):
         ch.declare_queue(name)
@@ -55,8 +52,7 @@ def test_fact_135_string_argument_overrides_policy(memory_bench: Bench) -> None:
     assert (ch.get_bodies("argued"), ch.get_bodies("set")) == ([b"1"], [b"2"])
 
 
-@fact(136)
-def test_fact_136_only_the_highest_priority_policy_applies(memory_bench: Bench) -> None:
+def test_only_the_highest_priority_policy_applies(memory_bench: Bench) -> None:
     """Other matching policies are not merged in."""
     ch = memory_bench.channel()
     _set(memory_bench, "low", "^q", 1, expires=15_000)
@@ -68,8 +64,7 @@ def test_fact_136_only_the_highest_priority_policy_applies(memory_bench: Bench) 
     assert ch.queue_exists("other")
 
 
-@fact(136)
-def test_fact_136_an_operator_policy_merges_with_the_smaller_number(memory_bench: Bench) -> None:
+def test_an_operator_policy_merges_with_the_smaller_number(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     _set(memory_bench, "p", "^q", expires=25_000)
     _set_as_operator(memory_bench, "o", "^q1", expires=15_000)
@@ -80,8 +75,7 @@ def test_fact_136_an_operator_policy_merges_with_the_smaller_number(memory_bench
     assert _lifetime_s(memory_bench, ch, "q2") == 30
 
 
-@fact(136)
-def test_fact_136_operator_policy_sets_overflow(memory_bench: Bench) -> None:
+def test_operator_policy_sets_overflow(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     _set_as_operator(memory_bench, "o", "^q", max_length=1, overflow="reject-publish")
     ch.declare_queue("q")
@@ -90,8 +84,7 @@ def test_fact_136_operator_policy_sets_overflow(memory_bench: Bench) -> None:
     assert ch.get_bodies("q") == [b"1"]
 
 
-@fact(136)
-def test_fact_136_queue_version_policy_applies_to_quorum_queues(
+def test_queue_version_policy_applies_to_quorum_queues(
     memory_bench: Bench,
 ) -> None:
     ch = memory_bench.channel()
@@ -104,8 +97,7 @@ def test_fact_136_queue_version_policy_applies_to_quorum_queues(
     assert ch.get_bodies("dead") == [b"1"]
 
 
-@fact(136)
-def test_fact_136_policy_applies_immediately_and_after_restart(memory_bench: Bench) -> None:
+def test_policy_applies_immediately_and_after_restart(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _set(memory_bench, "p", "^q", expires=15_000)
@@ -116,8 +108,7 @@ def test_fact_136_policy_applies_immediately_and_after_restart(memory_bench: Ben
     assert _lifetime_s(memory_bench, ch, "q") == 20
 
 
-@fact(135)
-def test_fact_135_dead_letter_argument_overrides_policy(memory_bench: Bench) -> None:
+def test_dead_letter_argument_overrides_policy(memory_bench: Bench) -> None:
     """A queue without the arguments follows the policy, including later changes."""
     ch = memory_bench.channel()
     for name in ("argued", "set", "k"):
@@ -140,8 +131,7 @@ def test_fact_135_dead_letter_argument_overrides_policy(memory_bench: Bench) -> 
     assert ch.get_bodies("k") == [b"later"]
 
 
-@fact(136)
-def test_fact_136_policy_for_another_queue_type_is_skipped(
+def test_policy_for_another_queue_type_is_skipped(
     memory_bench: Bench,
 ) -> None:
     """The policy with the next lower priority applies instead."""

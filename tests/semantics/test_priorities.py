@@ -1,4 +1,4 @@
-"""Queues with priorities (facts 206 and 208)."""
+"""Queues with priorities."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from pamqp.common import FieldTable
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 
 def _publish(ch: Channel, queue: str, *messages: tuple[bytes, int | None], mode: int = 1) -> None:
@@ -19,8 +18,7 @@ def _publish(ch: Channel, queue: str, *messages: tuple[bytes, int | None], mode:
         ch.publish(body, key=queue, properties=properties)
 
 
-@fact(206)
-def test_fact_206_highest_priority_first_then_fifo(bench: Bench) -> None:
+def test_highest_priority_first_then_fifo(bench: Bench) -> None:
     """A missing priority counts as 0, and one above the maximum counts as the maximum."""
     ch = bench.channel()
     queue = bench.name()
@@ -30,8 +28,7 @@ def test_fact_206_highest_priority_first_then_fifo(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"5a", b"9", b"3a", b"3b", b"none", b"0"]
 
 
-@fact(206)
-def test_fact_206_delivered_messages_are_not_reordered(bench: Bench) -> None:
+def test_delivered_messages_are_not_reordered(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 5})
@@ -47,8 +44,7 @@ def test_fact_206_delivered_messages_are_not_reordered(bench: Bench) -> None:
     ch.expect_delivery(b"middle")
 
 
-@fact(206)
-def test_fact_206_a_requeued_message_keeps_its_priority(bench: Bench) -> None:
+def test_a_requeued_message_keeps_its_priority(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 5})
@@ -62,8 +58,7 @@ def test_fact_206_a_requeued_message_keeps_its_priority(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"5a", b"5b", b"1"]
 
 
-@fact(206)
-def test_fact_206_counts_include_all_priorities(bench: Bench) -> None:
+def test_counts_include_all_priorities(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 255})
@@ -75,8 +70,7 @@ def test_fact_206_counts_include_all_priorities(bench: Bench) -> None:
     assert ch.delete_queue(queue) == 2
 
 
-@fact(206)
-def test_fact_206_max_priority_zero_disables_priorities(bench: Bench) -> None:
+def test_max_priority_zero_disables_priorities(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-priority": 0})
@@ -85,8 +79,7 @@ def test_fact_206_max_priority_zero_disables_priorities(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"2"]
 
 
-@fact(206)
-def test_fact_206_priorities_survive_a_restart(memory_bench: Bench) -> None:
+def test_priorities_survive_a_restart(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True, arguments={"x-max-priority": 9})
     ch.confirm()
@@ -103,8 +96,7 @@ def test_fact_206_priorities_survive_a_restart(memory_bench: Bench) -> None:
         assert ch.must_get("after").body == b"another queue's"
 
 
-@fact(208)
-def test_fact_208_quorum_queues_have_no_priorities(bench: Bench) -> None:
+def test_quorum_queues_have_no_priorities(bench: Bench) -> None:
     """As in RabbitMQ 3.13: the argument is refused, the property is ignored."""
     ch = bench.channel()
     queue = bench.name()

@@ -1,4 +1,4 @@
-"""Publishing and returned messages (facts 3 and 137 to 146)."""
+"""Publishing and returned messages."""
 
 from __future__ import annotations
 
@@ -11,13 +11,11 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 Properties = Basic.Properties
 
 
-@fact(137)
-def test_fact_137_checks_wait_for_the_whole_content(bench: Bench) -> None:
+def test_checks_wait_for_the_whole_content(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     ch.peer.send_raw(wire.publish(ch.number, missing, "k") + wire.header(ch.number, 6))
@@ -29,8 +27,7 @@ def test_fact_137_checks_wait_for_the_whole_content(bench: Bench) -> None:
     ch.expect_channel_close(404, method=Basic.Publish)
 
 
-@fact(137)
-def test_fact_137_publish_errors_are_reported_in_rabbitmqs_order(bench: Bench) -> None:
+def test_publish_errors_are_reported_in_rabbitmqs_order(bench: Bench) -> None:
     ch = bench.channel()
     missing, internal = bench.name("missing"), bench.name("int")
     ch.declare_exchange(internal, internal=True)
@@ -52,15 +49,13 @@ def test_fact_137_publish_errors_are_reported_in_rabbitmqs_order(bench: Bench) -
         ch.open()
 
 
-@fact(138, 137, 2)
-def test_fact_138_immediate_is_not_implemented(bench: Bench) -> None:
+def test_immediate_is_not_implemented(bench: Bench) -> None:
     ch = bench.channel()
     ch.publish(exchange=bench.name("missing"), immediate=True)
     ch.peer.expect_connection_close(540, "NOT_IMPLEMENTED - immediate=true", method=Basic.Publish)
 
 
-@fact(139, 7)
-def test_fact_139_publishing_to_a_missing_exchange_is_not_found(bench: Bench) -> None:
+def test_publishing_to_a_missing_exchange_is_not_found(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     ch.publish(exchange=missing)
@@ -69,7 +64,6 @@ def test_fact_139_publishing_to_a_missing_exchange_is_not_found(bench: Bench) ->
     )
 
 
-@fact(142)
 @pytest.mark.parametrize(
     ("expiration", "reason"),
     [
@@ -79,7 +73,7 @@ def test_fact_139_publishing_to_a_missing_exchange_is_not_found(bench: Bench) ->
         ("315360000001", "{value_too_large,315360000001}"),
     ],
 )
-def test_fact_142_an_invalid_expiration_closes_the_channel(
+def test_an_invalid_expiration_closes_the_channel(
     bench: Bench, expiration: str, reason: str
 ) -> None:
     ch = bench.channel()
@@ -91,16 +85,14 @@ def test_fact_142_an_invalid_expiration_closes_the_channel(
     )
 
 
-@fact(142)
 @pytest.mark.parametrize("expiration", ["0", "60000", "315360000000"])
-def test_fact_142_a_valid_expiration_is_accepted(bench: Bench, expiration: str) -> None:
+def test_a_valid_expiration_is_accepted(bench: Bench, expiration: str) -> None:
     ch = bench.channel()
     ch.publish(exchange="amq.direct", properties=Properties(expiration=expiration))
     ch.expect_nothing()
 
 
-@fact(143)
-def test_fact_143_user_id_must_be_the_login(bench: Bench) -> None:
+def test_user_id_must_be_the_login(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -115,9 +107,8 @@ def test_fact_143_user_id_must_be_the_login(bench: Bench) -> None:
     )
 
 
-@fact(144)
 @pytest.mark.parametrize("mode", [1, 2])
-def test_fact_144_delivery_mode_is_preserved(bench: Bench, mode: int) -> None:
+def test_delivery_mode_is_preserved(bench: Bench, mode: int) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True)
@@ -129,8 +120,7 @@ def test_fact_144_delivery_mode_is_preserved(bench: Bench, mode: int) -> None:
     assert ch.must_get(queue).properties.delivery_mode == mode
 
 
-@fact(145)
-def test_fact_145_unroutable_and_mandatory_is_returned(bench: Bench) -> None:
+def test_unroutable_and_mandatory_is_returned(bench: Bench) -> None:
     ch = bench.channel()
     properties = Properties(
         content_type="text/plain", headers={"h": "v"}, delivery_mode=2, message_id="id"
@@ -147,8 +137,7 @@ def test_fact_145_unroutable_and_mandatory_is_returned(bench: Bench) -> None:
     assert (returned.properties.delivery_mode, returned.properties.message_id) == (2, "id")
 
 
-@fact(145)
-def test_fact_145_an_empty_message_to_the_default_exchange_is_returned(bench: Bench) -> None:
+def test_an_empty_message_to_the_default_exchange_is_returned(bench: Bench) -> None:
     ch = bench.channel()
     missing = bench.name("missing")
     ch.publish(b"", key=missing, mandatory=True)
@@ -157,8 +146,7 @@ def test_fact_145_an_empty_message_to_the_default_exchange_is_returned(bench: Be
     assert (returned.method["exchange"], returned.method["routing_key"]) == ("", missing)
 
 
-@fact(145)
-def test_fact_145_not_mandatory_is_dropped_and_acked(bench: Bench) -> None:
+def test_not_mandatory_is_dropped_and_acked(bench: Bench) -> None:
     ch = bench.channel()
     ch.publish(exchange="amq.direct", key="nobody")
     ch.expect_nothing()
@@ -168,8 +156,7 @@ def test_fact_145_not_mandatory_is_dropped_and_acked(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(145)
-def test_fact_145_mandatory_and_routed_is_not_returned(bench: Bench) -> None:
+def test_mandatory_and_routed_is_not_returned(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -178,8 +165,7 @@ def test_fact_145_mandatory_and_routed_is_not_returned(bench: Bench) -> None:
     ch.wait_ready(queue, 1)
 
 
-@fact(145, 92)
-def test_fact_145_alternate_exchange_with_a_queue_prevents_the_return(bench: Bench) -> None:
+def test_alternate_exchange_with_a_queue_prevents_the_return(bench: Bench) -> None:
     ch = bench.channel()
     x, alternate, queue = bench.name("x"), bench.name("alt"), bench.name()
     ch.declare_exchange(alternate, "fanout")
@@ -193,8 +179,7 @@ def test_fact_145_alternate_exchange_with_a_queue_prevents_the_return(bench: Ben
     assert ch.get_bodies(queue) == [b"2"]
 
 
-@fact(3)
-def test_fact_003_return_comes_before_the_ack(bench: Bench) -> None:
+def test_return_comes_before_the_ack(bench: Bench) -> None:
     ch = bench.channel()
     ch.confirm()
     for number in range(1, 4):
@@ -215,8 +200,7 @@ def test_fact_003_return_comes_before_the_ack(bench: Bench) -> None:
     assert returned == 3
 
 
-@fact(146)
-def test_fact_146_full_queue_causes_no_basic_return(bench: Bench) -> None:
+def test_full_queue_causes_no_basic_return(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
@@ -226,8 +210,7 @@ def test_fact_146_full_queue_causes_no_basic_return(bench: Bench) -> None:
     ch.expect_nothing(queue)
 
 
-@fact(141)
-def test_fact_141_a_message_over_the_size_limit_closes_the_channel(ch: Channel) -> None:
+def test_a_message_over_the_size_limit_closes_the_channel(ch: Channel) -> None:
     limit = 134217728
     ch.peer.send_raw(wire.publish(ch.number, "amq.direct", "k") + wire.header(ch.number, limit + 1))
     chunk = wire.body(ch.number, bytes(131064))
@@ -244,8 +227,7 @@ def test_fact_141_a_message_over_the_size_limit_closes_the_channel(ch: Channel) 
     )
 
 
-@fact(95, 139)
-def test_fact_139_publishing_to_a_deleted_exchange_is_not_found(bench: Bench) -> None:
+def test_publishing_to_a_deleted_exchange_is_not_found(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "fanout")

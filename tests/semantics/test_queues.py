@@ -1,4 +1,4 @@
-"""Queue declaration, deletion, purging and lifetime (facts 109 to 131)."""
+"""Queue declaration, deletion, purging and lifetime."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 LOCKED = (
     "RESOURCE_LOCKED - cannot obtain exclusive access to locked queue '{}' in vhost '/'. It could "
@@ -28,8 +28,7 @@ def _mismatch(queue: str, what: str, received: str, current: str) -> str:
     )
 
 
-@fact(109)
-def test_fact_109_an_empty_queue_name_is_generated_by_the_server(bench: Bench) -> None:
+def test_an_empty_queue_name_is_generated_by_the_server(bench: Bench) -> None:
     ch = bench.channel()
     first = ch.declare_queue(exclusive=True).queue
     second = ch.declare_queue(exclusive=True).queue
@@ -39,8 +38,7 @@ def test_fact_109_an_empty_queue_name_is_generated_by_the_server(bench: Bench) -
         assert re.fullmatch(r"amq\.gen-[A-Za-z0-9_-]{22}", name)
 
 
-@fact(110)
-def test_fact_110_prefix_of_queue_names_is_reserved(ch: Channel) -> None:
+def test_prefix_of_queue_names_is_reserved(ch: Channel) -> None:
     ch.fails(
         Queue.Declare(queue="amq.mine"),
         403,
@@ -48,8 +46,7 @@ def test_fact_110_prefix_of_queue_names_is_reserved(ch: Channel) -> None:
     )
 
 
-@fact(110)
-def test_fact_110_even_a_server_named_queue_cannot_be_redeclared(bench: Bench) -> None:
+def test_even_a_server_named_queue_cannot_be_redeclared(bench: Bench) -> None:
     ch = bench.channel()
     name = ch.declare_queue(exclusive=True).queue or ""
     assert ch.declare_queue(name, passive=True).queue == name
@@ -60,8 +57,7 @@ def test_fact_110_even_a_server_named_queue_cannot_be_redeclared(bench: Bench) -
     )
 
 
-@fact(111)
-def test_fact_111_declare_ok_counts_ready_messages_and_consumers(bench: Bench) -> None:
+def test_declare_ok_counts_ready_messages_and_consumers(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ok = ch.declare_queue(queue)
@@ -75,8 +71,7 @@ def test_fact_111_declare_ok_counts_ready_messages_and_consumers(bench: Bench) -
     assert (ok.message_count, ok.consumer_count) == (1, 1)
 
 
-@fact(112)
-def test_fact_112_exclusive_queues_match_with_either_durable_flag(bench: Bench) -> None:
+def test_exclusive_queues_match_with_either_durable_flag(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, exclusive=True, durable=True)
@@ -84,8 +79,7 @@ def test_fact_112_exclusive_queues_match_with_either_durable_flag(bench: Bench) 
     ch.declare_queue(queue, exclusive=True, durable=True)
 
 
-@fact(113, 116)
-def test_fact_113_a_redeclaration_error_reports_only_the_first_difference(bench: Bench) -> None:
+def test_a_redeclaration_error_reports_only_the_first_difference(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-expires": 60000})
@@ -112,8 +106,7 @@ def test_fact_113_a_redeclaration_error_reports_only_the_first_difference(bench:
     assert "inequivalent arg 'x-message-ttl'" in close.reply_text
 
 
-@fact(114)
-def test_fact_114_redeclaring_another_connections_exclusive_queue_is_locked(bench: Bench) -> None:
+def test_redeclaring_another_connections_exclusive_queue_is_locked(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -121,8 +114,7 @@ def test_fact_114_redeclaring_another_connections_exclusive_queue_is_locked(benc
     ch.fails(Queue.Declare(queue=queue), 405, LOCKED.format(queue))
 
 
-@fact(114)
-def test_fact_114_redeclaring_with_another_exclusive_flag_is_locked(bench: Bench) -> None:
+def test_redeclaring_with_another_exclusive_flag_is_locked(bench: Bench) -> None:
     ch = bench.channel()
     queue, exclusive = bench.name(), bench.name()
     ch.declare_queue(queue)
@@ -131,8 +123,7 @@ def test_fact_114_redeclaring_with_another_exclusive_flag_is_locked(bench: Bench
     ch.fails(Queue.Declare(queue=exclusive), 405, LOCKED.format(exclusive))
 
 
-@fact(115)
-def test_fact_115_other_connections_can_only_publish_to_exclusive_queue(bench: Bench) -> None:
+def test_other_connections_can_only_publish_to_exclusive_queue(bench: Bench) -> None:
     owner, ch = bench.channel(), bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -151,8 +142,7 @@ def test_fact_115_other_connections_can_only_publish_to_exclusive_queue(bench: B
     assert owner.must_get(queue).body == b"m"
 
 
-@fact(116)
-def test_fact_116_redeclaring_with_other_flags_fails(bench: Bench) -> None:
+def test_redeclaring_with_other_flags_fails(bench: Bench) -> None:
     ch = bench.channel()
     transient, auto_delete = bench.name(), bench.name()
     ch.declare_queue(transient)
@@ -169,8 +159,7 @@ def test_fact_116_redeclaring_with_other_flags_fails(bench: Bench) -> None:
     )
 
 
-@fact(117)
-def test_fact_117_redeclaring_with_an_added_or_missing_argument_fails(bench: Bench) -> None:
+def test_redeclaring_with_an_added_or_missing_argument_fails(bench: Bench) -> None:
     ch = bench.channel()
     without, having = bench.name(), bench.name()
     ch.declare_queue(without)
@@ -190,9 +179,8 @@ def test_fact_117_redeclaring_with_an_added_or_missing_argument_fails(bench: Ben
     )
 
 
-@fact(117)
 @differs_on_reference("RabbitMQ names the width that the integer had on the wire")
-def test_fact_117_an_inequivalence_error_names_the_integer_type_by_the_value_not_its_encoding(
+def test_an_inequivalence_error_names_the_integer_type_by_the_value_not_its_encoding(
     bench: Bench,
 ) -> None:
     ch = bench.channel()
@@ -204,8 +192,7 @@ def test_fact_117_an_inequivalence_error_names_the_integer_type_by_the_value_not
     )
 
 
-@fact(117)
-def test_fact_117_redeclaring_with_other_argument_values_fails(bench: Bench) -> None:
+def test_redeclaring_with_other_argument_values_fails(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-message-ttl": 10, "x-dead-letter-exchange": "a"})
@@ -221,7 +208,6 @@ def test_fact_117_redeclaring_with_other_argument_values_fails(bench: Bench) -> 
     )
 
 
-@fact(117)
 @pytest.mark.parametrize(
     ("key", "first", "second"),
     [
@@ -231,7 +217,7 @@ def test_fact_117_redeclaring_with_other_argument_values_fails(bench: Bench) -> 
         ("x-single-active-consumer", True, 1),
     ],
 )
-def test_fact_117_numeric_types_are_not_equivalent(
+def test_numeric_types_are_not_equivalent(
     bench: Bench, key: str, first: FieldValue, second: FieldValue
 ) -> None:
     ch = bench.channel()
@@ -245,16 +231,14 @@ def test_fact_117_numeric_types_are_not_equivalent(
     )
 
 
-@fact(117)
-def test_fact_117_consumer_timeouts_are_not_compared(bench: Bench) -> None:
+def test_consumer_timeouts_are_not_compared(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     for timeout_ms in (60_000, 90_000):
         ch.declare_queue(queue, arguments={"x-consumer-timeout": timeout_ms})
 
 
-@fact(117)
-def test_fact_117_integer_width_is_ignored(bench: Bench) -> None:
+def test_integer_width_is_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     for value in (wire.int8(100), wire.int32(100), wire.int64(100), wire.int8(100)):
@@ -262,8 +246,7 @@ def test_fact_117_integer_width_is_ignored(bench: Bench) -> None:
         ch.expect(Queue.DeclareOk)
 
 
-@fact(120)
-def test_fact_120_classic_queue_rejects_a_stream_argument(bench: Bench) -> None:
+def test_classic_queue_rejects_a_stream_argument(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.fails(
@@ -274,8 +257,7 @@ def test_fact_120_classic_queue_rejects_a_stream_argument(bench: Bench) -> None:
     )
 
 
-@fact(118)
-def test_fact_118_unknown_arguments_are_ignored(bench: Bench) -> None:
+def test_unknown_arguments_are_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, arguments={"x-what-is-this": 1, "plain": "text"})
@@ -283,8 +265,7 @@ def test_fact_118_unknown_arguments_are_ignored(bench: Bench) -> None:
     ch.declare_queue(queue)
 
 
-@fact(119)
-def test_fact_119_classic_is_the_default_type(bench: Bench) -> None:
+def test_classic_is_the_default_type(bench: Bench) -> None:
     ch = bench.channel()
     queue, classic = bench.name(), bench.name()
     ch.declare_queue(queue, durable=True)
@@ -332,9 +313,8 @@ BAD_ARGUMENTS: list[tuple[dict[str, wire.Typed], str, str]] = [
 ]
 
 
-@fact(120, 121)
 @pytest.mark.parametrize(("arguments", "name", "reason"), BAD_ARGUMENTS)
-def test_fact_120_invalid_argument_values_are_refused(
+def test_invalid_argument_values_are_refused(
     bench: Bench, arguments: dict[str, wire.Typed], name: str, reason: str
 ) -> None:
     ch = bench.channel()
@@ -347,11 +327,10 @@ def test_fact_120_invalid_argument_values_are_refused(
     )
 
 
-@fact(120)
 @pytest.mark.parametrize(
     "name", ["x-expires", "x-message-ttl", "x-max-length", "x-max-length-bytes", "x-max-priority"]
 )
-def test_fact_120_a_string_for_an_integer_argument_is_refused(bench: Bench, name: str) -> None:
+def test_a_string_for_an_integer_argument_is_refused(bench: Bench, name: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.fails(
@@ -362,9 +341,8 @@ def test_fact_120_a_string_for_an_integer_argument_is_refused(bench: Bench, name
     )
 
 
-@fact(120)
 @pytest.mark.parametrize("name", ["x-dead-letter-routing-key", "x-overflow"])
-def test_fact_120_an_integer_for_a_string_argument_is_refused(bench: Bench, name: str) -> None:
+def test_an_integer_for_a_string_argument_is_refused(bench: Bench, name: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.peer.send_raw(wire.queue_declare(ch.number, queue, {name: wire.int32(5)}))
@@ -373,7 +351,6 @@ def test_fact_120_an_integer_for_a_string_argument_is_refused(bench: Bench, name
     assert close.reply_text.startswith(start), close.reply_text
 
 
-@fact(121)
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -390,15 +367,12 @@ def test_fact_120_an_integer_for_a_string_argument_is_refused(bench: Bench, name
         {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "k"},
     ],
 )
-def test_fact_121_boundary_values_are_accepted(
-    bench: Bench, arguments: dict[str, str | int]
-) -> None:
+def test_boundary_values_are_accepted(bench: Bench, arguments: dict[str, str | int]) -> None:
     ch = bench.channel()
     ch.declare_queue(bench.name(), arguments=dict(arguments))
 
 
-@fact(122)
-def test_fact_122_dead_letter_exchange_must_be_a_string(bench: Bench) -> None:
+def test_dead_letter_exchange_must_be_a_string(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     arguments = {"x-dead-letter-exchange": wire.int32(5)}
@@ -411,16 +385,14 @@ def test_fact_122_dead_letter_exchange_must_be_a_string(bench: Bench) -> None:
     )
 
 
-@fact(122)
-def test_fact_122_dead_letter_exchange_may_be_missing_or_the_default(bench: Bench) -> None:
+def test_dead_letter_exchange_may_be_missing_or_the_default(bench: Bench) -> None:
     ch = bench.channel()
     ch.declare_queue(bench.name(), arguments={"x-dead-letter-exchange": bench.name("nox")})
     ch.declare_queue(bench.name(), arguments={"x-dead-letter-exchange": ""})
 
 
-@fact(123)
 @pytest.mark.parametrize("mode", ["lazy", "default"])
-def test_fact_123_queue_mode_is_accepted(bench: Bench, mode: str) -> None:
+def test_queue_mode_is_accepted(bench: Bench, mode: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, durable=True, arguments={"x-queue-mode": mode})
@@ -428,8 +400,7 @@ def test_fact_123_queue_mode_is_accepted(bench: Bench, mode: str) -> None:
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(124, 7)
-def test_fact_124_passive_declare_checks_existence_only(bench: Bench) -> None:
+def test_passive_declare_checks_existence_only(bench: Bench) -> None:
     ch = bench.channel()
     queue, missing = bench.name(), bench.name("missing")
     ch.declare_queue(queue, durable=True)
@@ -449,8 +420,7 @@ def test_fact_124_passive_declare_checks_existence_only(bench: Bench) -> None:
     )
 
 
-@fact(126)
-def test_fact_126_delete_if_unused_fails_while_the_queue_has_consumers(bench: Bench) -> None:
+def test_delete_if_unused_fails_while_the_queue_has_consumers(bench: Bench) -> None:
     ch, consumer = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -464,8 +434,7 @@ def test_fact_126_delete_if_unused_fails_while_the_queue_has_consumers(bench: Be
     ch.call(Queue.Delete(queue=queue, if_unused=True), Queue.DeleteOk)
 
 
-@fact(126)
-def test_fact_126_delete_if_empty_fails_while_the_queue_has_messages(bench: Bench) -> None:
+def test_delete_if_empty_fails_while_the_queue_has_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -479,8 +448,7 @@ def test_fact_126_delete_if_empty_fails_while_the_queue_has_messages(bench: Benc
     ch.fails(Queue.Delete(queue=queue, if_empty=True, if_unused=True), 406, not_empty)
 
 
-@fact(126)
-def test_fact_126_if_empty_ignores_unacked_messages(bench: Bench) -> None:
+def test_if_empty_ignores_unacked_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -490,8 +458,7 @@ def test_fact_126_if_empty_ignores_unacked_messages(bench: Bench) -> None:
     assert ok.message_count == 0
 
 
-@fact(126, 7)
-def test_fact_126_deleting_a_missing_queue_succeeds(bench: Bench) -> None:
+def test_deleting_a_missing_queue_succeeds(bench: Bench) -> None:
     ch = bench.channel()
     assert ch.delete_queue(bench.name("missing")) == 0
     ok = ch.call(
@@ -500,8 +467,7 @@ def test_fact_126_deleting_a_missing_queue_succeeds(bench: Bench) -> None:
     assert ok.message_count == 0
 
 
-@fact(127)
-def test_fact_127_delete_counts_ready_messages(bench: Bench) -> None:
+def test_delete_counts_ready_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead = bench.name(), bench.name("dead")
     ch.declare_queue(dead)
@@ -514,8 +480,7 @@ def test_fact_127_delete_counts_ready_messages(bench: Bench) -> None:
     ch.wait_ready(dead, 0)
 
 
-@fact(128, 7)
-def test_fact_128_purge_takes_ready_messages_only(bench: Bench) -> None:
+def test_purge_takes_ready_messages_only(bench: Bench) -> None:
     ch = bench.channel()
     queue, dead, missing = bench.name(), bench.name("dead"), bench.name("missing")
     ch.declare_queue(dead)
@@ -533,8 +498,7 @@ def test_fact_128_purge_takes_ready_messages_only(bench: Bench) -> None:
     ch.fails(Queue.Purge(queue=missing), 404, f"NOT_FOUND - no queue '{missing}' in vhost '/'")
 
 
-@fact(129)
-def test_fact_129_auto_delete_after_last_consumer(bench: Bench) -> None:
+def test_auto_delete_after_last_consumer(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -550,8 +514,7 @@ def test_fact_129_auto_delete_after_last_consumer(bench: Bench) -> None:
     ch.wait_gone(ch.queue_exists, queue)
 
 
-@fact(129)
-def test_fact_129_auto_delete_on_channel_close(bench: Bench) -> None:
+def test_auto_delete_on_channel_close(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -560,8 +523,7 @@ def test_fact_129_auto_delete_on_channel_close(bench: Bench) -> None:
     assert not ch.peer.open_channel().queue_exists(queue)
 
 
-@fact(129)
-def test_fact_129_auto_delete_on_connection_loss(bench: Bench) -> None:
+def test_auto_delete_on_connection_loss(bench: Bench) -> None:
     watcher, ch = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -570,8 +532,7 @@ def test_fact_129_auto_delete_on_connection_loss(bench: Bench) -> None:
     watcher.wait_gone(watcher.queue_exists, queue)
 
 
-@fact(129)
-def test_fact_129_auto_delete_needs_a_first_consumer(bench: Bench) -> None:
+def test_auto_delete_needs_a_first_consumer(bench: Bench) -> None:
     watcher, ch = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=True)
@@ -581,8 +542,7 @@ def test_fact_129_auto_delete_needs_a_first_consumer(bench: Bench) -> None:
     watcher.wait_ready(queue, 1)
 
 
-@fact(130)
-def test_fact_130_exclusive_queue_is_scoped_to_its_connection(
+def test_exclusive_queue_is_scoped_to_its_connection(
     bench: Bench,
 ) -> None:
     peer, watcher = bench.connect(), bench.channel()
@@ -597,8 +557,7 @@ def test_fact_130_exclusive_queue_is_scoped_to_its_connection(
     assert not watcher.queue_exists(queue)
 
 
-@fact(130)
-def test_fact_130_connection_loss_deletes_exclusive_queue(bench: Bench) -> None:
+def test_connection_loss_deletes_exclusive_queue(bench: Bench) -> None:
     owner = bench.channel()
     queue = bench.name()
     owner.declare_queue(queue, exclusive=True)
@@ -609,8 +568,7 @@ def test_fact_130_connection_loss_deletes_exclusive_queue(bench: Bench) -> None:
     assert not bench.channel().queue_exists(queue)
 
 
-@fact(131)
-def test_fact_131_a_queue_expires_once_unused_for_x_expires(memory_bench: Bench) -> None:
+def test_a_queue_expires_once_unused_for_x_expires(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     memory_bench.advance(9)
@@ -627,8 +585,7 @@ def test_fact_131_a_queue_expires_once_unused_for_x_expires(memory_bench: Bench)
     assert not ch.queue_exists("q")
 
 
-@fact(131)
-def test_fact_131_publishing_does_not_prevent_queue_expiry(memory_bench: Bench) -> None:
+def test_publishing_does_not_prevent_queue_expiry(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     memory_bench.advance(6)
@@ -637,8 +594,7 @@ def test_fact_131_publishing_does_not_prevent_queue_expiry(memory_bench: Bench) 
     assert not ch.queue_exists("q")
 
 
-@fact(131)
-def test_fact_131_a_consumer_prevents_queue_expiry(memory_bench: Bench) -> None:
+def test_a_consumer_prevents_queue_expiry(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", arguments={"x-expires": 10000})
     tag = ch.consume("q")
@@ -650,9 +606,8 @@ def test_fact_131_a_consumer_prevents_queue_expiry(memory_bench: Bench) -> None:
     assert not ch.queue_exists("q")
 
 
-@fact(133, 10)
 @pytest.mark.parametrize("auto_delete", [False, True])
-def test_fact_133_transient_queues_may_be_shared(bench: Bench, auto_delete: bool) -> None:
+def test_transient_queues_may_be_shared(bench: Bench, auto_delete: bool) -> None:
     ch, other = bench.channel(), bench.channel()
     queue = bench.name()
     ch.declare_queue(queue, auto_delete=auto_delete)

@@ -1,4 +1,4 @@
-"""Quorum queues with a single replica (facts 228 to 230)."""
+"""Quorum queues with a single replica."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pamqp.common import FieldTable
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 QUORUM: FieldTable = {"x-queue-type": "quorum"}
 
@@ -20,7 +20,6 @@ def _declared(bench: Bench) -> tuple[Channel, str]:
     return ch, queue
 
 
-@fact(228)
 @pytest.mark.parametrize(
     ("durable", "exclusive", "auto_delete", "property_name"),
     [
@@ -31,7 +30,7 @@ def _declared(bench: Bench) -> tuple[Channel, str]:
         (False, True, True, "auto-delete"),
     ],
 )
-def test_fact_228_quorum_queue_rejects_unsupported_flags(
+def test_quorum_queue_rejects_unsupported_flags(
     bench: Bench, durable: bool, exclusive: bool, auto_delete: bool, property_name: str
 ) -> None:
     ch, queue = bench.channel(), bench.name()
@@ -50,8 +49,7 @@ def test_fact_228_quorum_queue_rejects_unsupported_flags(
     )
 
 
-@fact(228)
-def test_fact_228_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
+def test_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
     bench.channel().fails(
         Queue.Declare(queue="", durable=True, arguments=QUORUM),
         406,
@@ -59,7 +57,6 @@ def test_fact_228_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
     )
 
 
-@fact(228)
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
@@ -69,7 +66,7 @@ def test_fact_228_quorum_queue_cannot_be_server_named(bench: Bench) -> None:
         ("x-single-active-consumer", "x", "{unacceptable_type,longstr}"),
     ],
 )
-def test_fact_228_invalid_quorum_queue_arguments_are_refused(
+def test_invalid_quorum_queue_arguments_are_refused(
     bench: Bench, name: str, value: str, reason: str
 ) -> None:
     ch, queue = bench.channel(), bench.name()
@@ -80,11 +77,8 @@ def test_fact_228_invalid_quorum_queue_arguments_are_refused(
     )
 
 
-@fact(229)
 @pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
-def test_fact_229_all_messages_of_a_quorum_queue_are_durable(
-    memory_bench: Bench, clean: bool
-) -> None:
+def test_all_messages_of_a_quorum_queue_are_durable(memory_bench: Bench, clean: bool) -> None:
     """Each message keeps the delivery mode that it was published with."""
     ch, queue = _declared(memory_bench)
     plain = memory_bench.name()
@@ -100,8 +94,7 @@ def test_fact_229_all_messages_of_a_quorum_queue_are_durable(
     assert ch.get(plain) is None
 
 
-@fact(229)
-def test_fact_229_a_confirm_waits_for_the_disk_whatever_the_delivery_mode(
+def test_a_confirm_waits_for_the_disk_whatever_the_delivery_mode(
     memory_bench: Bench,
 ) -> None:
     ch, queue = _declared(memory_bench)
@@ -113,9 +106,8 @@ def test_fact_229_a_confirm_waits_for_the_disk_whatever_the_delivery_mode(
     ch.expect_confirms(1)
 
 
-@fact(230)
 @differs_on_reference("RabbitMQ serves returned messages in the order in which they came back")
-def test_fact_230_requeued_messages_keep_their_position(bench: Bench) -> None:
+def test_requeued_messages_keep_their_position(bench: Bench) -> None:
     ch, queue = _declared(bench)
     ch.fill(queue, b"1", b"2", b"3")
     first, second = ch.must_get(queue), ch.must_get(queue)
@@ -125,9 +117,8 @@ def test_fact_230_requeued_messages_keep_their_position(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"1", b"2", b"3"]
 
 
-@fact(192)
 @differs_on_reference("405: its quorum queues cannot do it")
-def test_fact_192_get_works_on_a_quorum_queue_with_single_active_consumer(bench: Bench) -> None:
+def test_get_works_on_a_quorum_queue_with_single_active_consumer(bench: Bench) -> None:
     ch, queue = bench.channel(), bench.name()
     ch.declare_queue(queue, durable=True, arguments={**QUORUM, "x-single-active-consumer": True})
     ch.fill(queue, b"1")

@@ -1,4 +1,4 @@
-"""Direct reply-to (facts 170 and 222 to 227)."""
+"""Direct reply-to."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 PSEUDO = "amq.rabbitmq.reply-to"
 PASSIVE = 1
@@ -26,8 +26,7 @@ def _requester(bench: Bench) -> tuple[Channel, Channel, str, str]:
     return ch, responder, queue, address
 
 
-@fact(222)
-def test_fact_222_reply_consumer_cannot_acknowledge(ch: Channel) -> None:
+def test_reply_consumer_cannot_acknowledge(ch: Channel) -> None:
     ch.fails(
         Basic.Consume(queue=PSEUDO),
         406,
@@ -35,8 +34,7 @@ def test_fact_222_reply_consumer_cannot_acknowledge(ch: Channel) -> None:
     )
 
 
-@fact(222)
-def test_fact_222_one_reply_consumer_per_channel(ch: Channel) -> None:
+def test_one_reply_consumer_per_channel(ch: Channel) -> None:
     ch.consume(PSEUDO, no_ack=True)
     ch.fails(
         Basic.Consume(queue=PSEUDO, no_ack=True),
@@ -47,8 +45,7 @@ def test_fact_222_one_reply_consumer_per_channel(ch: Channel) -> None:
     other.consume(PSEUDO, no_ack=True)
 
 
-@fact(223, 224)
-def test_fact_223_a_reply_reaches_the_requesting_consumer(bench: Bench) -> None:
+def test_a_reply_reaches_the_requesting_consumer(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     assert address.startswith(PSEUDO + ".")
     responder.confirm()
@@ -62,8 +59,7 @@ def test_fact_223_a_reply_reaches_the_requesting_consumer(bench: Bench) -> None:
     assert reply.headers == {"h": 1}
 
 
-@fact(223)
-def test_fact_223_a_request_needs_a_reply_consumer_on_its_own_channel(bench: Bench) -> None:
+def test_a_request_needs_a_reply_consumer_on_its_own_channel(bench: Bench) -> None:
     ch = bench.channel()
     other = ch.peer.open_channel()
     other.consume(PSEUDO, no_ack=True)
@@ -75,8 +71,7 @@ def test_fact_223_a_request_needs_a_reply_consumer_on_its_own_channel(bench: Ben
     )
 
 
-@fact(223)
-def test_fact_223_other_reply_addresses_are_left_alone(bench: Bench) -> None:
+def test_other_reply_addresses_are_left_alone(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -85,8 +80,7 @@ def test_fact_223_other_reply_addresses_are_left_alone(bench: Bench) -> None:
     assert ch.must_get(queue).properties.reply_to == "my-queue"
 
 
-@fact(224)
-def test_fact_224_replies_to_stale_address_are_dropped(bench: Bench) -> None:
+def test_replies_to_stale_address_are_dropped(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.peer.close()
     responder.confirm()
@@ -95,25 +89,22 @@ def test_fact_224_replies_to_stale_address_are_dropped(bench: Bench) -> None:
     responder.expect_nothing()
 
 
-@fact(224)
 @differs_on_reference("RabbitMQ delivers the reply and returns it as well")
-def test_fact_224_mandatory_replies_to_valid_address_are_routed(bench: Bench) -> None:
+def test_mandatory_replies_to_valid_address_are_routed(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     responder.publish(b"answer", key=address, mandatory=True)
     ch.expect_delivery(b"answer")
     responder.expect_nothing()
 
 
-@fact(224)
-def test_fact_224_mandatory_replies_to_stale_address_are_returned(bench: Bench) -> None:
+def test_mandatory_replies_to_stale_address_are_returned(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.peer.close()
     responder.publish(b"answer", key=address, mandatory=True)
     assert responder.expect_return().body == b"answer"
 
 
-@fact(224)
-def test_fact_224_replies_do_not_wait_for_a_commit(bench: Bench) -> None:
+def test_replies_do_not_wait_for_a_commit(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     responder.call(Tx.Select(), Tx.SelectOk)
     responder.publish(b"answer", key=address)
@@ -122,8 +113,7 @@ def test_fact_224_replies_do_not_wait_for_a_commit(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(224)
-def test_fact_224_a_reply_address_also_works_as_a_cc_or_bcc_key(bench: Bench) -> None:
+def test_a_reply_address_also_works_as_a_cc_or_bcc_key(bench: Bench) -> None:
     ch, responder, queue, address = _requester(bench)
     for name in ("CC", "BCC"):
         responder.publish(
@@ -135,8 +125,7 @@ def test_fact_224_a_reply_address_also_works_as_a_cc_or_bcc_key(bench: Bench) ->
         responder.must_get(queue, no_ack=True)
 
 
-@fact(225)
-def test_fact_225_declaring_a_reply_address_succeeds_only_while_its_consumer_exists(
+def test_declaring_a_reply_address_succeeds_only_while_its_consumer_exists(
     bench: Bench,
 ) -> None:
     ch, responder, _, address = _requester(bench)
@@ -150,9 +139,8 @@ def test_fact_225_declaring_a_reply_address_succeeds_only_while_its_consumer_exi
     responder.expect_channel_close(404, f"NOT_FOUND - no queue '{address}' in vhost '/'")
 
 
-@fact(226)
 @differs_on_reference("RabbitMQ looks for a queue of that name and finds none")
-def test_fact_226_binding_a_reply_address_has_no_effect(bench: Bench) -> None:
+def test_binding_a_reply_address_has_no_effect(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     arguments = b"\0\0" + wire.short_string(address) + wire.short_string("amq.fanout")
     responder.peer.send_raw(wire.method(responder.number, 50, 20, arguments + bytes(6)))
@@ -164,8 +152,7 @@ def test_fact_226_binding_a_reply_address_has_no_effect(bench: Bench) -> None:
     ch.expect_nothing()
 
 
-@fact(227)
-def test_fact_227_cancel_invalidates_the_reply_address(bench: Bench) -> None:
+def test_cancel_invalidates_the_reply_address(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.cancel("replies")
     responder.publish(b"late", key=address)
@@ -175,8 +162,7 @@ def test_fact_227_cancel_invalidates_the_reply_address(bench: Bench) -> None:
     ch.expect_channel_close(406)
 
 
-@fact(227)
-def test_fact_227_channel_close_invalidates_the_reply_address(bench: Bench) -> None:
+def test_channel_close_invalidates_the_reply_address(bench: Bench) -> None:
     ch, responder, _, address = _requester(bench)
     ch.close()
     ch.open()
@@ -185,8 +171,7 @@ def test_fact_227_channel_close_invalidates_the_reply_address(bench: Bench) -> N
     responder.expect_channel_close(404)
 
 
-@fact(170)
-def test_fact_170_replies_do_not_count_as_deliveries(bench: Bench) -> None:
+def test_replies_do_not_count_as_deliveries(bench: Bench) -> None:
     ch, responder, queue, address = _requester(bench)
     responder.fill(queue, b"1", b"2")
     assert ch.must_get(queue).tag == 1

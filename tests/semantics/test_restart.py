@@ -1,4 +1,4 @@
-"""Queues, messages and definitions after a restart (facts 37, 40, 144, 171 and 238 to 241)."""
+"""Queues, messages and definitions after a restart."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from pamqp.commands import Basic, Connection, Exchange
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 STOPPED = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"
@@ -26,9 +25,8 @@ def _store(ch: Channel, queue: str, *bodies: bytes) -> None:
     publisher.close()
 
 
-@fact(238, 144)
 @clean_or_not
-def test_fact_238_durable_state_survives_restart(memory_bench: Bench, clean: bool) -> None:
+def test_durable_state_survives_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_exchange("x", "fanout", durable=True)
     ch.declare_exchange("y", "fanout", durable=True)
@@ -56,8 +54,7 @@ def test_fact_238_durable_state_survives_restart(memory_bench: Bench, clean: boo
     ch.declare_queue("q", durable=True)
 
 
-@fact(238, 100)
-def test_fact_238_restart_drops_bindings_to_transient_queues(memory_bench: Bench) -> None:
+def test_restart_drops_bindings_to_transient_queues(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_exchange("x", "fanout", durable=True)
     ch.declare_queue("transient")
@@ -67,9 +64,8 @@ def test_fact_238_restart_drops_bindings_to_transient_queues(memory_bench: Bench
     ch.call(Exchange.Delete(exchange="x", if_unused=True), Exchange.DeleteOk)
 
 
-@fact(238)
 @clean_or_not
-def test_fact_238_deletions_survive_restart(memory_bench: Bench, clean: bool) -> None:
+def test_deletions_survive_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     for name in ("kept", "gone"):
         ch.declare_queue(name, durable=True)
@@ -88,9 +84,8 @@ def test_fact_238_deletions_survive_restart(memory_bench: Bench, clean: bool) ->
     assert ch.get_bodies("kept") == []
 
 
-@fact(239, 171)
 @clean_or_not
-def test_fact_239_restart_requeues_unacked_messages(memory_bench: Bench, clean: bool) -> None:
+def test_restart_requeues_unacked_messages(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _store(ch, "q", b"1", b"2", b"3")
@@ -107,8 +102,7 @@ def test_fact_239_restart_requeues_unacked_messages(memory_bench: Bench, clean: 
     assert ch.must_get("q").body == b"3"
 
 
-@fact(171)
-def test_fact_171_clean_shutdown_marks_only_delivered_messages(memory_bench: Bench) -> None:
+def test_clean_shutdown_marks_only_delivered_messages(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     _store(ch, "q", b"1", b"2")
@@ -118,8 +112,7 @@ def test_fact_171_clean_shutdown_marks_only_delivered_messages(memory_bench: Ben
     assert [ch.must_get("q").redelivered for _ in range(2)] == [True, False]
 
 
-@fact(240, 40)
-def test_fact_240_clean_shutdown_reports_the_reason(memory_bench: Bench) -> None:
+def test_clean_shutdown_reports_the_reason(memory_bench: Bench) -> None:
     peer, other = memory_bench.connect(), memory_bench.connect()
     memory_bench.node.restart(clean=True)
     for each in (peer, other):
@@ -128,9 +121,8 @@ def test_fact_240_clean_shutdown_reports_the_reason(memory_bench: Bench) -> None
         assert (close.class_id, close.method_id) == (0, 0)
 
 
-@fact(241)
 @clean_or_not
-def test_fact_241_message_order_survives_a_restart(memory_bench: Bench, clean: bool) -> None:
+def test_message_order_survives_a_restart(memory_bench: Bench, clean: bool) -> None:
     ch = memory_bench.channel()
     ch.declare_queue("q", durable=True)
     bodies = [b"%02d" % number for number in range(20)]

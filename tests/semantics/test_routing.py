@@ -1,4 +1,4 @@
-"""Message routing (facts 92, 94 and 101 to 108)."""
+"""Message routing."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support import wire
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 
 def _queue(bench: Bench, ch: Channel, exchange: str, *keys: str) -> str:
@@ -37,8 +37,7 @@ def _reaches(
     return False
 
 
-@fact(92)
-def test_fact_092_alternate_exchange_gets_unroutable_messages(bench: Bench) -> None:
+def test_alternate_exchange_gets_unroutable_messages(bench: Bench) -> None:
     ch = bench.channel()
     x, alternate = bench.name("x"), bench.name("alt")
     ch.declare_exchange(alternate, "fanout")
@@ -55,8 +54,7 @@ def test_fact_092_alternate_exchange_gets_unroutable_messages(bench: Bench) -> N
     assert (message.method["exchange"], message.method["routing_key"]) == (x, "other")
 
 
-@fact(92)
-def test_fact_092_missing_alternate_exchange_is_ignored(bench: Bench) -> None:
+def test_missing_alternate_exchange_is_ignored(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, arguments={"alternate-exchange": bench.name("missing")})
@@ -65,8 +63,7 @@ def test_fact_092_missing_alternate_exchange_is_ignored(bench: Bench) -> None:
     ch.expect_confirms(1)
 
 
-@fact(92)
-def test_fact_092_default_exchange_as_alternate_routes_nothing(bench: Bench) -> None:
+def test_default_exchange_as_alternate_routes_nothing(bench: Bench) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, arguments={"alternate-exchange": ""})
@@ -76,8 +73,7 @@ def test_fact_092_default_exchange_as_alternate_routes_nothing(bench: Bench) -> 
     assert ch.get_bodies(queue) == []
 
 
-@fact(92)
-def test_fact_092_alternate_applies_to_each_exchange_of_a_chain(bench: Bench) -> None:
+def test_alternate_applies_to_each_exchange_of_a_chain(bench: Bench) -> None:
     ch = bench.channel()
     outer, inner, alternate = bench.name("o"), bench.name("i"), bench.name("alt")
     ch.declare_exchange(alternate, "fanout")
@@ -91,8 +87,7 @@ def test_fact_092_alternate_applies_to_each_exchange_of_a_chain(bench: Bench) ->
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(94)
-def test_fact_094_several_routes_to_a_queue_deliver_one_copy(bench: Bench) -> None:
+def test_several_routes_to_a_queue_deliver_one_copy(bench: Bench) -> None:
     ch = bench.channel()
     a, b, c = bench.name("a"), bench.name("b"), bench.name("c")
     for exchange in (a, b, c):
@@ -109,8 +104,7 @@ def test_fact_094_several_routes_to_a_queue_deliver_one_copy(bench: Bench) -> No
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(101)
-def test_fact_101_direct_matches_the_whole_key(bench: Bench) -> None:
+def test_direct_matches_the_whole_key(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "direct")
@@ -122,8 +116,7 @@ def test_fact_101_direct_matches_the_whole_key(bench: Bench) -> None:
     assert not _reaches(ch, queue, x, "")
 
 
-@fact(101)
-def test_fact_101_fanout_ignores_keys(bench: Bench) -> None:
+def test_fanout_ignores_keys(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "fanout")
@@ -132,7 +125,6 @@ def test_fact_101_fanout_ignores_keys(bench: Bench) -> None:
     assert _reaches(ch, queue, x, "anything")
 
 
-@fact(102)
 @pytest.mark.parametrize(
     ("pattern", "matching", "others"),
     [
@@ -148,7 +140,7 @@ def test_fact_101_fanout_ignores_keys(bench: Bench) -> None:
         ("", [""], ["a"]),
     ],
 )
-def test_fact_102_topic_wildcards_match_one_or_any_number_of_words(
+def test_topic_wildcards_match_one_or_any_number_of_words(
     bench: Bench, pattern: str, matching: list[str], others: list[str]
 ) -> None:
     ch = bench.channel()
@@ -162,17 +154,15 @@ def test_fact_102_topic_wildcards_match_one_or_any_number_of_words(
         assert not _reaches(ch, queue, x, key), f"{pattern} must not match {key!r}"
 
 
-@fact(103)
 @pytest.mark.parametrize("mode", ["all", "any", "all-with-x", "any-with-x"])
-def test_fact_103_every_x_match_mode_is_accepted(bench: Bench, mode: str) -> None:
+def test_every_x_match_mode_is_accepted(bench: Bench, mode: str) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
     ch.bind(queue, "amq.headers", "", {"x-match": mode, "a": "1"})
 
 
-@fact(103)
-def test_fact_103_an_invalid_x_match_is_refused(bench: Bench) -> None:
+def test_an_invalid_x_match_is_refused(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -200,32 +190,28 @@ def _headers_case(bench: Bench, binding: FieldTable) -> tuple[Channel, str, str]
     return ch, queue, x
 
 
-@fact(103)
-def test_fact_103_x_match_defaults_to_all(bench: Bench) -> None:
+def test_x_match_defaults_to_all(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"a": "1", "b": "2"})
     assert _reaches(ch, queue, x, headers={"a": "1", "b": "2", "c": "3"})
     assert not _reaches(ch, queue, x, headers={"a": "1"})
     assert not _reaches(ch, queue, x)
 
 
-@fact(103)
-def test_fact_103_any_needs_one_matching_header(bench: Bench) -> None:
+def test_any_needs_one_matching_header(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "any", "a": "1", "b": "2"})
     assert _reaches(ch, queue, x, headers={"a": "1"})
     assert _reaches(ch, queue, x, headers={"b": "2", "a": "other"})
     assert not _reaches(ch, queue, x, headers={"a": "2"})
 
 
-@fact(104)
-def test_fact_104_x_prefixed_headers_are_ignored(bench: Bench) -> None:
+def test_x_prefixed_headers_are_ignored(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all", "a": "1", "x-ignored": "y"})
     assert _reaches(ch, queue, x, headers={"a": "1"})
     ch, queue, x = _headers_case(bench, {"x-match": "any", "x-ignored": "y"})
     assert not _reaches(ch, queue, x, headers={"x-ignored": "y"})
 
 
-@fact(104)
-def test_fact_104_with_x_modes_compare_x_prefixed_headers(bench: Bench) -> None:
+def test_with_x_modes_compare_x_prefixed_headers(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all-with-x", "a": "1", "x-b": "2"})
     assert not _reaches(ch, queue, x, headers={"a": "1"})
     assert _reaches(ch, queue, x, headers={"a": "1", "x-b": "2"})
@@ -233,8 +219,7 @@ def test_fact_104_with_x_modes_compare_x_prefixed_headers(bench: Bench) -> None:
     assert _reaches(ch, queue, x, headers={"x-b": "2"})
 
 
-@fact(104)
-def test_fact_104_an_empty_headers_binding_matches_with_all_but_not_with_any(bench: Bench) -> None:
+def test_an_empty_headers_binding_matches_with_all_but_not_with_any(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"x-match": "all"})
     assert _reaches(ch, queue, x)
     assert _reaches(ch, queue, x, headers={"a": "1"})
@@ -242,15 +227,13 @@ def test_fact_104_an_empty_headers_binding_matches_with_all_but_not_with_any(ben
     assert not _reaches(ch, queue, x, headers={"a": "1"})
 
 
-@fact(105)
-def test_fact_105_void_matches_any_value(bench: Bench) -> None:
+def test_void_matches_any_value(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"a": None})
     assert _reaches(ch, queue, x, headers={"a": "anything"})
     assert not _reaches(ch, queue, x, headers={"b": "anything"})
 
 
-@fact(105)
-def test_fact_105_integer_width_is_ignored(bench: Bench) -> None:
+def test_integer_width_is_ignored(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"n": 5})
     for typed in (wire.int32(5), wire.int64(5), wire.int8(5)):
         ch.peer.send_raw(
@@ -261,15 +244,13 @@ def test_fact_105_integer_width_is_ignored(bench: Bench) -> None:
         assert ch.get_bodies(queue) == [b"probe"]
 
 
-@fact(105)
-def test_fact_105_timestamps_are_compared_as_seconds(bench: Bench) -> None:
+def test_timestamps_are_compared_as_seconds(bench: Bench) -> None:
     ch, queue, x = _headers_case(bench, {"h": datetime.fromtimestamp(5, UTC)})
     assert _reaches(ch, queue, x, headers={"h": 5})
     assert not _reaches(ch, queue, x, headers={"h": 6})
 
 
-@fact(105)
-def test_fact_105_integer_and_float_differ(bench: Bench) -> None:
+def test_integer_and_float_differ(bench: Bench) -> None:
     ch, _, x = _headers_case(bench, {"n": 1})
     double = ("d", struct.pack(">d", 1.0))
     ch.peer.send_raw(
@@ -280,8 +261,7 @@ def test_fact_105_integer_and_float_differ(bench: Bench) -> None:
     ch.expect(Basic.Ack)
 
 
-@fact(106, 101)
-def test_fact_106_cc_and_bcc_add_routing_keys(bench: Bench) -> None:
+def test_cc_and_bcc_add_routing_keys(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "direct")
@@ -295,8 +275,7 @@ def test_fact_106_cc_and_bcc_add_routing_keys(bench: Bench) -> None:
         assert message.headers == {"CC": ["cc"]}
 
 
-@fact(106)
-def test_fact_106_non_string_cc_elements_are_ignored(bench: Bench) -> None:
+def test_non_string_cc_elements_are_ignored(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -306,12 +285,9 @@ def test_fact_106_non_string_cc_elements_are_ignored(bench: Bench) -> None:
     assert ch.get_bodies(queue) == [b"m"]
 
 
-@fact(106)
 @pytest.mark.parametrize("name", ["CC", "BCC"])
 @pytest.mark.parametrize(("value", "kind"), [("text", "longstr"), (None, "void")])
-def test_fact_106_cc_and_bcc_must_be_arrays(
-    ch: Channel, name: str, value: str | None, kind: str
-) -> None:
+def test_cc_and_bcc_must_be_arrays(ch: Channel, name: str, value: str | None, kind: str) -> None:
     ch.publish(exchange="amq.direct", key="k", headers={name: value})
     ch.expect_channel_close(
         406,
@@ -320,8 +296,7 @@ def test_fact_106_cc_and_bcc_must_be_arrays(
     )
 
 
-@fact(107)
-def test_fact_107_default_exchange_takes_each_key_as_a_queue(bench: Bench) -> None:
+def test_default_exchange_takes_each_key_as_a_queue(bench: Bench) -> None:
     ch = bench.channel()
     one, two = bench.name(), bench.name()
     ch.declare_queue(one)
@@ -352,15 +327,13 @@ def _assert_keys_keep_to_their_queues(bench: Bench, kind: str, *binding_keys: st
     assert not set(taken[0]) & set(taken[1])
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
-def test_fact_108_consistent_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
+def test_consistent_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
     _assert_keys_keep_to_their_queues(bench, "x-consistent-hash", "1", "2")
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
-def test_fact_108_consistent_hash_shares_follow_the_weights(bench: Bench) -> None:
+def test_consistent_hash_shares_follow_the_weights(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash")
@@ -374,7 +347,6 @@ def test_fact_108_consistent_hash_shares_follow_the_weights(bench: Bench) -> Non
     assert 50 < counts[0] < 150
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize(
     ("key", "text"),
@@ -386,9 +358,7 @@ def test_fact_108_consistent_hash_shares_follow_the_weights(bench: Bench) -> Non
         ("-3", "The binding key must be greater than 0"),
     ],
 )
-def test_fact_108_consistent_hash_weight_must_be_a_number(
-    bench: Bench, key: str, text: str
-) -> None:
+def test_consistent_hash_weight_must_be_a_number(bench: Bench, key: str, text: str) -> None:
     ch = bench.channel()
     x, queue = bench.name("x"), bench.name()
     ch.declare_exchange(x, "x-consistent-hash")
@@ -397,9 +367,8 @@ def test_fact_108_consistent_hash_weight_must_be_a_number(
     ch.fails(bind, 406, f"PRECONDITION_FAILED - {text}")
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
-def test_fact_108_consistent_hash_can_hash_a_header(bench: Bench) -> None:
+def test_consistent_hash_can_hash_a_header(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-header": "user"})
@@ -417,10 +386,9 @@ def test_fact_108_consistent_hash_can_hash_a_header(bench: Bench) -> None:
     assert min(counts) > 0
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "timestamp"])
-def test_fact_108_consistent_hash_can_hash_a_property(bench: Bench, name: str) -> None:
+def test_consistent_hash_can_hash_a_property(bench: Bench, name: str) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-property": name})
@@ -445,12 +413,9 @@ def test_fact_108_consistent_hash_can_hash_a_property(bench: Bench, name: str) -
     assert min(counts) > 0
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("argument", [{"hash-header": "user"}, {"hash-property": "message_id"}])
-def test_fact_108_messages_without_hash_value_share_a_queue(
-    bench: Bench, argument: FieldTable
-) -> None:
+def test_messages_without_hash_value_share_a_queue(bench: Bench, argument: FieldTable) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments=argument)
@@ -462,7 +427,6 @@ def test_fact_108_messages_without_hash_value_share_a_queue(
     assert sorted(len(ch.get_bodies(queue)) for queue in queues) == [0, 20]
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize(
     ("arguments", "text"),
@@ -474,7 +438,7 @@ def test_fact_108_messages_without_hash_value_share_a_queue(
         ({"hash-property": "app_id"}, "Unsupported property: app_id"),
     ],
 )
-def test_fact_108_invalid_hash_arguments_are_rejected(
+def test_invalid_hash_arguments_are_rejected(
     bench: Bench, arguments: FieldTable, text: str
 ) -> None:
     ch = bench.channel()
@@ -484,10 +448,9 @@ def test_fact_108_invalid_hash_arguments_are_rejected(
     ch.fails(declare, 406, f"PRECONDITION_FAILED - {text}")
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
 @pytest.mark.parametrize("kind", ["x-consistent-hash", "x-modulus-hash"])
-def test_fact_108_hash_exchanges_ignore_cc(bench: Bench, kind: str) -> None:
+def test_hash_exchanges_ignore_cc(bench: Bench, kind: str) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, kind)
@@ -498,15 +461,13 @@ def test_fact_108_hash_exchanges_ignore_cc(bench: Bench, kind: str) -> None:
     assert sorted(len(ch.get_bodies(queue)) for queue in queues) == [0, 1]
 
 
-@fact(108)
 @differs_on_reference(NO_PLUGIN)
-def test_fact_108_modulus_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
+def test_modulus_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
     _assert_keys_keep_to_their_queues(bench, "x-modulus-hash", "not a number", "")
 
 
-@fact(108)
 @differs_on_reference("RabbitMQ compares neither, so that two publishers may disagree unseen")
-def test_fact_108_redeclaration_must_match_hash_arguments(bench: Bench) -> None:
+def test_redeclaration_must_match_hash_arguments(bench: Bench) -> None:
     ch = bench.channel()
     x = bench.name("x")
     ch.declare_exchange(x, "x-consistent-hash", arguments={"hash-header": "user"})

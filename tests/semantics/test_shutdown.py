@@ -1,4 +1,4 @@
-"""Closing connections, heartbeats and blocked publishers (facts 37 to 39 and 45 to 50)."""
+"""Closing connections, heartbeats and blocked publishers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,9 @@ from pamqp.commands import Connection, Queue
 from tests.support import wire
 
 from .conftest import Bench
-from .marks import fact
 
 
-@fact(37)
-def test_fact_037_close_requeues_and_deletes_before_close_ok(bench: Bench) -> None:
+def test_close_requeues_and_deletes_before_close_ok(bench: Bench) -> None:
     ch, watcher = bench.channel(), bench.channel()
     queue, exclusive = bench.name(), bench.name()
     ch.declare_queue(queue)
@@ -27,8 +25,7 @@ def test_fact_037_close_requeues_and_deletes_before_close_ok(bench: Bench) -> No
     assert watcher.must_get(queue).redelivered
 
 
-@fact(37)
-def test_fact_037_an_exclusive_name_can_be_taken_again_at_once(bench: Bench) -> None:
+def test_an_exclusive_name_can_be_taken_again_at_once(bench: Bench) -> None:
     queue = bench.name()
     for _ in range(3):
         ch = bench.channel()
@@ -36,8 +33,7 @@ def test_fact_037_an_exclusive_name_can_be_taken_again_at_once(bench: Bench) -> 
         ch.peer.close()
 
 
-@fact(38)
-def test_fact_038_errors_end_the_channels_before_the_close_is_sent(bench: Bench) -> None:
+def test_errors_end_the_channels_before_the_close_is_sent(bench: Bench) -> None:
     ch, watcher = bench.channel(), bench.channel()
     exclusive = bench.name()
     ch.declare_queue(exclusive, exclusive=True)
@@ -47,8 +43,7 @@ def test_fact_038_errors_end_the_channels_before_the_close_is_sent(bench: Bench)
     assert not watcher.queue_exists(exclusive)
 
 
-@fact(38)
-def test_fact_038_closing_connection_ignores_all_but_close_ok(bench: Bench) -> None:
+def test_closing_connection_ignores_all_but_close_ok(bench: Bench) -> None:
     ch, watcher = bench.channel(), bench.channel()
     queue = bench.name()
     watcher.declare_queue(queue)
@@ -62,8 +57,7 @@ def test_fact_038_closing_connection_ignores_all_but_close_ok(bench: Bench) -> N
     watcher.wait_ready(queue, 0)
 
 
-@fact(38)
-def test_fact_038_a_client_that_never_answers_is_dropped(memory_bench: Bench) -> None:
+def test_a_client_that_never_answers_is_dropped(memory_bench: Bench) -> None:
     ch = memory_bench.channel()
     ch.send(ChannelClass.Flow(False))
     assert ch.peer.expect(Connection.Close).reply_code == 540
@@ -71,8 +65,7 @@ def test_fact_038_a_client_that_never_answers_is_dropped(memory_bench: Bench) ->
     ch.peer.expect_dropped()
 
 
-@fact(39)
-def test_fact_039_close_while_closing_is_answered(bench: Bench) -> None:
+def test_close_while_closing_is_answered(bench: Bench) -> None:
     ch = bench.channel()
     ch.send(ChannelClass.Flow(False))
     assert ch.peer.expect(Connection.Close).reply_code == 540
@@ -80,8 +73,7 @@ def test_fact_039_close_while_closing_is_answered(bench: Bench) -> None:
     ch.peer.expect(Connection.CloseOk)
 
 
-@fact(39)
-def test_fact_039_each_close_of_a_client_is_answered(bench: Bench) -> None:
+def test_each_close_of_a_client_is_answered(bench: Bench) -> None:
     """A client with several threads may send more than one close."""
     peer = bench.connect()
     for _ in range(2):
@@ -92,8 +84,7 @@ def test_fact_039_each_close_of_a_client_is_answered(bench: Bench) -> None:
     peer.expect(Connection.CloseOk)
 
 
-@fact(45)
-def test_fact_045_idle_connection_receives_heartbeats(memory_bench: Bench) -> None:
+def test_idle_connection_receives_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     for _ in range(5):
         memory_bench.advance(10)
@@ -104,8 +95,7 @@ def test_fact_045_idle_connection_receives_heartbeats(memory_bench: Bench) -> No
         peer.heartbeats.clear()
 
 
-@fact(45)
-def test_fact_045_other_writes_suppress_heartbeats(memory_bench: Bench) -> None:
+def test_other_writes_suppress_heartbeats(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     ch = peer.open_channel()
     for _ in range(20):
@@ -114,9 +104,8 @@ def test_fact_045_other_writes_suppress_heartbeats(memory_bench: Bench) -> None:
     assert peer.heartbeats == []
 
 
-@fact(46, 47)
 @pytest.mark.parametrize("last_byte_s", [0.0, 5.0, 9.5])
-def test_fact_046_a_silent_peer_is_dropped_between_two_and_three_intervals(
+def test_a_silent_peer_is_dropped_between_two_and_three_intervals(
     memory_bench: Bench, last_byte_s: float
 ) -> None:
     peer = memory_bench.connect(heartbeat=10)
@@ -129,8 +118,7 @@ def test_fact_046_a_silent_peer_is_dropped_between_two_and_three_intervals(
     peer.expect_dropped()
 
 
-@fact(46)
-def test_fact_046_any_received_byte_counts_as_activity(memory_bench: Bench) -> None:
+def test_any_received_byte_counts_as_activity(memory_bench: Bench) -> None:
     peer = memory_bench.connect(heartbeat=10)
     queue = memory_bench.name()
     ch = peer.open_channel()
@@ -144,8 +132,7 @@ def test_fact_046_any_received_byte_counts_as_activity(memory_bench: Bench) -> N
     assert peer.is_alive()
 
 
-@fact(47)
-def test_fact_047_a_client_that_stops_reading_is_dropped(memory_bench: Bench) -> None:
+def test_a_client_that_stops_reading_is_dropped(memory_bench: Bench) -> None:
     ch, watcher = memory_bench.channel(), memory_bench.channel()
     queue = memory_bench.name()
     ch.declare_queue(queue)
@@ -156,8 +143,7 @@ def test_fact_047_a_client_that_stops_reading_is_dropped(memory_bench: Bench) ->
     assert watcher.must_get(queue).redelivered
 
 
-@fact(47)
-def test_fact_047_messages_of_a_dead_peer_are_requeued(memory_bench: Bench) -> None:
+def test_messages_of_a_dead_peer_are_requeued(memory_bench: Bench) -> None:
     ch, watcher = memory_bench.connect(heartbeat=10).open_channel(), memory_bench.channel()
     queue = memory_bench.name()
     ch.declare_queue(queue)
@@ -168,15 +154,13 @@ def test_fact_047_messages_of_a_dead_peer_are_requeued(memory_bench: Bench) -> N
     assert watcher.must_get(queue).redelivered
 
 
-@fact(48)
-def test_fact_048_a_heartbeat_on_a_nonzero_channel_closes_the_connection(bench: Bench) -> None:
+def test_a_heartbeat_on_a_nonzero_channel_closes_the_connection(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.frame(wire.HEARTBEAT, 1, b""))
     peer.expect_connection_close(505)
 
 
-@fact(48)
-def test_fact_048_a_heartbeat_with_a_payload_is_a_frame_error(bench: Bench) -> None:
+def test_a_heartbeat_with_a_payload_is_a_frame_error(bench: Bench) -> None:
     peer = bench.connect()
     peer.send_raw(wire.frame(wire.HEARTBEAT, 0, b"x"))
     peer.expect_connection_close(501)

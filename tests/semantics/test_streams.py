@@ -1,4 +1,4 @@
-"""Streams, as clients see them (facts 231 to 233).
+"""Streams, as clients see them.
 
 Most scenarios expect the same of amqbroker and RabbitMQ. The others have a mark that says how
 RabbitMQ differs.
@@ -16,7 +16,7 @@ from amqbroker.management.errors import ManagementError
 from tests.support.transports import WALL_AT_ZERO
 
 from .conftest import Bench
-from .marks import differs_on_reference, fact
+from .marks import differs_on_reference
 
 OFFSET = "x-stream-offset"
 FILTER = "x-stream-filter"
@@ -134,8 +134,7 @@ def refused(ch, method, code, text=""):
 # Declaring.
 
 
-@fact(231)
-def test_fact_231_a_stream_can_be_declared_twice_with_all_its_arguments(stream):
+def test_a_stream_can_be_declared_twice_with_all_its_arguments(stream):
     arguments = {
         "x-max-age": "7D",
         "x-max-length-bytes": 20_000_000_000,
@@ -249,11 +248,10 @@ def test_if_empty_and_if_unused_apply_to_a_stream(stream, condition):
 # Methods that streams refuse.
 
 
-@fact(231)
 @pytest.mark.parametrize(
     ("method", "name"), [(Basic.Get, "basic.get"), (Queue.Purge, "queue.purge")]
 )
-def test_fact_231_a_stream_refuses_get_and_purge(stream, method, name):
+def test_a_stream_refuses_get_and_purge(stream, method, name):
     stream.fill(1)
     text = f"{name} not supported by stream queues {stream.resource}"
     refused(stream.ch, method(queue=stream.name), 540, text)
@@ -327,8 +325,7 @@ def test_stream_consumers_are_counted_and_can_be_exclusive(stream):
 # Offsets.
 
 
-@fact(231)
-def test_fact_231_offsets_count_from_0_and_reading_removes_nothing(stream):
+def test_offsets_count_from_0_and_reading_removes_nothing(stream):
     stream.fill(5)
     for _ in range(2):
         reader = stream.read("first").expect(range(5))
@@ -337,12 +334,11 @@ def test_fact_231_offsets_count_from_0_and_reading_removes_nothing(stream):
         reader.ch.ack(5, multiple=True)
 
 
-@fact(232)
 @pytest.mark.parametrize(
     ("offset", "first"),
     [(None, 5), ("next", 5), ("last", 4), (0, 0), (3, 3), (5, 5), (6, 6), (-2, 0), ("1h", 0)],
 )
-def test_fact_232_the_offset_argument_selects_the_first_message(stream, offset, first):
+def test_the_offset_argument_selects_the_first_message(stream, offset, first):
     stream.fill(5)
     reader = stream.read(offset)
     stream.publish(3)
@@ -539,8 +535,7 @@ def test_a_filter_value_that_is_not_a_string_counts_as_none(stream):
 # Retention and policies.
 
 
-@fact(233)
-def test_fact_233_the_oldest_messages_are_removed_above_the_size_limit(stream):
+def test_the_oldest_messages_are_removed_above_the_size_limit(stream):
     stream.fill(60, {"x-max-length-bytes": 100_000, **SMALL_SEGMENTS}, size=10_000)
     stream.bench.let_pass(1.1)
     oldest = stream.oldest()
@@ -548,8 +543,7 @@ def test_fact_233_the_oldest_messages_are_removed_above_the_size_limit(stream):
     stream.read(0).expect(range(oldest, 60))
 
 
-@fact(233)
-def test_fact_233_the_oldest_messages_are_removed_with_age(stream):
+def test_the_oldest_messages_are_removed_with_age(stream):
     stream.fill(10, {"x-max-age": "4s", **SMALL_SEGMENTS}, size=10_000)
     stream.bench.let_pass(4.5)
     stream.publish(6, size=10_000)
@@ -685,8 +679,7 @@ def test_messages_offsets_and_names_survive_a_restart(memory_bench, stream, clea
 # Other queue types.
 
 
-@fact(232)
-def test_fact_232_a_classic_queue_rejects_x_stream_offset(bench: Bench) -> None:
+def test_a_classic_queue_rejects_x_stream_offset(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)
@@ -698,15 +691,13 @@ def test_fact_232_a_classic_queue_rejects_x_stream_offset(bench: Bench) -> None:
     )
 
 
-@fact(233)
-def test_fact_233_a_classic_queue_rejects_stream_retention_arguments(bench: Bench) -> None:
+def test_a_classic_queue_rejects_stream_retention_arguments(bench: Bench) -> None:
     ch = bench.channel()
     for argument, value in (("x-max-age", "1h"), ("x-stream-max-segment-size-bytes", 1_000_000)):
         ch.fails(Queue.Declare(queue=bench.name(), arguments={argument: value}), 406)
 
 
-@fact(232)
-def test_fact_232_settling_removes_a_message_from_a_classic_queue(bench: Bench) -> None:
+def test_settling_removes_a_message_from_a_classic_queue(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

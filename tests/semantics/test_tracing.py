@@ -1,4 +1,4 @@
-"""The firehose tracer (fact 242), which is enabled outside AMQP."""
+"""The firehose tracer, which is enabled outside AMQP."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pamqp.commands import Basic
 from tests.support.peer import Channel
 
 from .conftest import Bench
-from .marks import fact
 
 TRACE = "amq.rabbitmq.trace"
 
@@ -27,8 +26,7 @@ def _traced(bench: Bench) -> tuple[Channel, Channel]:
     return ch, watcher
 
 
-@fact(242)
-def test_fact_242_publishes_are_copied(memory_bench: Bench) -> None:
+def test_publishes_are_copied(memory_bench: Bench) -> None:
     ch, watcher = _traced(memory_bench)
     properties = Basic.Properties(
         content_type="text/plain",
@@ -55,8 +53,7 @@ def test_fact_242_publishes_are_copied(memory_bench: Bench) -> None:
     assert headers["connection"]
 
 
-@fact(242)
-def test_fact_242_deliveries_are_copied(memory_bench: Bench) -> None:
+def test_deliveries_are_copied(memory_bench: Bench) -> None:
     ch, watcher = _traced(memory_bench)
     ch.publish(b"1", exchange="amq.direct", key="nowhere")
     ch.publish(b"2", key="q")
@@ -75,8 +72,7 @@ def test_fact_242_deliveries_are_copied(memory_bench: Bench) -> None:
     assert marks == [None, None, 0, 1]
 
 
-@fact(242)
-def test_fact_242_traces_are_not_traced(memory_bench: Bench) -> None:
+def test_traces_are_not_traced(memory_bench: Bench) -> None:
     _, watcher = _traced(memory_bench)
     watcher.publish(b"m", key="q")
     watcher.consume("traces", "c", no_ack=True)
@@ -84,8 +80,7 @@ def test_fact_242_traces_are_not_traced(memory_bench: Bench) -> None:
     watcher.expect_nothing()
 
 
-@fact(242)
-def test_fact_242_trace_off_stops_tracing(memory_bench: Bench) -> None:
+def test_trace_off_stops_tracing(memory_bench: Bench) -> None:
     ch, watcher = _traced(memory_bench)
     memory_bench.trace(is_on=False)
     ch.publish(b"m", key="q")
@@ -93,8 +88,7 @@ def test_fact_242_trace_off_stops_tracing(memory_bench: Bench) -> None:
     assert watcher.get("traces") is None
 
 
-@fact(242)
-def test_fact_242_a_delivery_without_an_ack_is_copied(memory_bench: Bench) -> None:
+def test_a_delivery_without_an_ack_is_copied(memory_bench: Bench) -> None:
     ch, watcher = _traced(memory_bench)
     ch.consume("q", no_ack=True)
     memory_bench.channel().publish(b"m", key="q")

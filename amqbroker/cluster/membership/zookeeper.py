@@ -319,7 +319,7 @@ class ZooKeeper(Coordinator):
         return CoordinatorError(
             f"{self._parent_path} in ZooKeeper is restricted to another cluster's user, so "
             f"{self._path} cannot be created: restart the nodes of that cluster with this "
-            "version, or see docs/CLUSTER.md"
+            "version, or see docs/RECOVERY.md"
         )
 
     # Access control.

@@ -265,7 +265,7 @@ class Coordination:
                 "the data directory belongs to a different cluster than the current "
                 f"'{self._cluster_name}' in ZooKeeper. Keep the directory, and check cluster.name "
                 "and cluster.zookeeper.hosts. If ZooKeeper was empty, a new node may have created "
-                'that cluster: see "When a node does not start" in docs/CLUSTER.md'
+                'that cluster: see "When a node does not start" in docs/RECOVERY.md'
             )
         elif not election.cluster_id and self._cluster.has_foreign_definitions(register):
             self.join_error = (

@@ -79,7 +79,7 @@ class SetAside:
         logger.error(
             "%s. This node has set its data aside in %s, and now adopts the cluster's data. To "
             "retrieve messages or definitions, start a single broker on that directory (see "
-            "CLUSTER.md). Then delete the directory",
+            "RECOVERY.md). Then delete the directory",
             reason,
             path,
         )

@@ -1,1 +1,1 @@
-"""Takes one real cluster through the procedures of docs/CLUSTER.md, under load."""
+"""Takes one real cluster through the procedures of docs/MAINTENANCE.md, under load."""

@@ -44,7 +44,7 @@ def test_queue_arguments_become_rules() -> None:
 
 
 def test_the_smaller_of_an_argument_limit_and_a_policy_limit_applies() -> None:
-    """For settings that are strings, the argument overrides the policy (compatibility fact 135)."""
+    """For settings that are strings, the argument overrides the policy."""
     policy = Policy(
         "p",
         "",

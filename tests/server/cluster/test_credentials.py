@@ -1,4 +1,4 @@
-"""The procedures of docs/CLUSTER.md for certificates and the secret, on real nodes."""
+"""The procedures of docs/MAINTENANCE.md for certificates and the secret, on real nodes."""
 
 import json
 

@@ -476,7 +476,7 @@ def test_take_over_lets_a_stale_node_continue_alone_only_with_force(cluster):
 
 @pytest.mark.parametrize("with_backup", ["ab", "b"])
 def test_a_cluster_is_restored_from_backups_at_new_addresses(cluster, with_backup):
-    """Follows the procedure in docs/CLUSTER.md."""
+    """Follows the procedure in docs/RECOVERY.md."""
     cluster.start_all("ab")
     for name, node in cluster.nodes.items():
         ch = node.channel()

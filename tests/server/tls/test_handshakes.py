@@ -249,7 +249,7 @@ def mechanisms(broker: Running, context: ssl.SSLContext | None, port: int | None
     return before[before.rindex(b"\x00") + 2 :]
 
 
-def test_fact_023_external_is_offered_only_to_clients_with_a_certificate(
+def test_external_is_offered_only_to_clients_with_a_certificate(
     authority: Authority, tmp_path: Path
 ) -> None:
     """py-amqp prefers EXTERNAL to a password whenever it is offered."""
@@ -335,7 +335,7 @@ def test_plaintext_on_a_tls_port_is_refused_and_logged(
         still_serves(broker, authority)
 
 
-def test_fact_014_tls_on_a_plain_port_is_refused_and_logged(
+def test_tls_on_a_plain_port_is_refused_and_logged(
     loop: str, authority: Authority, tmp_path: Path
 ) -> None:
     with running(loop, tmp_path, tls=authority.tls()) as broker:
