@@ -106,7 +106,7 @@ class PrefetchCredit(TimerTarget):
             self._missed -= 1
         self._schedule_report()
 
-    def withdraw(self) -> None:
+    def give_back(self) -> None:
         """Give up the unused credit."""
         if self._is_reading:
             self._is_reading = False
@@ -135,7 +135,7 @@ class PrefetchCredit(TimerTarget):
         if amount == RECALL:
             self._spent += self.available
             self.elsewhere += self.available
-            self.withdraw()
+            self.give_back()
             self._send_report(self._reported_waiting)
         elif amount > 0:
             self.available += amount

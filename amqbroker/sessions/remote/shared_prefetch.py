@@ -132,7 +132,7 @@ class SharedPrefetch(TimerTarget):
         # A grant during basic.recover would be recalled at once, and cost its node a turn.
         is_paused = channel.awaits_leaders() or channel.recover_last_tag != 0
         if is_paused or local.waiting == 0 or not channel.consumers:
-            self._local_credit.withdraw()
+            self._local_credit.give_back()
         shares = self._shares()
         consuming = [] if is_paused else [each for each in shares if each.has_consumers]
         waiting = [each for each in consuming if each.waiting > 0 and not self._is_silent(each)]
