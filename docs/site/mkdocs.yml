@@ -17,6 +17,8 @@ theme:
 # Only syntax that GitHub also renders, and GitHub's anchors.
 markdown_extensions:
   - tables
+  # Keeps the numbering of steps that have code blocks between them.
+  - sane_lists
   - pymdownx.highlight
   - pymdownx.superfences
   - toc:

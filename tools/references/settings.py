@@ -75,7 +75,7 @@ def _row(path, comment, node, kind):
     return (
         f"`{path}`",
         f"`{_default(node)}`",
-        f"{description}<br>Values: {_values(kind)}.{_restart(path)}",
+        f"{description} <br>Values: {_values(kind)}.{_restart(path)}",
     )
 
 
