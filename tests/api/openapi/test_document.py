@@ -3,6 +3,7 @@
 import json
 import re
 from pathlib import Path
+from types import SimpleNamespace
 
 import pika
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from amqbroker.api import routes
 from amqbroker.api.openapi.document import openapi_document
 from amqbroker.api.openapi.schema import NAMED
+from amqbroker.testing import cluster
 from amqbroker.transfer.selection import FIELDS
 from tests.api.conftest import EVERYTHING
 from tests.api.openapi.described_api import DOCUMENT, OPERATIONS, DescribedApi, schema_of, shape
@@ -53,11 +55,9 @@ OBJECTS = {
     },
     "parameters/shovel/v/exchanges": {"value": EXCHANGE_SHOVEL},
 }
+REPLICA_FIELDS = {"in_sync", "slave_nodes", "synchronised_slave_nodes", "recoverable_slaves"}
 # The fields that appear only in a cluster, after a restart, or in a failed health check.
-RARE_FIELDS = {
-    *("in_sync", "slave_nodes", "synchronised_slave_nodes", "recoverable_slaves"),
-    *("interruptions", "found", "current", "alarms", "destinations"),
-}
+RARE_FIELDS = {*REPLICA_FIELDS, "interruptions", "found", "current", "alarms"}
 
 
 def test_the_document_is_valid_openapi():
@@ -125,6 +125,27 @@ def test_every_operation_responds_as_described(running):
     assert {each["operationId"] for each in OPERATIONS.values()} - api.succeeded == {"post_login"}
     described = {field for name in NAMED if name != "Filter" for field in NAMED[name]["properties"]}
     assert described - api.fields - RARE_FIELDS == set(), "no response had these fields"
+
+
+def test_a_cluster_responds_as_described_while_a_node_is_down():
+    with cluster(3, management={"listeners": ["127.0.0.1:0"], "metrics_listeners": []}) as nodes:
+        ports = [nodes._nodes[number].wait().http_listeners[0]["port"] for number in (0, 2)]
+        api, lost = (DescribedApi(SimpleNamespace(management_url=f":{port}")) for port in ports)
+        lost.put("policies/%2F/p", {"pattern": "mirrored", "definition": {"ha-mode": "all"}})
+        for name in ("mirrored", "single"):
+            lost.put(f"queues/%2F/{name}", {"durable": True})
+        lost.put("queues/%2F/log", OBJECTS["queues/v/log"])
+        nodes.stop(2)
+        wait_until(
+            lambda: api.ask("GET", "queues/%2F/single")[1].get("state") == "down",
+            "the queue is down",
+        )
+        for address, operations in DOCUMENT["paths"].items():
+            if "get" in operations and "{" not in address:
+                api.ask("GET", address[1:])
+        api.ask("POST", "search/%2F", {})
+    assert api.mismatches == set()
+    assert api.fields >= REPLICA_FIELDS
 
 
 def use_messages(api):
