@@ -3,7 +3,7 @@
 import json
 from itertools import groupby
 
-from amqbroker.api.openapi import inputs
+from amqbroker.api.openapi import inputs, objects
 from amqbroker.api.openapi.document import ERRORS, openapi_document
 from tools.references.markup import codes, link, table
 
@@ -30,6 +30,8 @@ def render():
     yield document["info"]["description"]
     yield _fields("path parameter", {"properties": inputs.PATH})
     yield f"A failed request returns an [Error](#error). {ERRORS}"
+    yield "These headers mark a successful response as incomplete:"
+    yield _fields("header", {"properties": objects.OMISSION_HEADERS})
     yield LISTS
     yield _fields("parameter", {"properties": inputs.LISTING})
     for section in sections:

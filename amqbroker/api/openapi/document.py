@@ -38,6 +38,7 @@ def openapi_document() -> Item:
         "paths": {**_paths(), "/login": {"post": _login()}},
         "components": {
             "schemas": NAMED,
+            "headers": {name: {"schema": each} for name, each in objects.OMISSION_HEADERS.items()},
             "responses": {"Error": _response(ERRORS, objects.ERROR)},
             "securitySchemes": {
                 name: {"type": "http", "scheme": name} for name in ("basic", "bearer")
@@ -106,6 +107,10 @@ def _input_and_output(path: str, operation: Operation, body_type: str = JSON) ->
             "default": {"$ref": "#/components/responses/Error"},
         },
     }
+    if HTTPStatus.OK in operation.responses:
+        found["responses"]["200"]["headers"] = {
+            name: {"$ref": f"#/components/headers/{name}"} for name in objects.OMISSION_HEADERS
+        }
     if operation.body is not None:
         found["requestBody"] = {
             "required": "required" in operation.body,

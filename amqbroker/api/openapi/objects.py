@@ -54,6 +54,13 @@ PAGE: Final = named(
     filtered_count=integer("The objects that match the filter."),
     total_count=integer("All objects."),
 )
+# The headers of a response that is incomplete.
+OMISSION_HEADERS: Final = {
+    "X-Missing-Nodes": text("The nodes that did not respond, percent-encoded and comma-separated."),
+    "X-Hidden-Vhosts": integer(
+        "With the tag `monitoring`: how many virtual hosts were omitted for lack of permissions."
+    ),
+}
 
 # Statistics.
 
@@ -314,7 +321,7 @@ _PROGRESS: Final = {
     "cursor": nullable(text("Null at the end. Otherwise, repeat the request with it.")),
     "examined": integer("The messages that this response has covered."),
     "total": integer("The messages in all queues of the search."),
-    "problems": texts("The queues that were not searched completely, and why."),
+    "problems": texts("The nodes, queues and bodies that were not examined, and why."),
     "unreadable": integer(
         "The non-empty queues and exchanges that were skipped, because the user may not read them "
         "or they are exclusive."
@@ -581,7 +588,7 @@ EVENT: Final = named(
     queues=texts("The affected queues."),
     **alike("user address", text("Who acted.")),
     via=text("The interface, such as `ctl`, `http` or `ui`."),
-    details=table("The arguments and the result."),
+    details=table("The arguments and the result. `withheld` names those hidden from this user."),
     routine=flag("True for frequent events, such as declarations."),
 )
 POINT: Final = named(

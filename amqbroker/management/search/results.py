@@ -28,7 +28,7 @@ from amqbroker.wire.properties import headers_of
 
 
 def describe(broker: Broker, match: Match, body_bytes_max: int) -> dict[str, object]:
-    """Return a match as a JSON object, with the fields that docs/internals/SEARCH.md lists."""
+    """Return a match as a JSON object, which api/openapi/objects.py describes."""
     line, message, index = match.line, match.message, match.position[1]
     queue = line.queue
     row = message_row(message, match.redelivered, match.deliveries, body_bytes_max)

@@ -56,10 +56,12 @@ OBJECTS = {
     "parameters/shovel/v/exchanges": {"value": EXCHANGE_SHOVEL},
 }
 REPLICA_FIELDS = {"in_sync", "slave_nodes", "synchronised_slave_nodes", "recoverable_slaves"}
-# The fields that appear only in a cluster, after a restart, or in a failed health check.
-RARE_FIELDS = {*REPLICA_FIELDS, "interruptions", "found", "current", "alarms"}
+# The fields that appear only in a cluster, after a restart or a replay, or during an alarm.
+RARE_FIELDS = {*REPLICA_FIELDS, "interruptions", "found", "current", "alarms", "destinations"}
 
 
+# The validator needs several seconds of CPU time, which a busy machine stretches.
+@pytest.mark.timeout(300)
 def test_the_document_is_valid_openapi():
     # The import takes a second, which would slow down the collection of all tests.
     from openapi_spec_validator import validate
