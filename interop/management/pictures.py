@@ -19,10 +19,10 @@ WARM_UP_S: Final = 310
 # File name, viewport, colour scheme and route.
 PICTURES: Final = (
     ("overview.png", (1360, 800), "light", "overview?span=300"),
-    ("queues.png", (1360, 640), "light", "queues"),
+    ("queues.png", (1360, 730), "light", "queues"),
     ("messages.png", (1360, 800), "light", "queues/%2F/emails.dead?tab=messages"),
-    ("search.png", (1360, 720), "light", "search?q=customer%3Dinitech+process_order"),
-    ("queue-dark.png", (1360, 640), "dark", "queues/%2F/orders?span=300"),
+    ("search.png", (1360, 730), "light", "search?q=customer%3Dinitech+process_order"),
+    ("queue-dark.png", (1360, 730), "dark", "queues/%2F/orders?span=300"),
     ("queue-phone.png", PHONE, "light", "queues/%2F/payments?tab=messages&state=delayed"),
 )
 
@@ -48,6 +48,9 @@ def take(directory: Path) -> None:
             if name == "messages.png":
                 page.evaluate("document.querySelectorAll('.message')[1].open = true")
                 page.see("Dead-letter history")
+            if name == "search.png":
+                page.see("Select all shown")
+                page.wait("!document.querySelector('progress')")
             browser.save_screenshot(str(directory / name))
     for name, *_ in PICTURES:
         _compress(directory / name)

@@ -25,7 +25,7 @@ const GROUPINGS = [
 const NAMES_MAX = 10;
 const HINT =
   'Combine part of an ID, "any text", HEADER=VALUE, id:WHOLE_ID, body:TEXT, routing_key:a.*, state:delayed, reason:expired, ' +
-  "died_in:QUEUE, older_than:5m and newer_than:2h.";
+  "died_in:QUEUE, older_than:5m and newer_than:2h. Case matters.";
 
 const searchUrl = (fields) => url(["search"], Object.fromEntries(Object.entries(fields).filter(([, value]) => value)));
 
