@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from contextlib import ExitStack
+from itertools import cycle
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
@@ -79,7 +80,17 @@ class Worker:
 class Sender:
     """A program that sends tasks without end."""
 
-    def __init__(self, urls: list[str], *, confirm: bool = False) -> None:
+    def __init__(
+        self,
+        urls: list[str],
+        *,
+        confirm: bool = False,
+        rate_factor: float = 1.0,
+        countdowns_s: tuple[float | None, ...] = (None,),
+    ) -> None:
+        """Start sending. The tasks get the countdowns in turn."""
+        self._period_s = PERIOD_S / rate_factor
+        self._countdowns_s = cycle(countdowns_s)
         app.conf.broker_url = ";".join(urls)
         app.conf.broker_transport_options = {"confirm_publish": confirm}
         # The numbers of the tasks that Celery sent without an error.
@@ -91,10 +102,10 @@ class Sender:
         self._thread.start()
 
     def _send(self) -> None:
-        while not self._is_over.wait(PERIOD_S):
+        while not self._is_over.wait(self._period_s):
             self.number += 1
             try:
-                note.delay(self.number)
+                note.apply_async([self.number], countdown=next(self._countdowns_s))
             except (OSError, OperationalError, AMQPError):
                 # It was tried several times already; the next one may find a broker.
                 continue

@@ -37,6 +37,7 @@ class Client:
         self.loop = asyncio.get_running_loop()
         self.pulse = Pulse(node, f"{type(self).__name__} of {node}", self.loop.time())
         self.is_paused = False
+        self.period_s = PERIOD_S
         self.connections = 0
         self.last_error = ""
 
@@ -107,7 +108,7 @@ class AioPikaPublisher(Publisher):
                     task = self.loop.create_task(self._publish(channel, *self.next_message()))
                     waiting.add(task)
                     task.add_done_callback(waiting.discard)
-                await asyncio.sleep(PERIOD_S)
+                await asyncio.sleep(self.period_s)
         finally:
             for task in waiting:
                 task.cancel()
@@ -239,7 +240,7 @@ class PikaPublisher(_Pika, Publisher):
             key, queue, body = self.next_message()
             waiting[key[1]] = key
             channel.basic_publish(self.exchange, queue, body, pika.BasicProperties(delivery_mode=2))
-        self.loop.call_later(PERIOD_S, self._send, channel, waiting, source)
+        self.loop.call_later(self.period_s, self._send, channel, waiting, source)
 
     def _confirmed(self, waiting: dict[int, Key], method: Any) -> None:
         if not isinstance(method, pika.spec.Basic.Ack | pika.spec.Basic.Nack):

@@ -49,13 +49,15 @@ class Load:
     features: tuple[type[Mover], ...] = (*FEATURES, *STREAMS)
     # Whether Celery waits for the confirm of each task, which it does not by default.
     confirms_tasks = False
+    task_countdowns_s: tuple[float | None, ...] = (None,)
 
-    def __init__(self, machines: Machines, seed: int) -> None:
+    def __init__(self, machines: Machines, seed: int, rate_factor: float = 1.0) -> None:
         self.machines = machines
         self.record = Record()
         self.clients: list[Client] = []
         self.movers: list[Mover] = []
         self._seed = seed
+        self._rate_factor = rate_factor
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
@@ -101,9 +103,16 @@ class Load:
                 self.movers.append(kind(self.record, self.machines, node))
         for number, kind in enumerate(self.features):
             self.movers.append(kind(self.record, self.machines, BROKERS[number % 3]))
+        for client in self.everybody():
+            client.period_s /= self._rate_factor
         self._tasks = [self._loop.create_task(client.run()) for client in self.everybody()]
         urls = [self.machines.url(node) for node in BROKERS]
-        self.sender = Sender(urls, confirm=self.confirms_tasks)
+        self.sender = Sender(
+            urls,
+            confirm=self.confirms_tasks,
+            rate_factor=self._rate_factor,
+            countdowns_s=self.task_countdowns_s,
+        )
 
     def everybody(self) -> list[Client | Mover]:
         """All clients."""

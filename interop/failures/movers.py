@@ -14,7 +14,7 @@ import aio_pika
 import pika
 
 from interop.failures.celery_worker import Worker
-from interop.failures.machines import PASSING, Machines
+from interop.failures.machines import PASSING, Machines, wait_for
 from interop.failures.record import Pulse, Record
 
 PERIOD_S: Final = 0.1
@@ -39,6 +39,7 @@ class Mover:
         self.name = f"{type(self).__name__}-{node}".lower()
         self.pulse = Pulse("", f"{type(self).__name__} that began with {node}", self.loop.time())
         self.is_paused = False
+        self.period_s = PERIOD_S
         # It is paused, and has done all that it began.
         self.rests = False
         self.last_error = ""
@@ -79,7 +80,7 @@ class Mover:
     async def rest(self) -> None:
         """Wait for the next time."""
         self.pulse.beat(self.loop.time())
-        await asyncio.sleep(PERIOD_S)
+        await asyncio.sleep(self.period_s)
         while self.is_paused:
             self.rests = True
             await asyncio.sleep(PERIOD_S)
@@ -228,9 +229,19 @@ class CeleryWorker(Mover):
 
     def __init__(self, record: Record, machines: Machines, node: str) -> None:
         super().__init__(record, machines, node)
-        urls = [self.machines.url(each) for each in self._nodes]
-        self.worker = Worker(self.name, urls, machines.folder)
+        self.worker = self._start_worker()
         self.rests = True
+
+    def _start_worker(self) -> Worker:
+        urls = [self.machines.url(each) for each in self._nodes]
+        return Worker(self.name, urls, self.machines.folder)
+
+    def deploy(self) -> None:
+        """Replace the worker after a warm shutdown, and wait until the new one has done a task."""
+        self.worker.stop()
+        size = self.worker.size()
+        self.worker = self._start_worker()
+        wait_for(lambda: self.worker.size() > size, f"the new {self.name} does a task")
 
     async def run(self) -> None:
         size = self.worker.size()

@@ -1,4 +1,5 @@
-/* A library for LD_PRELOAD that makes reads, writes or syncs fail with EIO. See io_errors.py. */
+/* A library for LD_PRELOAD that makes reads, writes or syncs fail with EIO, or makes syncs slow.
+   See io_errors.py. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -15,7 +16,7 @@
 enum { READ = 1, WRITE, SYNC };
 
 /* Shared with the test. An inode of 0 stands for all files in the directory. */
-static volatile struct { int64_t operation, inode, failures; } *state;
+static volatile struct { int64_t operation, inode, failures, sync_delay_us; } *state;
 static const char *directory;
 
 __attribute__((constructor)) static void map_state(void) {
@@ -32,6 +33,7 @@ __attribute__((constructor)) static void map_state(void) {
 static int fails(int operation, int descriptor) {
     char link[32], path[4096] = "";
     struct stat status;
+    if (state && operation == SYNC && state->sync_delay_us) usleep(state->sync_delay_us);
     if (!state || state->operation != operation) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", descriptor);
     if (readlink(link, path, sizeof path - 1) < 0) return 0;

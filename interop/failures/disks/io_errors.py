@@ -1,4 +1,4 @@
-"""I/O errors in a broker's data directory, through the preloaded library io_errors.c."""
+"""I/O errors and slow syncs on a broker's disk, through the preloaded library io_errors.c."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Final
 from interop.failures.disks.cases import IO_ERRORS
 
 # The indexes of the 64-bit fields of the library's state.
-_OPERATION, _INODE, _FAILURES = _FIELDS = range(3)
+_OPERATION, _INODE, _FAILURES, _SYNC_DELAY_US = _FIELDS = range(4)
 _SOURCE: Final = Path(__file__).with_suffix(".c")
 
 
@@ -49,6 +49,10 @@ class IoErrors:
         self._state[_INODE] = 0 if file is None else file.stat().st_ino
         self._state[_FAILURES] = 0
         self._state[_OPERATION] = IO_ERRORS.index(error) + 1
+
+    def delay_syncs(self, seconds: float) -> None:
+        """Make every sync of the process take this much longer."""
+        self._state[_SYNC_DELAY_US] = round(seconds * 1_000_000)
 
     def is_unreadable(self, file: Path) -> bool:
         """Return whether this path still names the file that was passed to `start`."""

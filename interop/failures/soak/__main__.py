@@ -14,6 +14,7 @@ import sys
 import tempfile
 import time
 import warnings
+from collections import Counter
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,8 @@ from interop.failures.soak.churn import Churn, DefinitionsChurn, TopologyChurn
 from interop.failures.soak.cluster import SecureMachines
 from interop.failures.soak.monitor import PERIOD_S, Monitor
 from interop.failures.soak.priorities import Prioritised
+from interop.failures.soak.routine import Routine
+from interop.failures.soak.scheduled import Scheduled
 from interop.failures.soak.throttled import Throttled
 from interop.failures.soak.traffic import BoundedStream, Federated, Shovelled
 from interop.failures.soak.unique import UniqueJobs
@@ -48,10 +51,15 @@ def read_options() -> argparse.Namespace:
     parser.add_argument(
         "--chart", type=Path, default=Path("build/soak.svg"), help="SVG or PNG file (%(default)s)"
     )
+    parser.add_argument(
+        "--load", type=float, default=1, help="factor for the clients' rates (%(default)s)"
+    )
     parser.add_argument("--keep", action="store_true", help="keep the logs even if the run passes")
     options = parser.parse_args()
     if not options.minutes >= 1:
         parser.error("--minutes must be at least 1")
+    if not 0.1 <= options.load <= 1:
+        parser.error("--load must be between 0.1 and 1")
     return options
 
 
@@ -63,6 +71,7 @@ class SoakLoad(Load):
         Throttled,
         Prioritised,
         UniqueJobs,
+        Scheduled,
         BoundedStream,
         Shovelled,
         Federated,
@@ -70,6 +79,8 @@ class SoakLoad(Load):
         DefinitionsChurn,
     )
     confirms_tasks = True
+    # The workers hold these tasks until they are due, so each deployment returns some.
+    task_countdowns_s = (None, None, None, 5.0)
 
     def settle(self) -> int:
         sent = set(self.sender.sent)
@@ -81,8 +92,10 @@ class SoakLoad(Load):
         return count
 
     def _tasks_done(self) -> set[int]:
-        workers = [mover.worker for mover in self.movers if isinstance(mover, CeleryWorker)]
-        return set().union(*(worker.done() for worker in workers))
+        return set().union(*(each.worker.done() for each in self.workers()))
+
+    def workers(self) -> list[CeleryWorker]:
+        return [mover for mover in self.movers if isinstance(mover, CeleryWorker)]
 
 
 class Run:
@@ -90,16 +103,18 @@ class Run:
 
     def __init__(self, folder: Path, options: argparse.Namespace) -> None:
         self.machines = SecureMachines(folder, Network())
-        self.load = SoakLoad(self.machines, options.seed)
+        self.load = SoakLoad(self.machines, options.seed, options.load)
         self.record = self.load.record
         self.monitor = Monitor(self.machines, self.record)
         self.fault_times_s: list[float] = []
         self._faults = Faults(self.machines, random.Random(options.seed), [])
+        self._routine = Routine(self.machines, random.Random(options.seed))
+        self._event_counts: Counter[str] = Counter()
         self._duration_s = 60 * options.minutes
 
     def play(self) -> None:
-        """Divide the time into periods with one fault each, and account for all messages after
-        each period. Raises FailedError.
+        """Divide the time into periods with a fault and routine events, and account for all
+        messages after each period. Raises FailedError.
         """
         self.machines.start()
         self.load.start()
@@ -108,12 +123,17 @@ class Run:
         for period in range(count):
             self._run_until((period + 0.25) * self._duration_s / count)
             fault = self._inject_fault()
+            self._run_until((period + 0.5) * self._duration_s / count)
+            events = self._routine.events(period, self.load.workers())
+            for event in events:
+                self._carry_out_routine(event)
             self._run_until((period + 1) * self._duration_s / count)
             self.load.settle()
             for problem in self.machines.unbalanced():
                 self.record.wrong(problem)
+            story = "; ".join(f"{each.kind} {each.what}" for each in (fault, *events))
             print(
-                f"{self.monitor.elapsed_s() / 60:5.1f} min  {fault.kind} {fault.what}; "
+                f"{self.monitor.elapsed_s() / 60:5.1f} min  {story}; "
                 f"{self.record.confirmed:,} confirmed, {len(self.record.problems)} problems",
                 flush=True,
             )
@@ -128,13 +148,23 @@ class Run:
         while fault.kind == RESTART or (fault.kills and LONG_LIVED in fault.hit):
             fault = self._faults.next()
         self.fault_times_s.append(self.monitor.elapsed_s())
+        self._carry_out(fault)
+        return fault
+
+    def _carry_out_routine(self, event: Fault) -> None:
+        refused_before = self.record.refused
+        self._carry_out(event)
+        self._event_counts[event.kind] += 1
+        if refused := self.record.refused - refused_before:
+            self.record.wrong(f"{event.kind} {event.what}: {refused} publishes were nacked")
+
+    def _carry_out(self, fault: Fault) -> None:
         self.record.fault = fault.kind
         self.record.disturbed.append(fault.disturbed)
         fault.carry_out()
         self.machines.wait_whole()
         self.load.wait_well(self.load.now())
         self.record.fault = ""
-        return fault
 
     def _check_monitoring(self) -> None:
         for name, samples in self.monitor.usage.items():
@@ -154,14 +184,18 @@ class Run:
             f"{sum(each.number for each in movers if isinstance(each, Churn)):,} rounds of churn, "
             f"{sum(self.monitor.scrapes.values()):,} scrapes, {len(self.fault_times_s)} faults"
         )
-        for title, has_fault in (("between faults", False), ("during faults", True)):
+        counts = [f"{count} {kind}s" for kind, count in self._event_counts.items()]
+        print(*counts, f"{self._routine.demotions} demotions", sep=", ")
+        scheduled = next(each for each in movers if isinstance(each, Scheduled))
+        lateness_s = list(scheduled.lateness_s.values())
+        print(
+            f"scheduled tasks: {len(lateness_s):,} delivered, "
+            f"{sum(each < 0 for each in lateness_s)} early; lateness {_percentiles(lateness_s)}"
+        )
+        for title, has_fault in (("between events", False), ("during faults and events", True)):
             periods = [each for each in self.monitor.latencies if each.has_fault == has_fault]
             seconds = [value for period in periods for value in period.seconds]
-            figures = [
-                f"{name} {1000 * chart.percentile(seconds, fraction):.1f}"
-                for name, fraction in PERCENTILES.items()
-            ]
-            print(f"confirm latency {title} (ms): {', '.join(figures)}")
+            print(f"confirm latency {title} {_percentiles(seconds)}")
         print("\nmedians of the four quarters of the run")
         for resource in growth.RESOURCES:
             for name, samples in self.monitor.usage.items():
@@ -176,6 +210,14 @@ class Run:
                 title = f"{(longest[-1].at_s - longest[0].at_s) / 60:.0f} minutes"
                 medians = growth.quarter_medians(growth.MEMORY, longest)
                 print(f"{title:<18}{name}", *(f"{median:8.1f}" for median in medians))
+
+
+def _percentiles(seconds: list[float]) -> str:
+    figures = [
+        f"{name} {1000 * chart.percentile(seconds, fraction):.1f}"
+        for name, fraction in PERCENTILES.items()
+    ]
+    return f"(ms): {', '.join(figures)}"
 
 
 def main() -> int:

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from interop.failures.disks.io_errors import IoErrors, build_library
 from interop.failures.machines import CLIENT_PORT, Machines
 from interop.failures.network import BROKERS, Network
 from tests.support.auth.certificates import Authority
@@ -33,6 +34,12 @@ class SecureMachines(Machines):
             urllib.request.HTTPSHandler(context=self._authority.client()),
         )
         super().__init__(folder, network)
+        library = build_library(folder)
+        self.disks = {
+            name: IoErrors(library, folder / f"{name}.errors", self.data(name)) for name in BROKERS
+        }
+        for name, broker in self.brokers.items():
+            broker.environment |= self.disks[name].environment
 
     def settings(self, name: str, keepers: Sequence[str]) -> dict[str, Any]:
         settings = super().settings(name, keepers)
