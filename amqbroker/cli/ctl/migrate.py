@@ -78,7 +78,7 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     command again to resume. It ends with the counts of each queue and with what it could not
     verify, and exits with 70 if messages are left behind or were lost.
     """
-    from amqbroker.cli.migration.rabbitmq import RabbitMQ, split_url
+    from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ, split_url
     from amqbroker.cli.migration.run import Migration, Options
 
     api_url = split_url(url, ("http", "https"), "URL")

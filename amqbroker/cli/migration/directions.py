@@ -10,8 +10,12 @@ from urllib.parse import SplitResult, quote, unquote
 
 from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
-from amqbroker.cli.migration import local
-from amqbroker.cli.migration.definitions import (
+from amqbroker.cli.migration.brokers import local
+from amqbroker.cli.migration.brokers.peers import Peers
+from amqbroker.cli.migration.brokers.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
+from amqbroker.cli.migration.links.changes import needs_protection
+from amqbroker.cli.migration.messages.shovels import ROLLBACK_PREFIX
+from amqbroker.cli.migration.objects.definitions import (
     has_unusable_hash,
     sparing_links,
     topology_of,
@@ -19,7 +23,7 @@ from amqbroker.cli.migration.definitions import (
     without,
     without_inexact_bindings,
 )
-from amqbroker.cli.migration.link_values import (
+from amqbroker.cli.migration.objects.link_values import (
     UPSTREAM,
     describe,
     from_stream_end,
@@ -29,13 +33,9 @@ from amqbroker.cli.migration.link_values import (
     stream_start,
     with_local_ends,
 )
-from amqbroker.cli.migration.links import needs_protection
-from amqbroker.cli.migration.peers import Peers
-from amqbroker.cli.migration.plan import Plan
-from amqbroker.cli.migration.policies import PolicyTable
-from amqbroker.cli.migration.queues import Item, QueueKey, Queues, key_of
-from amqbroker.cli.migration.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
-from amqbroker.cli.migration.shovels import ROLLBACK_PREFIX
+from amqbroker.cli.migration.objects.policies import PolicyTable
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, key_of
+from amqbroker.cli.migration.planning.plan import Plan
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.definitions.rollback import Rollback as AdaptedDefinitions

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import Final, TextIO, final
 
 from amqbroker.cli.control import format_duration
-from amqbroker.cli.migration.queue_progress import QueueProgress
+from amqbroker.cli.migration.messages.queue_progress import QueueProgress
 from amqbroker.cli.output import escape_controls, printable
 
 BAR_WIDTH: Final = 20

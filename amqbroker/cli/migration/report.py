@@ -7,10 +7,10 @@ from typing import final
 
 from amqbroker.cli.client import EXIT_SOFTWARE
 from amqbroker.cli.common import fail, format_count
-from amqbroker.cli.migration.plan import name_some
-from amqbroker.cli.migration.queue_progress import QueueProgress
-from amqbroker.cli.migration.queues import QueueKey
-from amqbroker.cli.migration.routes import Route
+from amqbroker.cli.migration.messages.queue_progress import QueueProgress
+from amqbroker.cli.migration.objects.queues import QueueKey
+from amqbroker.cli.migration.objects.routes import Route
+from amqbroker.cli.migration.planning.plan import name_some
 from amqbroker.cli.output import escape_controls, print_rows, print_warnings
 
 

@@ -13,27 +13,27 @@ from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
 from amqbroker.cli.common import fail
-from amqbroker.cli.migration.comparison import surplus_warnings
-from amqbroker.cli.migration.definitions import select_definitions, with_actual_queues
+from amqbroker.cli.migration.brokers.exclusion import claim
+from amqbroker.cli.migration.brokers.peers import may_read_remote_stream
+from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
+from amqbroker.cli.migration.brokers.record import HOLDINGS, LEDGERS, LOSSES, ROUTE_LOSSES, Record
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
-from amqbroker.cli.migration.exclusion import claim
-from amqbroker.cli.migration.handover import Handover, link_warnings
-from amqbroker.cli.migration.link_values import from_stream_end, running_links
-from amqbroker.cli.migration.links import Links
-from amqbroker.cli.migration.mover import Mover, MoverOptions
-from amqbroker.cli.migration.peers import may_read_remote_stream
-from amqbroker.cli.migration.plan import Plan, name_some
-from amqbroker.cli.migration.pollers import Pollers
+from amqbroker.cli.migration.links.changes import Links
+from amqbroker.cli.migration.links.handover import Handover, link_warnings
+from amqbroker.cli.migration.messages.mover import Mover, MoverOptions
+from amqbroker.cli.migration.messages.pollers import Pollers
+from amqbroker.cli.migration.messages.queue_progress import QueueProgress
+from amqbroker.cli.migration.messages.shovels import PROBE_PREFIX, Shovels
+from amqbroker.cli.migration.objects.definitions import select_definitions, with_actual_queues
+from amqbroker.cli.migration.objects.link_values import from_stream_end, running_links
+from amqbroker.cli.migration.objects.queues import QueueKey, Queues, key_of
+from amqbroker.cli.migration.objects.routes import Route, RouteWatch, routes_of
+from amqbroker.cli.migration.planning.comparison import surplus_warnings
+from amqbroker.cli.migration.planning.plan import Plan, name_some
+from amqbroker.cli.migration.planning.safety import LIVE, Risk, Survey, offline_steps, refusal
 from amqbroker.cli.migration.progress import ProgressDisplay
-from amqbroker.cli.migration.queue_progress import QueueProgress
-from amqbroker.cli.migration.queues import QueueKey, Queues, key_of
-from amqbroker.cli.migration.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.record import HOLDINGS, LEDGERS, LOSSES, ROUTE_LOSSES, Record
 from amqbroker.cli.migration.report import Report
-from amqbroker.cli.migration.routes import Route, RouteWatch, routes_of
-from amqbroker.cli.migration.safety import LIVE, Risk, Survey, offline_steps, refusal
 from amqbroker.cli.migration.settings import Setting, Settings, differing, settings_of, with_only
-from amqbroker.cli.migration.shovels import PROBE_PREFIX, Shovels
 from amqbroker.cli.output import escape_controls, is_quiet, print_rows, print_warnings
 
 POLL_S: Final = 0.25

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 from typing import Final, NamedTuple
 
-from amqbroker.cli.migration.policies import OPERATOR_POLICY, POLICY
-from amqbroker.cli.migration.queues import Item, QueueKey, key_of
-from amqbroker.cli.migration.shovels import PREFIXES
+from amqbroker.cli.migration.messages.shovels import PREFIXES
+from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY, POLICY
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, key_of
 
 _FIELDS: Final = ("pattern", "apply-to", "priority", "definition", "value")
 

@@ -10,7 +10,9 @@ from threading import Event
 import pika
 import pytest
 
-from amqbroker.cli.migration import directions, links, mover, queue_progress, run
+from amqbroker.cli.migration import directions, run
+from amqbroker.cli.migration.links import changes
+from amqbroker.cli.migration.messages import mover, queue_progress
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
 from tests.support.polling import wait_until
@@ -22,7 +24,7 @@ def short_intervals(monkeypatch):
     monkeypatch.setattr(queue_progress, "IDLE_S", 0.5)
     monkeypatch.setattr(queue_progress, "FAILURE_PATIENCE_S", 0.3)
     monkeypatch.setattr(mover, "RETRY_S", 0.1)
-    monkeypatch.setattr(links, "IN_FLIGHT_S", 0.1)
+    monkeypatch.setattr(changes, "IN_FLIGHT_S", 0.1)
     monkeypatch.setattr(directions, "SAMPLE_S", 0)
 
 
@@ -223,7 +225,7 @@ def test_ctrl_c_before_the_links_have_moved_is_a_failure(running, source, channe
         raise KeyboardInterrupt
 
     add_shovel(source, {"src-queue": "q"})
-    monkeypatch.setattr(links.Links, "take_over", interrupt)
+    monkeypatch.setattr(changes.Links, "take_over", interrupt)
     assert migrate(running, source, "--move-links")[0].exit_code != 0
 
 
@@ -525,7 +527,7 @@ def test_follow_starts_the_shovel_of_a_queue_before_publishers_switch(running, s
 
 @pytest.mark.parametrize("options", [[], ["--rollback"]])
 def test_a_shovel_stays_if_its_copy_fails(running, source, tmp_path, monkeypatch, options):
-    monkeypatch.setattr(links, "TIMEOUT_S", 0.5)
+    monkeypatch.setattr(changes, "TIMEOUT_S", 0.5)
     old, new = (running, source) if options else (source, running)
     with broker(data_dir=str(tmp_path / "site")) as site:
         add_shovel(old, {"src-queue": "q", "dest-uri": site.url})

@@ -2,9 +2,9 @@
 
 import io
 
+from amqbroker.cli.migration.messages.queue_progress import QueueProgress
+from amqbroker.cli.migration.objects.queues import QueueKey, QueueState
 from amqbroker.cli.migration.progress import ProgressDisplay
-from amqbroker.cli.migration.queue_progress import QueueProgress
-from amqbroker.cli.migration.queues import QueueKey, QueueState
 
 
 class Terminal(io.StringIO):

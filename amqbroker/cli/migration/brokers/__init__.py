@@ -1,0 +1,1 @@
+"""Access to the brokers, and the state that a run keeps in the local one."""

@@ -1,0 +1,130 @@
+"""Asks other brokers over AMQP for the facts that RabbitMQ's HTTP API does not have."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from contextlib import closing, suppress
+from time import monotonic
+from typing import Final, final
+from urllib.parse import SplitResult, quote
+
+from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
+from amqbroker.cli.migration.objects.link_values import address_of, remote_uris, value_of
+from amqbroker.cli.migration.objects.queues import Item, QueueKey
+from amqbroker.errors import PRECONDITION_FAILED
+from amqbroker.server.sockets.outgoing import ConnectError, read_uri_files
+from amqbroker.transfer.relay.connection import LinkConnection
+from amqbroker.transfer.relay.scripts import RefusedError, Script, check_queue
+from amqbroker.transfer.relay.uris import Uri, parse_uri
+from amqbroker.transfer.relay.window import Window
+from amqbroker.wire import methods as m
+
+TIMEOUT_S: Final = 10.0
+_READ_BYTES: Final = 65536
+# The arguments that a stream can have. A refusal names only the first one that differs.
+_STREAM_ARGUMENTS: Final = ("max-age", "max-length-bytes", "stream-", "initial-", "queue-leader-")
+
+_Question = Callable[[LinkConnection], Script[None]]
+
+
+@final
+class Peers:
+    """RabbitMQ's AMQP listener, and the brokers to which links connect."""
+
+    def __init__(self, rabbitmq: RabbitMQ) -> None:
+        self._rabbitmq = rabbitmq
+        self._is_alias: dict[tuple[str, int], bool] = {}
+
+    def login_problem(self, url: SplitResult, vhost: str) -> str:
+        """Return the reason why a shovel could not use a virtual host of RabbitMQ, or ""."""
+
+        def check_name(connection: LinkConnection) -> Script[None]:
+            if (name := connection.peer.cluster_name) != self._rabbitmq.cluster_name():
+                connection.fail(f"the address leads to another broker, '{name}'")
+            yield from ()
+
+        return _ask(url._replace(path=f"/{quote(vhost, safe='')}"), check_name)
+
+    def aliases(self, links: list[Item], known: set[tuple[str, int]]) -> set[tuple[str, int]]:
+        """Return the other addresses by which links are proven to reach RabbitMQ."""
+        for link in links:
+            for url in remote_uris(link):
+                if (address := address_of(url)) not in known and address not in self._is_alias:
+                    self._is_alias[address] = False
+                    _ask(url, self._identify)
+        return {address for address, is_alias in self._is_alias.items() if is_alias}
+
+    def _identify(self, connection: LinkConnection) -> Script[None]:
+        # Different brokers can have the same name, so only a shared queue is proof.
+        if connection.peer.cluster_name == self._rabbitmq.cluster_name():
+            uri, name = connection.uri, (yield m.QueueDeclare(exclusive=True)).queue
+            self._is_alias[uri.host, uri.port] = self._rabbitmq.has_queue(QueueKey(uri.vhost, name))
+            yield m.QueueDelete(queue=name)
+
+
+def may_read_remote_stream(shovel: Item) -> bool:
+    """Return whether a shovel reads another broker's stream, or a backlog of an unknown type.
+
+    If that broker is unreachable, the shovel's copy cannot start, and the original stays.
+    """
+    name, verdicts = value_of(shovel).get("src-queue"), []
+
+    def declare(_: LinkConnection) -> Script[None]:
+        length = yield from check_queue(str(name))
+        try:
+            yield m.QueueDeclare(
+                queue=str(name), durable=True, arguments={"x-queue-type": "stream"}
+            )
+            verdicts.append(True)
+        except RefusedError as error:
+            is_open = any(f"arg 'x-{each}" in str(error) for each in _STREAM_ARGUMENTS)
+            verdicts.append(length > 0 and (is_open or error.code != PRECONDITION_FAILED))
+
+    for url in remote_uris(shovel, ("src-uri",)):
+        if name and not verdicts:
+            _ask(url, declare)
+    return any(verdicts)
+
+
+def _ask(url: SplitResult, question: _Question) -> str:
+    """Log in and run a script. Return the reason why that failed, or ""."""
+    try:
+        uri = parse_uri(url.geturl())
+        connection = LinkConnection(uri, "migrate", Window(None), False, 0, [], lambda: None)
+        with closing(_connect(uri, connection)) as transport:
+            _converse(transport, connection)
+            if connection.is_idle:
+                connection.run(question(connection))
+                _converse(transport, connection)
+            connection.close()
+            with suppress(OSError):
+                _converse(transport, connection)
+    except (OSError, ValueError, ConnectError) as error:
+        return str(error)
+    return connection.error
+
+
+def _connect(uri: Uri, connection: LinkConnection) -> socket.socket:
+    password, context = read_uri_files(uri)
+    transport = socket.create_connection((uri.host, uri.port), TIMEOUT_S)
+    if context and uri.tls:
+        name = (uri.tls.server_name or uri.host) if uri.tls.uses_server_name else None
+        transport = context.wrap_socket(transport, server_hostname=name)
+    connection.on_connected(password)
+    return transport
+
+
+def _converse(transport: socket.socket, connection: LinkConnection) -> None:
+    """Exchange frames until the connection awaits no reply."""
+    deadline = monotonic() + TIMEOUT_S
+    while True:
+        transport.sendall(b"".join(connection.take_output()))
+        if connection.is_idle or connection.is_closed:
+            return
+        if monotonic() > deadline:
+            connection.fail(f"it did not reply within {TIMEOUT_S:g} s")
+        elif data := transport.recv(_READ_BYTES):
+            connection.on_data(data)
+        else:
+            connection.on_lost("")

@@ -1,0 +1,1 @@
+"""Hands the source's own shovels and federation upstreams over to the destination."""

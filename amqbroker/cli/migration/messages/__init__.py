@@ -1,0 +1,1 @@
+"""Moves the messages with temporary shovels, and accounts for them."""

@@ -1,0 +1,306 @@
+"""Moves the messages of many queues with a limited number of shovels.
+
+Every queue with ready messages needs a shovel. While other queues are waiting, a shovel that has
+caught up yields its slot to the queue that has waited longest. Queues are visited repeatedly,
+because consumers requeue messages and dead-lettering moves them between the queues of the source.
+A queue that would drop messages while it waits has a *standing* shovel instead, which needs no
+slot.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final, NamedTuple, final
+
+from amqbroker.cli.client import EXIT_USAGE, BrokerError
+from amqbroker.cli.migration.brokers import local
+from amqbroker.cli.migration.brokers.record import (
+    CHECKSUMS,
+    HOLDINGS,
+    INTERRUPTIONS,
+    LEDGERS,
+    LOSSES,
+    MARKS,
+    OFFSETS,
+    ROLLBACK_OFFSETS,
+    Record,
+)
+from amqbroker.cli.migration.messages.proof import Account
+from amqbroker.cli.migration.messages.queue_progress import QueueProgress
+from amqbroker.cli.migration.messages.shovels import Shovels
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState
+
+# The time between two shovels for a queue, if the first has failed.
+RETRY_S: Final = 2.0
+# The time within which a node reports a shovel that it has paused.
+REPORT_S: Final = 1.0
+# A paused shovel waits for its confirms without a limit, so it is deleted after this long.
+STOP_TIMEOUT_S: Final = 30.0
+# The text in the error with which either broker refuses a connection because of a limit.
+CONNECTION_LIMIT_TEXT: Final = "connection limit"
+_LIMIT_REACHED: Final = (
+    "another interruption would exceed its delivery limit: raise the limit, or use --force"
+)
+
+
+class MoverOptions(NamedTuple):
+    """With `follow`, streams are copied without an end, and shovels yield to consumers."""
+
+    shovels_max: int
+    follow: bool
+    force: bool
+
+
+@final
+class Mover:
+    """The shovels of a migration."""
+
+    def __init__(self, shovels: Shovels, record: Record, options: MoverOptions) -> None:
+        self.queues: dict[QueueKey, QueueProgress] = {}
+        self._shovels = shovels
+        self._record = record
+        self._options = options
+        self._offsets = ROLLBACK_OFFSETS if shovels.is_rollback else OFFSETS
+        self._has_checked_source = shovels.is_rollback
+
+    def add(self, queue: QueueProgress) -> None:
+        """Include a queue in the migration."""
+        key, record = queue.key, self._record
+        self.queues[key] = queue
+        # A ledger that a killed cutover has left describes the source of a rollback.
+        ledger = None if self._shovels.is_rollback else record.get(LEDGERS, key)
+        queue.account = Account(record.get(LOSSES, key, {}), ledger, record.get(HOLDINGS, key))
+        queue.end.is_required = not self._options.follow
+        queue.interruptions = record.get(INTERRUPTIONS, key, 0)
+        queue.count_source()
+        if not queue.source.is_stream:
+            return
+        if queue.destination is None or queue.destination.is_empty_stream:
+            # Whatever was copied to or from an earlier stream of this name has to be copied again.
+            for table in (*CHECKSUMS, *CHECKSUMS.values(), MARKS):
+                record.put(table, key, None)
+        record.put(MARKS, key, record.get(MARKS, key) or secrets.token_hex(4))
+        queue.offset = record.get(self._offsets, key, 0)
+
+    def update_source(self, source_queues: Queues) -> None:
+        """Record the current state of the source. A deleted queue counts as empty."""
+        for key, queue in self.queues.items():
+            deleted = QueueState(delayed_exchange=queue.source.delayed_exchange)
+            before, queue.source = queue.source, source_queues.get(key, deleted)
+            queue.is_deleted = key not in source_queues and not deleted.delayed_exchange
+            if before.ledger and before.ledger["since"] != (queue.source.ledger or {}).get("since"):
+                queue.account.is_count_exact = False
+            queue.count_source()
+
+    def update_destination(self, destination_queues: Queues, now: float) -> None:
+        """Record the current state of the destination, and judge its drops."""
+        record = self._record
+        for key, queue in self.queues.items():
+            queue.destination = destination_queues.get(key)
+            account = queue.account
+            if account.update(queue.moved, queue.source, queue.destination, now):
+                queue.count_interruption(has_happened=queue.has_shovel or queue.was_left_running)
+            queue.was_left_running = False
+            has_new_losses = account.losses != Counter(record.get(LOSSES, key, {}))
+            if has_new_losses or not queue.has_shovel:
+                record.put(LEDGERS, key, account.ledger if queue.has_shovel else None)
+            record.put(LOSSES, key, dict(account.losses))
+            record.put(INTERRUPTIONS, key, 0 if queue.is_complete else queue.interruptions)
+        record.save()
+
+    def check_again(self) -> None:
+        """Mark all queues for another check, because the source may have restarted."""
+        for queue in self.queues.values():
+            queue.is_at_end = False
+            queue.account.was_interrupted = True
+
+    def moved(self) -> int:
+        """Return the number of messages that this run has moved."""
+        return sum(queue.moved for queue in self.queues.values())
+
+    def remaining(self) -> int:
+        """Return the number of messages that are still to be moved, not counting streams."""
+        return sum(queue.known_length for queue in self._movable())
+
+    def is_complete(self) -> bool:
+        """Return whether all queues that can be moved were empty at the last poll."""
+        return all(queue.is_complete for queue in self._movable())
+
+    def poll(self, now: float) -> None:
+        """Read the status of the shovels, and replace those that have caught up."""
+        self._observe(now)
+        # A stream with publishers may never catch up, so streams have separate shovel slots.
+        queues = []
+        lacks_connections = self._lacks_connections()
+        for queue in self._movable():
+            if not queue.needs_standing_shovel:
+                queues.append(queue)
+            elif self._is_waiting(queue, now) and (queue.has_work or not lacks_connections):
+                self._start(queue, now, yields=False)
+        self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
+        self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
+
+    def stop_all(self, now: float) -> bool:
+        """Stop all shovels, also those of other runs. Call this until it returns True."""
+        statuses = self._shovels.statuses()
+        if not statuses:
+            for queue in self.queues.values():
+                queue.has_shovel = False
+        for queue in self.queues.values():
+            if status := statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None):
+                queue.has_shovel = True
+                queue.note_failure(status)
+                self._stop(queue, now)
+                self._continue_stopping(queue, status, now)
+        for vhost, name in statuses:
+            self._shovels.delete(vhost, name)
+        return not any(queue.has_shovel for queue in self.queues.values())
+
+    def guard(self, queues: Iterable[QueueProgress], now: float) -> list[QueueKey]:
+        """Give the urgent queues shovels for a time without polls, and return those queues.
+
+        Call this after `stop_all`. The shovels yield, in case the consumers return to the source.
+        """
+        urgent = [queue for queue in queues if queue.is_urgent and not queue.is_at_delivery_limit]
+        urgent.sort(key=lambda queue: (not queue.source.messages, -queue.busy_at))
+        others = [queue for queue in urgent if not queue.needs_standing_shovel]
+        urgent = [queue for queue in urgent if queue.needs_standing_shovel]
+        urgent += others[: self._options.shovels_max]
+        for queue in urgent:
+            self._start(queue, now, yields=True)
+        return [queue.key for queue in urgent]
+
+    def _movable(self) -> list[QueueProgress]:
+        return [queue for queue in self.queues.values() if not queue.obstacle]
+
+    def _assign_shovels(self, queues: list[QueueProgress], now: float) -> None:
+        waiting = [queue for queue in queues if self._is_waiting(queue, now)]
+        # Queues with messages go before those that only need to be checked.
+        waiting.sort(key=lambda queue: (queue.busy_at, not queue.source.ready))
+        active = [queue for queue in queues if queue.has_shovel and queue.stopped_at is None]
+        replaceable = [queue for queue in active if queue.has_caught_up]
+        if self._options.follow and any(queue.lacks_history for queue in waiting):
+            replaceable = [queue for queue in active if not queue.lacks_history]
+        free_count = self._options.shovels_max - len(active)
+        for queue in waiting:
+            if free_count > 0:
+                free_count -= 1
+            elif replaceable:
+                self._stop(replaceable.pop(), now)
+            else:
+                break
+            self._start(queue, now, yields=self._must_yield(queue))
+
+    def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
+        # A consumer may yet attach at the source, or be waiting there for the dead letters.
+        is_needed_there = queue.source.is_read or queue.source.can_drop
+        queue.is_left_alone = self._must_yield(queue) and is_needed_there
+        if queue.needs_shovel and queue.is_at_delivery_limit and not self._options.force:
+            queue.obstacle = _LIMIT_REACHED
+        is_due = not queue.error or now - queue.started_at >= RETRY_S
+        return queue.needs_shovel and is_due and not queue.is_left_alone
+
+    def _must_yield(self, queue: QueueProgress) -> bool:
+        is_consumed = queue.destination is not None and queue.destination.consumers > 0
+        return self._options.follow and not (is_consumed or queue.source.is_stream)
+
+    def _observe(self, now: float) -> None:
+        statuses = self._shovels.statuses()
+        is_connected = any(status["state"] == "running" for status in statuses.values())
+        for queue in self.queues.values():
+            status = statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None)
+            queue.has_shovel = status is not None
+            if status is None:
+                queue.stopped_at = None
+            elif queue.stopped_at is not None or status["state"] == "paused":
+                self._stop(queue, now)
+                self._continue_stopping(queue, status, now)
+            else:
+                queue.observe(status, now)
+                queue.note_failure(status)
+                is_running = status["state"] == "running"
+                needs_end = queue.end.is_required or queue.lacks_history
+                if queue.source.is_stream and is_running and needs_end:
+                    queue.end.search(self._shovels, queue.key, statuses, now)
+                if self._should_stop(queue, status):
+                    self._stop(queue, now)
+        for vhost, name in statuses:
+            self._shovels.delete(vhost, name)
+        self._stop_obstructing_shovels(now)
+        if is_connected and not self._has_checked_source:
+            self._has_checked_source = True
+            if local.has_migration_consumer():
+                text = "the source's AMQP address leads to this broker: correct it with --amqp"
+                raise BrokerError("bad-argument", EXIT_USAGE, text)
+
+    def _should_stop(self, queue: QueueProgress, status: Item) -> bool:
+        if status["details"].get("refused"):
+            queue.obstacle = queue.error
+            return True
+        if queue.source.delivery_limit is not None and status["state"] == "terminated":
+            return True
+        if queue.is_at_delivery_limit and not self._options.force:
+            return True
+        is_outdated = queue.yields != self._must_yield(queue)
+        return queue.has_passed_end or queue.is_left_alone or is_outdated
+
+    def _stop_obstructing_shovels(self, now: float) -> None:
+        """Stop stuck or idle shovels if other queues need their slots or connections."""
+        active = [queue for queue in self.queues.values() if queue.has_shovel]
+        lacks_places = any(self._is_waiting(queue, now) for queue in self._movable())
+        lacks_connections = self._lacks_connections()
+        for queue in active:
+            if (lacks_places and queue.is_stuck(now)) or (lacks_connections and queue.is_idle):
+                self._stop(queue, now)
+
+    def _lacks_connections(self) -> bool:
+        return any(CONNECTION_LIMIT_TEXT in queue.error for queue in self._movable())
+
+    def _start(self, queue: QueueProgress, now: float, *, yields: bool) -> None:
+        key, record = queue.key, self._record
+        record.put(LEDGERS, key, queue.account.ledger)
+        record.save()
+        keys: Item = {}
+        if queue.source.is_stream:
+            marks = record.marks(key)
+            mark, skipped = reversed(marks) if self._shovels.is_rollback else marks
+            keys = {"dest-mark": mark, "src-skip-mark": skipped, "src-resume-offset": queue.offset}
+            if checksum := record.get(CHECKSUMS[self._offsets], key):
+                keys["src-resume-checksum"] = checksum
+        is_here = not self._shovels.is_rollback
+        if is_here and (queue.destination or queue.source).has_any("message-deduplication"):
+            keys["dest-accept-known-ids"] = True
+        queue.yields, queue.is_connected = yields, False
+        queue.forwarded, queue.moved_at_start = 0, queue.moved
+        queue.is_idle, queue.started_at, queue.busy_at = False, now, now
+        self._shovels.start(key, queue.source, queue.yields, keys)
+        queue.has_shovel = True
+
+    def _stop(self, queue: QueueProgress, now: float) -> None:
+        if queue.stopped_at is None:
+            self._shovels.pause(queue.key.vhost, self._shovels.name_of(queue.key))
+            queue.stopped_at = now
+
+    def _continue_stopping(self, queue: QueueProgress, status: Item, now: float) -> None:
+        """Delete a shovel once it has reported its final counts."""
+        assert queue.stopped_at is not None
+        is_quiet = status["state"] == "paused" and not status["reason"]
+        is_final = is_quiet and bool(status["node"])
+        # No node reports a shovel that had not started, or whose node has restarted since.
+        if not is_final and now - queue.stopped_at < (REPORT_S if is_quiet else STOP_TIMEOUT_S):
+            return
+        if status["node"] and queue.forwarded is not None:
+            queue.count_forwarded(status["forwarded"])
+        if not is_final:
+            queue.account.is_count_exact = False
+        queue.count_return(status)
+        self._record.put(INTERRUPTIONS, queue.key, queue.interruptions)
+        if queue.source.is_stream:
+            queue.note_position(status)
+            self._record.put(self._offsets, queue.key, queue.offset)
+            self._record.put(CHECKSUMS[self._offsets], queue.key, queue.checksum)
+        self._record.save()
+        self._shovels.delete(queue.key.vhost, self._shovels.name_of(queue.key))
+        queue.has_shovel, queue.pending, queue.stopped_at = False, 0, None

@@ -1,0 +1,1 @@
+"""Queues, links, policies and routes, in a form that is the same for both brokers."""

@@ -1,0 +1,1 @@
+"""Decides which objects can be migrated and whether a run is safe."""

@@ -1,0 +1,305 @@
+"""Classifies the objects of the source, and decides whether a run is refused.
+
+An object is `live` if it can be migrated while clients use both brokers, `offline` if its clients
+must be stopped, and `unsupported` if the destination cannot take it over. An unknown type or
+setting is unsupported, and an object whose safety depends on missing data is not live.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping, Set
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from amqbroker.cli.migration.objects import link_values
+from amqbroker.cli.migration.objects.definitions import has_unusable_hash, inexact_bindings
+from amqbroker.cli.migration.objects.link_values import (
+    SHOVEL,
+    local_source,
+    running_links,
+    value_of,
+)
+from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY, PolicyTable, read_policy
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState, key_of
+from amqbroker.cli.migration.objects.routes import routes_of, subscriber_queues
+from amqbroker.cli.migration.planning.comparison import diverted
+from amqbroker.cli.migration.planning.plan import Plan
+from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
+from amqbroker.transfer.link_providers import PROVIDERS
+from amqbroker.transfer.relay.spec import InvalidLinkError
+
+LIVE: Final = "live"
+OFFLINE: Final = "offline"
+UNSUPPORTED: Final = "unsupported"
+
+# The runs that a risk refuses: all, those with clients, those with --follow, or none.
+ALWAYS, WITH_CLIENTS, WITH_FOLLOW, NEVER = "always", "with clients", "with --follow", "never"
+# Refuses --follow, which would strand switched consumers. Other runs fail without harm.
+NO_ACCESS: Final = "no access"
+
+_STEPS: Final = (
+    "these objects can be migrated with the clients stopped:",
+    "1. Stop the publishers, including those in other brokers that feed these objects.",
+    "2. Wait until the consumers and links of these objects have caught up. Stop the consumers.",
+    "3. Run this command with --move-links --clients-stopped, and without --follow.",
+    "4. If it exits with 0, switch the links of other brokers to the destination. Start the "
+    "consumers there, and then the publishers.",
+)
+_TARGET_OPTIONS: Final = ("alternate-exchange", "dead-letter-exchange", "x-dead-letter-exchange")
+
+
+class Risk(NamedTuple):
+    """An object that is not live."""
+
+    kind: str
+    key: QueueKey
+    refuses: str
+    reason: str
+
+    @property
+    def safety(self) -> str:
+        return OFFLINE if self.refuses in (WITH_CLIENTS, WITH_FOLLOW) else UNSUPPORTED
+
+    def __str__(self) -> str:
+        place = f" in vhost '{self.key.vhost}'" if self.key.vhost else ""
+        return f"{self.kind} '{self.key.name}'{place}: {self.reason}"
+
+
+def refusal(risks: list[Risk], *, follow: bool, has_clients: bool) -> list[str]:
+    """Return the lines with which a run is refused, or none if it may start."""
+    applies = {ALWAYS: True, WITH_CLIENTS: follow or has_clients, WITH_FOLLOW: follow, NEVER: False}
+    applies[NO_ACCESS] = follow
+    found = [risk for risk in risks if applies[risk.refuses]]
+    if not found:
+        return []
+    lines = [f"refused: {risk}" for risk in found]
+    return [*lines, *offline_steps(found), "nothing was changed; --force accepts these risks"]
+
+
+def offline_steps(risks: list[Risk]) -> list[str]:
+    """Return the offline procedure, if one of the risks needs it."""
+    return list(_STEPS) if any(risk.safety == OFFLINE for risk in risks) else []
+
+
+@dataclass(frozen=True, kw_only=True)
+class Survey:
+    """The facts on which the classification rests."""
+
+    plan: Plan
+    is_rollback: bool
+    vhost: str
+    destination_definitions: Item
+    # The states of RabbitMQ's shovels; None without the plugin that reports them.
+    rabbitmq_shovels: list[Item] | None
+    has_statistics: bool
+    delayed_counts: Mapping[QueueKey, int | None]
+    # RabbitMQ's queues and exchanges, by kind and key.
+    rabbitmq_objects: Mapping[tuple[str, QueueKey], Item] = field(default_factory=dict)
+    # The reason why shovels cannot log in to RabbitMQ, by virtual host.
+    login_problems: Mapping[str, str] = field(default_factory=dict)
+    remote_stream_shovels: Set[QueueKey] = frozenset()
+
+    def risks(self) -> list[Risk]:
+        """Return all objects that are not live."""
+        parts = (self._queues, self._exchanges, self._links, self._policies, self._users)
+        return [
+            risk
+            for part in (*parts, self._diversions, self._bindings, self._logins)
+            for risk in part()
+        ]
+
+    def _logins(self) -> Iterator[Risk]:
+        for vhost, problem in sorted(self.login_problems.items()):
+            text = f"cannot log in to RabbitMQ over AMQP: {problem}; check --amqp and the user"
+            yield Risk("vhost", QueueKey("", vhost), NO_ACCESS, text)
+
+    def _queues(self) -> Iterator[Risk]:
+        plan = self.plan
+        links = running_links(plan.definitions)
+        subscribers = subscriber_queues(plan.source_queues, plan.routes, links)
+        queues = plan.source_queues.values()
+        is_urgent = any(
+            q.needs_consumer and q.may_have_consumers and not q.is_temporary for q in queues
+        )
+        late = plan.late_federated_queues() if is_urgent else []
+        for key, queue in sorted(plan.source_queues.items()):
+            if key in subscribers:
+                text = "it is temporary, so it misses the messages published to the other broker"
+                yield Risk("queue", key, WITH_CLIENTS, text)
+            elif queue.is_temporary:
+                continue
+            elif not plan.can_import(key):
+                text = "its name or type cannot be imported; replace it, or empty and delete it"
+                yield Risk("queue", key, ALWAYS, text)
+            elif queue.arguments.get(INTERNAL_PURPOSE) == "federation":
+                text = "its federation link reads an exchange in only one broker at a time"
+                yield Risk("queue", key, WITH_CLIENTS, text)
+            elif not plan.may_read(key):
+                words = shlex.join(["-p", key.vhost, plan.user, ".*", ".*", ".*"])
+                text = f"{plan.obstacle(key)}; run: rabbitmqctl set_permissions {words}"
+                yield Risk("queue", key, NO_ACCESS, text)
+            elif queue.headroom < 1 and _may_be_read(queue):
+                text = "its TTL or length limit is too low for it to go unread for a few seconds"
+                yield Risk("queue", key, WITH_FOLLOW, text)
+            elif key in late:
+                text = (
+                    "it shares its upstream with an exchange, and the restart that moves the "
+                    "upstream would leave queues with a TTL or a length limit unread"
+                )
+                yield Risk("queue", key, WITH_FOLLOW, text)
+            elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
+                text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
+                yield Risk("queue", key, WITH_FOLLOW, text)
+            elif queue.needs_consumer and queue.is_read and not self.has_statistics:
+                text = (
+                    "it drops messages once its consumers leave, and without statistics, RabbitMQ "
+                    "does not report their arrival"
+                )
+                yield Risk("queue", key, WITH_FOLLOW, text)
+
+    def _exchanges(self) -> Iterator[Risk]:
+        existing = {key_of(item): item for item in self.destination_definitions["exchanges"]}
+        targets = self._routing_targets()
+        for item in self.plan.definitions["exchanges"]:
+            key = key_of(item)
+            if item.get("type") in self.plan.missing_types:
+                text = f"the destination lacks the type {item.get('type')}; replace or delete it"
+                # A client that publishes to a missing exchange gets an error, and no confirm.
+                yield Risk("exchange", key, ALWAYS if key in targets else NEVER, text)
+            elif _routing(existing.get(key, item)) != _routing(item):
+                text = "it routes differently at the destination; delete it there"
+                yield Risk("exchange", key, ALWAYS, text)
+            elif self.delayed_counts.get(key, 0) is None:
+                text = "RabbitMQ does not report its delayed messages; wait until all are due"
+                yield Risk("exchange", key, WITH_CLIENTS, text)
+
+    def _diversions(self) -> Iterator[Risk]:
+        for kind, key, option in diverted(self.plan.definitions, self.destination_definitions):
+            text = (
+                f"it would not keep its {option}, because the destination has other arguments or "
+                f"another policy; delete the {kind} or correct the policy there"
+            )
+            yield Risk(kind, key, ALWAYS, text)
+
+    def _bindings(self) -> Iterator[Risk]:
+        existing = inexact_bindings(self.destination_definitions)
+        for identity, item in inexact_bindings(self.plan.definitions).items():
+            if identity not in existing:
+                [route] = routes_of([item])
+                text = (
+                    f"{route} has a void or binary value, which no export preserves "
+                    f"({route.arguments}); declare it at the destination with an AMQP client first"
+                )
+                yield Risk("exchange", route.exchange, ALWAYS, text)
+
+    def _routing_targets(self) -> set[QueueKey]:
+        """Return the exchanges to which the broker itself passes messages."""
+        definitions = self.plan.definitions
+        found = {route.target for route in self.plan.routes if route.queue is None}
+        for section in ("queues", "exchanges", "policies"):
+            for item in definitions.get(section, []):
+                settings = item.get("arguments") or item.get("definition") or {}
+                names = [str(settings[each]) for each in _TARGET_OPTIONS if each in settings]
+                found.update(key_of(item)._replace(name=name) for name in names)
+        return found
+
+    def _links(self) -> Iterator[Risk]:
+        for link in running_links(self.plan.definitions):
+            if text := self._why_unsupported(link):
+                yield Risk(link["component"], key_of(link), ALWAYS, text)
+            elif text := self._why_offline(link):
+                yield Risk(link["component"], key_of(link), WITH_CLIENTS, text)
+        for link in self.plan.other_links:
+            if (exchange := local_source(link, "exchange")) and exchange.vhost == self.vhost:
+                text = f"it reads an exchange of vhost '{self.vhost}'; migrate without --vhost"
+                yield Risk(SHOVEL, key_of(link), ALWAYS, text)
+        for row in self.rabbitmq_shovels or []:
+            if row.get("type") == "static" and not (self.is_rollback or self.vhost):
+                text = "it is static; replace it with a dynamic shovel"
+                yield Risk(SHOVEL, QueueKey("", key_of(row).name), ALWAYS, text)
+
+    def _why_unsupported(self, link: Item) -> str:
+        (vhost, name), component, value = key_of(link), link["component"], value_of(link)
+        try:
+            for provider in PROVIDERS:
+                if component in provider.components:
+                    provider.check(vhost, component, name, link.get("value"))
+        except InvalidLinkError as error:
+            return f"{error}; change or delete it"
+        if value.get("src-delete-after", value.get("delete-after", "never")) != "never":
+            return "its copy would start counting again; let it finish, or delete it"
+        if self.vhost and link_values.local_vhosts(link) - {self.vhost}:
+            return "it uses another virtual host; name the host in its URI, or omit --vhost"
+        if self.is_rollback and "dest-keep-address" in value:
+            return "RabbitMQ lacks dest-keep-address; change or pause it"
+        if self.is_rollback and component == SHOVEL and self.rabbitmq_shovels is None:
+            return "its copy cannot be checked; enable the plugin rabbitmq_shovel_management"
+        return ""
+
+    def _why_offline(self, link: Item) -> str:
+        if link_values.local_stream(link, self.plan.source_queues):
+            text = (
+                "in RabbitMQ, it can start only after its stream is copied; let the queues that "
+                "feed the stream drain"
+            )
+            return text if self.is_rollback else ""
+        is_found = link["component"] == SHOVEL and key_of(link) in self.remote_stream_shovels
+        if is_found or link_values.stream_start(link) is not None:
+            return "its position in another broker's stream cannot be handed over"
+        if "src-exchange" in value_of(link) and not local_source(link, "exchange"):
+            return "its backlog is in an exclusive queue of another broker, and ends with it"
+        return ""
+
+    def _policies(self) -> Iterator[Risk]:
+        definitions = self.plan.definitions
+        operator_policies = [
+            item | value_of(item)
+            for item in definitions["parameters"]
+            if item.get("component") == OPERATOR_POLICY
+        ]
+        for item in (*definitions.get("policies", []), *operator_policies):
+            try:
+                read_policy(item)
+            except ValueError:
+                yield Risk("policy", key_of(item), ALWAYS, "its pattern is unsupported; rewrite it")
+        yield from self._ties(PolicyTable(definitions.get("policies", []), operator_policies))
+
+    def _ties(self, policies: PolicyTable) -> Iterator[Risk]:
+        plan, rows = self.plan, self.rabbitmq_objects
+        exchanges = {*map(key_of, plan.definitions["exchanges"])}
+        exchanges |= {route.exchange for route in plan.routes if route.exchange.name}
+        objects: list[tuple[str, QueueKey, str | None]] = [
+            ("queue", key, queue.type)
+            for key, queue in sorted(plan.source_queues.items())
+            if plan.can_import(key) and not queue.delayed_exchange
+        ]
+        objects += [("exchange", key, None) for key in sorted(exchanges)]
+        for kind, key, queue_type in objects:
+            if tie := next(policies.ties(key, queue_type, rows.get((kind, key), {})), None):
+                text = (
+                    "amqbroker applies policy '{}', but RabbitMQ may apply '{}', which has the "
+                    "same priority; give them different priorities"
+                )
+                yield Risk(kind, key, ALWAYS, text.format(*tie))
+
+    def _users(self) -> Iterator[Risk]:
+        for user in self.plan.definitions["users"]:
+            key = QueueKey("", key_of(user).name)
+            if has_unusable_hash(user):
+                text = "its password hash is unusable; change or clear its password at the source"
+                yield Risk("user", key, ALWAYS, text)
+            elif self.is_rollback and NATIVE_HASH_FIELD in user:
+                text = "RabbitMQ cannot read its password hash; set its password there"
+                yield Risk("user", key, NEVER, text)
+
+
+def _may_be_read(queue: QueueState) -> bool:
+    """Without statistics, a queue with a dead-letter exchange is taken to be a delay queue."""
+    is_unknown = not (queue.are_consumers_known or queue.has_any("dead-letter-exchange"))
+    return queue.is_read or is_unknown
+
+
+def _routing(exchange: Item) -> tuple[object, object]:
+    return exchange.get("type"), (exchange.get("arguments") or {}).get("alternate-exchange")

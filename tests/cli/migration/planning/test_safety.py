@@ -1,0 +1,164 @@
+"""Which objects can be migrated under traffic, and which runs are refused."""
+
+import pytest
+
+from amqbroker.cli.migration.objects.queues import QueueKey, QueueState
+from amqbroker.cli.migration.objects.routes import Route
+from amqbroker.cli.migration.planning.plan import Plan
+from amqbroker.cli.migration.planning.safety import Survey, refusal
+
+EXCLUSIVE = QueueState(is_exclusive=True)
+EXPIRING = QueueState(consumers=1, policy={"message-ttl": 5000})
+TIGHT = {"message-ttl": 0}
+STREAM = {"q": QueueState("stream")}
+RANDOM = {"vhost": "/", "name": "e", "type": "x-random"}
+DIRECT = RANDOM | {"type": "direct"}
+FROM_QUEUE, FROM_EXCHANGE = {"src-queue": "q"}, {"src-exchange": "e"}
+REMOTE = {"src-uri": "amqp://site"}
+DEAD_LETTERS = {"vhost": "/", "pattern": "", "definition": {"dead-letter-exchange": "e"}}
+
+
+def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(), **facts):
+    """Return whether a run is refused with --follow, with clients, and without clients."""
+    states = {QueueKey("/", name): queue for name, queue in dict(queues).items()}
+    value = {"src-uri": "amqp://", "dest-uri": "amqp://", "dest-queue": "out", **(shovel or {})}
+    links = [{"vhost": "/", "component": "shovel", "name": "s", "value": value}] if shovel else []
+    plan = Plan(
+        definitions={
+            "users": [],
+            "parameters": links,
+            "exchanges": exchanges,
+            "policies": policies,
+        },
+        source_queues=states,
+        destination_queues={},
+        user="",
+        missing_types={"x-random"},
+        routes={Route(QueueKey("/", bound_to), "queue", key, "", "{}") for key in states},
+    )
+    defaults = {"is_rollback": False, "vhost": "", "has_statistics": True, "delayed_counts": {}}
+    defaults |= {"destination_definitions": {"exchanges": []}, "rabbitmq_shovels": []}
+    risks = Survey(plan=plan, **defaults | facts).risks()
+    runs = [(True, False), (False, True), (False, False)]
+    return [bool(refusal(risks, follow=follow, has_clients=clients)) for follow, clients in runs]
+
+
+@pytest.mark.parametrize(
+    "estate",
+    [
+        {"queues": {"q": EXPIRING}},
+        {"queues": {"q": QueueState(policy=TIGHT)}},
+        {
+            "queues": {
+                "q": QueueState(
+                    are_consumers_known=False, policy=TIGHT | {"dead-letter-exchange": "e"}
+                )
+            }
+        },
+        {
+            "queues": {
+                "q": QueueState(gets=1, policy={"max-length": 1, "overflow": "reject-publish"})
+            }
+        },
+        {"queues": {"q": QueueState(is_auto_delete=True)}},
+        {"queues": {"q": EXCLUSIVE}, "bound_to": "celeryev"},
+        {"queues": {"q": EXCLUSIVE}, "bound_to": "reply.celery.pidbox"},
+        {"queues": {"amq.gen-1": EXCLUSIVE}, "bound_to": "e", "shovel": FROM_EXCHANGE},
+        {"queues": STREAM, "shovel": FROM_QUEUE},
+        {"shovel": FROM_QUEUE | REMOTE, "vhost": "/"},
+        {"queues": {"1.reply.celery.pidbox": EXCLUSIVE}},
+        {"exchanges": [RANDOM]},
+    ],
+)
+def test_a_safe_run_is_not_refused(estate):
+    assert refused_runs(**estate) == [False, False, False]
+
+
+@pytest.mark.parametrize(
+    "estate",
+    [
+        {"queues": {"q": QueueState(arguments={"x-expires": 1})}},
+        {"queues": {"q": QueueState(consumers=1, policy=TIGHT)}},
+        {"queues": {"q": QueueState(are_consumers_known=False, policy=TIGHT)}},
+        {"queues": {"q": QueueState(gets=1, arguments={"x-max-length": 1})}},
+        {"queues": {"q": EXPIRING}, "is_rollback": True, "has_statistics": False},
+    ],
+)
+def test_follow_is_refused_if_messages_would_expire_at_the_source(estate):
+    assert refused_runs(**estate) == [True, False, False]
+
+
+@pytest.mark.parametrize(
+    "estate",
+    [
+        {"queues": {"q": EXCLUSIVE}},
+        {"queues": {"q": QueueState(is_auto_delete=True, is_durable=False)}},
+        {"queues": {"q": QueueState(is_auto_delete=True)}, "bound_to": "e"},
+        {"queues": {"q": QueueState(is_auto_delete=True, are_consumers_known=False)}},
+        {"queues": {"q": QueueState(arguments={"x-internal-purpose": "federation"})}},
+        {
+            "queues": {"amq.gen-1": EXCLUSIVE, "amq.gen-2": EXCLUSIVE},
+            "bound_to": "e",
+            "shovel": FROM_EXCHANGE,
+        },
+        {"shovel": FROM_EXCHANGE | REMOTE},
+        {"shovel": FROM_QUEUE | REMOTE | {"src-consumer-args": {"x-stream-offset": 0}}},
+        {"queues": STREAM, "shovel": FROM_QUEUE, "is_rollback": True},
+        {"exchanges": [DIRECT], "delayed_counts": {("/", "e"): None}},
+    ],
+)
+def test_an_offline_object_needs_stopped_clients(estate):
+    assert refused_runs(**estate) == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    "estate",
+    [
+        {"queues": {"q": QueueState("future")}},
+        {"exchanges": [RANDOM], "policies": [DEAD_LETTERS]},
+        {"exchanges": [DIRECT], "destination_definitions": {"exchanges": [RANDOM]}},
+        {"policies": [{"pattern": "("}]},
+        {"shovel": FROM_QUEUE | {"dest-protocol": "amqp10"}},
+        {"shovel": FROM_QUEUE | {"future-key": 1}},
+        {"shovel": FROM_QUEUE | {"src-delete-after": 5}},
+        {"shovel": FROM_QUEUE | {"dest-uri": "amqp:///other"}, "vhost": "/"},
+        {"shovel": FROM_QUEUE, "is_rollback": True, "rabbitmq_shovels": None},
+        {"rabbitmq_shovels": [{"name": "s", "type": "static"}]},
+    ],
+)
+def test_an_unsupported_object_refuses_every_run(estate):
+    assert refused_runs(**estate) == [True, True, True]
+
+
+@pytest.mark.parametrize(
+    ("definition", "other", "is_refused"),
+    [
+        ({"federation-upstream": "site"}, EXPIRING, True),
+        ({"federation-upstream-set": "all"}, EXPIRING, True),
+        ({"federation-upstream": "elsewhere"}, EXPIRING, False),
+        ({"federation-upstream": "site"}, QueueState(), False),
+    ],
+)
+def test_follow_is_refused_if_it_needs_a_restart_that_loses_messages(definition, other, is_refused):
+    queues = {"q": QueueState(consumers=1, policy={"federation-upstream": "site"}), "other": other}
+    policy = {"vhost": "/", "pattern": "^e$", "definition": definition}
+    assert refused_runs(queues, exchanges=[DIRECT], policies=[policy]) == [is_refused, False, False]
+
+
+@pytest.mark.parametrize(
+    ("rival", "applied", "is_refused"),
+    [
+        ({}, "b", True),
+        ({}, None, True),
+        ({}, "a", False),
+        ({"priority": 1}, "b", False),
+        ({"definition": {"dead-letter-exchange": "e", "queue-mode": "lazy"}}, "b", False),
+    ],
+)
+def test_a_tie_between_policies_is_refused_if_it_may_change_their_effect(
+    rival, applied, is_refused
+):
+    other = DEAD_LETTERS | {"name": "b", "definition": {"max-length": 5}} | rival
+    estate = {"policies": [DEAD_LETTERS | {"name": "a"}, other], "exchanges": [DIRECT]}
+    rows = {("queue", ("/", "q")): {"policy": applied}}
+    assert refused_runs({"q": QueueState()}, rabbitmq_objects=rows, **estate) == [is_refused] * 3
