@@ -69,6 +69,8 @@ DEMOTION_RELEASE: Final = 6
 DELETED_RELEASE: Final = 6
 # Requeues a list of deliveries in one step (`RemoteSession.requeue`).
 REQUEUE_LISTS_RELEASE: Final = 6
+# Runs a shovel from a local stream on the controller even if it has no `x-stream-offset`.
+DETECTED_STREAMS_RELEASE: Final = 6
 
 # The releases that each append their own JSON object to a forwarded command.
 ARGUMENT_RELEASES: Final = (3, 4, 5, 6)

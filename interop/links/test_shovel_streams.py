@@ -9,11 +9,18 @@ STREAM = {"x-queue-type": "stream"}
 
 
 @pytest.mark.amqbroker_only
-@pytest.mark.parametrize(("start", "before_cut"), [("first", 3), ("next", 3), ("next", 0)], ids=str)
+@pytest.mark.parametrize(
+    ("start", "before_cut"), [("first", 3), ("next", 3), ("next", 0), (None, 3)], ids=str
+)
 def test_stream_source_resumes_after_a_reconnect(local, remote, proxy, start, before_cut):
     """RabbitMQ subscribes with the same offset again, so it repeats or skips messages."""
     remote.queue("in", STREAM)
-    pull(local, remote, src_uri=proxy.uri, src_consumer_args={"x-stream-offset": start})
+    pull(
+        local,
+        remote,
+        src_uri=proxy.uri,
+        src_consumer_args={"x-stream-offset": start} if start else {},
+    )
     remote.publish("in", numbers(before_cut))
     until(lambda: local.count("out") == before_cut)
     proxy.cut(accept_again=False)

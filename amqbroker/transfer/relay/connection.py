@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 CONTROL_CHANNEL: Final = 1
 MESSAGE_CHANNEL_METHODS: Final = (m.BasicQos, m.BasicConsume, m.BasicCancel, m.ConfirmSelect)
+# The tag of a consumer that is meant to be refused, and therefore uses CONTROL_CHANNEL.
+PROBE_TAG: Final = "amqbroker-probe"
 REPLY_TIMEOUT_S: Final = 30.0
 DEFAULT_FRAME_MAX: Final = 131_072
 # A content header cannot be split, so servers exceed the negotiated frame size for a large one.
@@ -425,6 +427,8 @@ def _declaration(request: Frame | None) -> tuple[str, str, bool]:
 
 
 def _channel_for(request: Frame) -> int:
+    if isinstance(request, m.BasicConsume) and request.consumer_tag == PROBE_TAG:
+        return CONTROL_CHANNEL
     return MESSAGE_CHANNEL if isinstance(request, MESSAGE_CHANNEL_METHODS) else CONTROL_CHANNEL
 
 

@@ -19,7 +19,7 @@ from amqbroker.auth.users import LINK_USER
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
-from amqbroker.releases import LINK_PROGRESS_RELEASE
+from amqbroker.releases import DETECTED_STREAMS_RELEASE, LINK_PROGRESS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection
@@ -31,6 +31,7 @@ from amqbroker.transfer.relay.rights import LinkAuthenticator
 from amqbroker.transfer.relay.scan import DefinitionScan
 from amqbroker.transfer.relay.spec import LinkId, LinkProvider, LinkSpec, local_queue
 from amqbroker.transfer.relay.status import PAUSED, LinkStatus, idle_status
+from amqbroker.transfer.relay.stream_detection import reads_local_stream
 
 # The interval at which links check their timeouts, and at which changes of leadership are noticed.
 TICK_S: Final = 0.5
@@ -143,8 +144,10 @@ class Relay:
             self._broker, spec.destination
         )
         # Older nodes expect a link from a stream to run on the leader, and all must agree.
+        release = LINK_PROGRESS_RELEASE if spec.has_stream_offset else DETECTED_STREAMS_RELEASE
+        reads_stream = spec.has_stream_offset or reads_local_stream(self._broker, spec)
         saves_progress = spec.is_temporary or (
-            spec.progress_key and not cluster.why_too_old(LINK_PROGRESS_RELEASE)
+            reads_stream and spec.progress_key and not cluster.why_too_old(release)
         )
         return cluster.controller() if queue is None or saves_progress else queue.leader
 

@@ -29,6 +29,7 @@ from amqbroker.sessions.consume.ack_timeouts import TIMEOUT_ARGUMENT
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import LinkDriver, LinkSpec, Peer, Subscription, local_queue
+from amqbroker.transfer.relay.stream_detection import detect_stream
 from amqbroker.transfer.relay.window import UNLIMITED, WINDOW_BYTES_MAX, Window
 from amqbroker.wire import methods as m
 
@@ -89,7 +90,7 @@ class Intake:
         """Adopt a source that the driver has prepared."""
         self.subscription, self._source = subscription, source
         self._wants_link_ids = wants_link_ids
-        self.is_fragile = not source.supports_links and self._driver.stream_position is None
+        yield from self._classify_source()
         yield from self._measure()
 
     def on_source_lost(self) -> None:
@@ -276,7 +277,16 @@ class Intake:
 
     # Scripts.
 
+    def _classify_source(self) -> Script[None]:
+        driver, source = self._driver, self._source
+        if (position := driver.tentative_position) is not None:
+            is_stream = yield from detect_stream(self._broker, self._spec, source, position)
+            driver.stream_position = position if is_stream else None
+        self.is_fragile = not source.supports_links and driver.stream_position is None
+
     def _consume(self) -> Script[None]:
+        if self._driver.stream_position is None:
+            yield from self._classify_source()
         subscription, position = self.subscription, self._driver.stream_position
         assert subscription is not None
         # Waiting for the destination must not cost a delivery attempt. Heartbeats detect a link

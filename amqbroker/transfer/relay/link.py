@@ -97,7 +97,8 @@ class Link:
         self.wake = Waker(self, wake)
         self._broker = broker = transports.broker
         self.driver = spec.create_driver(broker)
-        self._window = Window(self.driver.stream_position)
+        self._position = self.driver.stream_position or self.driver.tentative_position
+        self._window = Window(self._position)
         self._source = End(transports, spec, True, self._window, self.wake)
         self._destination = End(transports, spec, False, self._window, self.wake)
         self._saving = transports.saving
@@ -108,8 +109,8 @@ class Link:
         remaining = saved.get("remaining")
         # The number of messages that this run has to move.
         self._limit = remaining if isinstance(remaining, int) else None
-        if self.driver.stream_position is not None:
-            self.driver.stream_position.restore(saved)
+        if self._position is not None:
+            self._position.restore(saved)
         self._replacements = 0
         # While the count is being written, the number of forwarded messages that it covers.
         self._saving_count: int | None = None
@@ -330,7 +331,7 @@ class Link:
         return self.intake.next_check(connection)
 
     def _follow_stream(self) -> None:
-        position, link = self.driver.stream_position, self.spec.id
+        position, link = self._position, self.spec.id
         if position is None:
             return
         if position.replacements != self._replacements:
@@ -345,12 +346,12 @@ class Link:
 
     def _save_progress(self) -> bool:
         """Save any stream position and remaining count. Return False if they cannot be saved."""
-        if not self.spec.progress_key:
-            return True
-        position = self.driver.stream_position
+        position = self._position
         progress = {} if position is None else position.to_table()
         if self._limit is not None:
             progress["remaining"] = self._limit - self._window.forwarded
+        if not (progress or self.spec.has_stream_offset) or not self.spec.progress_key:
+            return True
         return self._progress.save(progress)
 
     # Moving messages.

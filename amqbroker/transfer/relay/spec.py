@@ -93,6 +93,11 @@ class LinkSpec(Struct, frozen=True, kw_only=True):
         """A digest of the settings to which saved progress applies; "" if none is saved."""
         return ""
 
+    @property
+    def has_stream_offset(self) -> bool:
+        """Whether the settings name a start in a stream."""
+        return False
+
     def is_continued_by(self, successor: LinkSpec) -> bool:
         """Return whether changed settings take over the objects that the link has declared."""
         return True
@@ -170,6 +175,9 @@ class LinkDriver:
     follows_topology = False
     # Set if the source is a stream. The engine keeps it up to date and subscribes accordingly.
     stream_position: StreamPosition | None = None
+    # Set if the settings leave open whether the source is a stream. It becomes `stream_position`
+    # once that is known (stream_detection.py).
+    tentative_position: StreamPosition | None = None
     # Whether the link has a consumer at the source. The engine sets this before `check_source`.
     is_consuming = False
     # A problem of the source that the link reports without closing the connection.

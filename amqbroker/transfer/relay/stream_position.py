@@ -24,7 +24,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.exchanges.base import Table
-from amqbroker.wire.properties import decode_properties, headers_of
+from amqbroker.wire.properties import decode_properties, find_header, headers_of
 from amqbroker.wire.tables import EPOCH, unix_seconds
 
 if TYPE_CHECKING:
@@ -104,6 +104,11 @@ class StreamPosition:
         """Return to the configured start, and discard the offsets of earlier deliveries."""
         self.offset, self.checksum = self._initial_offset, ""
 
+    def forget(self) -> None:
+        """Discard the offsets and end any verification, because the source is not a stream."""
+        self.offset, self.checksum = None, ""
+        self._check, self.must_resubscribe = VERIFIED, False
+
     def on_stream_missing(self) -> None:
         """Read the next stream with this name from its beginning, if the link has read its
         predecessor. The new stream counts from 0 again, so the old offset would skip messages.
@@ -163,6 +168,8 @@ class StreamPosition:
 
 
 def _offset_of(header: bytes) -> int | None:
+    if find_header(header, STREAM_OFFSET) < 0:
+        return None
     offset = (headers_of(header) or {}).get(STREAM_OFFSET)
     return offset if isinstance(offset, int) and 0 <= offset < 1 << 62 else None
 

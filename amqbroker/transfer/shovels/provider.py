@@ -120,12 +120,17 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
         arguments = settings.consumer_arguments
         # An amqbroker source stores the position of a named consumer itself.
         is_stored_there = NAME_ARGUMENT in arguments and self.source.uris[0].is_local
-        if not self.is_temporary and (STREAM_OFFSET not in arguments or is_stored_there):
+        has_position = self.has_stream_offset or settings.may_read_stream()
+        if not self.is_temporary and (is_stored_there or not has_position):
             return ""
         vhosts = (self.source.uris[0].vhost, self.destination.uris[0].vhost)
         start = (sorted(arguments.items()), settings.resume_offset, settings.delete_after)
         text = repr((vhosts, settings.addresses(), start))
         return blake2b(text.encode(), digest_size=8).hexdigest()
+
+    @property
+    def has_stream_offset(self) -> bool:
+        return STREAM_OFFSET in self.settings.consumer_arguments
 
     def create_driver(self, broker: Broker) -> LinkDriver:
         return ShovelDriver(broker, self.id, self.settings)
@@ -146,6 +151,8 @@ class ShovelDriver(LinkDriver):
             self.stream_position = StreamPosition(
                 start, settings.resume_offset, settings.resume_checksum
             )
+        elif settings.may_read_stream():
+            self.tentative_position = StreamPosition("next")
 
     def prepare_destination(self, destination: Peer) -> Script[None]:
         end = self._settings.destination

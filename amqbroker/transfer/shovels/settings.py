@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
+from amqbroker.queues.streams.subscription import NAME_ARGUMENT
 from amqbroker.transfer.relay.spec import (
     DEFAULT_PREFETCH_COUNT,
     DEFAULT_RECONNECT_DELAY_S,
@@ -80,6 +81,10 @@ class ShovelSettings:
     # can be saved in the parameter without restarting the shovel.
     resume_offset: int | None = field(compare=False)
     resume_checksum: str = field(compare=False)
+
+    def may_read_stream(self) -> bool:
+        """Return whether the source could be a stream that does not store the shovel's position."""
+        return bool(self.source.spec.queue) and NAME_ARGUMENT not in self.consumer_arguments
 
     def reads_stream(self) -> bool:
         """Return whether the consumer arguments show that the source is a stream."""

@@ -84,3 +84,46 @@ def test_a_new_shovel_with_the_same_name_starts_afresh(sites):
     sites.run()
     sites.pull(src_consumer_args=FIRST)
     assert sites.here.get_bodies("out") == numbers(2) * 2
+
+
+@pytest.mark.parametrize("arguments", [STREAM, {}])
+@pytest.mark.parametrize("interruption", ["cut", "pause", "crash"])
+def test_a_shovel_without_an_offset_skips_nothing(sites, arguments, interruption):
+    copied = Basic.Properties(headers={"x-stream-offset": 7})
+    sites.far.declare_queue("in", durable=True, arguments=arguments)
+    sites.push(src_uri=FAR)
+    sites.send(sites.far, numbers(3), properties=copied)
+    sites.advance(1.6)
+    if interruption == "cut":
+        sites.cut()
+    else:
+        pause(sites)
+    sites.send(sites.far, numbers(5)[3:], properties=copied)
+    if interruption == "crash":
+        crash(sites)
+    pause(sites, False)
+    sites.advance(1.1)
+    assert sites.far.get_bodies("out") == numbers(5)
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_a_local_stream_is_recognised_before_its_first_message(is_cluster):
+    sites = Sites(here=MemoryCluster() if is_cluster else None)
+    sites.here.declare_queue("in", durable=True, arguments=STREAM)
+    sites.push()
+    pause(sites)
+    sites.send(sites.here, numbers(3))
+    pause(sites, False)
+    assert sites.far.get_bodies("out") == numbers(3)
+
+
+def test_a_shovel_without_an_offset_reads_a_queue_that_replaces_its_stream(sites):
+    sites.far.declare_queue("in", durable=True, arguments=STREAM)
+    sites.pull()
+    sites.send(sites.far, [b"0"])
+    sites.cut()
+    sites.advance(1.1)
+    sites.far.delete_queue("in")
+    sites.advance(2)
+    sites.send(sites.far, [b"1"])
+    assert sites.here.get_bodies("out") == numbers(2)
