@@ -11,6 +11,7 @@ from urllib.parse import SplitResult, quote, unquote
 from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration.brokers import local
+from amqbroker.cli.migration.brokers.clients import ShovelConnection
 from amqbroker.cli.migration.brokers.peers import Peers
 from amqbroker.cli.migration.brokers.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
 from amqbroker.cli.migration.links.changes import needs_protection
@@ -87,6 +88,9 @@ class Direction(Protocol):
 
     def source_connections(self) -> list[Item]:
         """Return the `vhost` and the `name` of each connection to the source."""
+
+    def source_shovels(self) -> set[ShovelConnection]:
+        """Return the shovels that are connected to the source, as far as it reports them."""
 
     def unroutable_counts(self) -> Mapping[QueueKey, int]:
         """Return the number of unroutable messages of the destination's exchanges, where known."""
@@ -184,6 +188,9 @@ class Cutover:
 
     def source_connections(self) -> list[Item]:
         return self._rabbitmq.connections()
+
+    def source_shovels(self) -> set[ShovelConnection]:
+        return self._rabbitmq.shovel_connections()
 
     def unroutable_counts(self) -> Mapping[QueueKey, int]:
         return local.unroutable_counts()
@@ -284,6 +291,9 @@ class Rollback:
 
     def source_connections(self) -> list[Item]:
         return local.rows("list_connections", columns=["vhost", "name"])
+
+    def source_shovels(self) -> set[ShovelConnection]:
+        return local.shovel_connections()
 
     def unroutable_counts(self) -> Mapping[QueueKey, int]:
         return {}

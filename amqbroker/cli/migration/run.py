@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Iterable, Set
 from contextlib import suppress
@@ -13,6 +12,7 @@ from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
 from amqbroker.cli.common import fail
+from amqbroker.cli.migration.brokers.clients import ShovelConnection, is_local_end
 from amqbroker.cli.migration.brokers.exclusion import claim
 from amqbroker.cli.migration.brokers.peers import may_read_remote_stream
 from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
@@ -41,11 +41,13 @@ POLL_S: Final = 0.25
 # times as long as a listing took, up to a maximum.
 LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
-# The start of the connection name of a link's local end, in RabbitMQ and in amqbroker.
-_LINK_END: Final = re.compile(r"<|link-")
 _GUARDED: Final = (
     "shovels keep moving {} until the next run, because a TTL or a length limit would drop "
     "messages at the source. To abandon the migration, delete them with clear_parameter"
+)
+_UNSEEN_SHOVELS: Final = (
+    "without statistics, the shovels of other brokers cannot be seen. One that reads an exchange "
+    "or a stream loses messages when it is changed: stop its publishers while you switch it"
 )
 _NO_STATISTICS: Final = (
     "whether RabbitMQ has consumers, and the lengths of its streams: its statistics are disabled"
@@ -90,9 +92,11 @@ class Migration:
         self._pollers = Pollers()
         self._settings: Settings = {}
         self._risks: set[Risk] = set()
+        self._connected_shovels: set[ShovelConnection] = set()
 
     def show_plan(self) -> None:
         """Validate the import, and print each queue and every other object that is not live."""
+        self._connected_shovels = self._direction.source_shovels()
         plan = replace(self._make_plan(), is_verbose=True)
         survey = self._ask_peers(self._survey(plan), checks_logins=True)
         self._import(survey, dry_run=True)
@@ -112,6 +116,8 @@ class Migration:
             record.load()
             self._links.remove_old_bridges()
             self._settings = self._source_settings()
+            if options.follow:
+                self._connected_shovels = self._direction.source_shovels()
             survey = self._survey(self._make_plan(is_first_look=True))
             survey = self._ask_peers(survey, checks_logins=options.follow)
             self._refuse_if_unsafe(survey.risks())
@@ -180,6 +186,7 @@ class Migration:
             rabbitmq_shovels=self._rabbitmq.shovels(),
             has_statistics=self._rabbitmq.has_statistics(),
             delayed_counts=self._delayed_in_rabbitmq(),
+            connected_shovels=self._connected_shovels,
             rabbitmq_objects=self._rabbitmq.objects(),
         )
 
@@ -209,8 +216,7 @@ class Migration:
 
     def _source_has_clients(self) -> bool:
         return any(
-            self._options.vhost in ("", row.get("vhost"))
-            and not _LINK_END.match(str(row.get("name")))
+            self._options.vhost in ("", row.get("vhost")) and not is_local_end(row)
             for row in self._direction.source_connections()
         )
 
@@ -261,6 +267,8 @@ class Migration:
         print_warnings(surplus_warnings(plan.definitions, survey.destination_definitions))
         print_warnings(link_warnings(running_links(plan.definitions), plan.source_queues))
         print_warnings(plan.warnings())
+        if (plan.follow or dry_run) and not (survey.has_statistics or survey.is_rollback):
+            print_warnings([_UNSEEN_SHOVELS])
         print_warnings(
             [
                 f"the messages waiting in delayed exchange '{key.name}' in vhost '{key.vhost}' "

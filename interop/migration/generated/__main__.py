@@ -54,6 +54,7 @@ def try_estate(estate: Estate, home: servers.Server[Node], other: servers.Server
                 each.declare()
             trial.run(ours)
         except Exception as error:
+            # Any failure belongs in the report of this seed, and must not end the other seeds.
             reason = str(error) if isinstance(error, FailedError) else traceback.format_exc()
             outcome, details = _FAILED, "\n    ".join([reason, *trial.transcript()])
         else:
@@ -65,23 +66,29 @@ def try_estate(estate: Estate, home: servers.Server[Node], other: servers.Server
 
 
 def try_estates(estates: list[Estate], prefix: Path | None, parallel: int) -> Counter[str]:
-    """Count the outcomes. Each thread has a RabbitMQ, which it reuses for estate after estate."""
+    """Count the outcomes. Each thread has two RabbitMQs, which it uses for one estate at a time.
+
+    Estates cannot share a broker: when an upstream set is created or deleted, RabbitMQ restarts the
+    federation links of all virtual hosts, which loses and repeats messages.
+    """
     waiting: dict[bool, deque[Estate]] = defaultdict(deque)
     for estate in estates:
         waiting[estate.has_statistics].append(estate)
     outcomes: list[str] = []
 
     def work(has_statistics: bool) -> None:
-        with rabbitmq(prefix, "home", has_statistics) as home:
+        with (
+            rabbitmq(prefix, "home", has_statistics) as home,
+            rabbitmq(prefix, "other", False) as other,
+        ):
             while True:
                 try:
                     estate = waiting[has_statistics].popleft()
                 except IndexError:
                     return
-                outcomes.append(try_estate(estate, home, other.result()))
+                outcomes.append(try_estate(estate, home, other))
 
-    with ExitStack() as stack, ThreadPoolExecutor(parallel + len(waiting)) as pool:
-        other = pool.submit(stack.enter_context, rabbitmq(prefix, "other", False))
+    with ThreadPoolExecutor(parallel + len(waiting)) as pool:
         shares = {
             key: len(group) * min(1, parallel / len(estates)) for key, group in waiting.items()
         }

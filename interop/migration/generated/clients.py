@@ -30,6 +30,7 @@ class _Clients:
 
     def close(self) -> None:
         while self._channels:
+            # After a failed trial, the broker may have closed the connection already.
             with suppress(pika.exceptions.AMQPError):
                 self._channels.popitem()[1].connection.close()
 
@@ -64,11 +65,14 @@ class Consumers(_Clients):
         super().__init__(deployment, home)
         self._deliveries = deliveries
         self._workers: dict[model.Consumer, Program] = {}
+        self._pollers: list[model.Consumer] = []
 
     def start(self, consumers: Collection[model.Consumer]) -> None:
         for consumer in consumers:
             if consumer.kind == model.CELERY:
                 self._start_worker(consumer)
+            elif consumer.kind == model.POLLING:
+                self._pollers.append(consumer)
             else:
                 for source in consumer.sources:
                     self._subscribe(consumer, source)
@@ -77,6 +81,10 @@ class Consumers(_Clients):
         """Handle the messages that have arrived."""
         for channel in self._channels.values():
             channel.connection.process_data_events()
+        for consumer in self._pollers:
+            channel = self._channel(consumer.site)
+            while body := channel.basic_get(consumer.sources[0], auto_ack=True)[2]:
+                self._count(consumer, body)
         for consumer, worker in self._workers.items():
             while worker.lines:
                 word, _, number = worker.lines.pop(0).partition(" ")
@@ -85,9 +93,13 @@ class Consumers(_Clients):
 
     def close(self) -> None:
         super().close()
+        self._pollers.clear()
         for worker in self._workers.values():
             worker.close()
         self.poll()
+
+    def _count(self, consumer: model.Consumer, body: bytes) -> None:
+        self._deliveries[consumer][json.loads(body)[0][0]] += 1
 
     def _start_worker(self, consumer: model.Consumer) -> None:
         arguments = (self._uri(consumer.site), self._deployment.estate.celery_queue_type)
@@ -98,7 +110,7 @@ class Consumers(_Clients):
 
     def _subscribe(self, consumer: model.Consumer, source: str) -> None:
         def receive(channel: Any, method: Any, _: Any, body: bytes) -> None:
-            self._deliveries[consumer][json.loads(body)[0][0]] += 1
+            self._count(consumer, body)
             if consumer.kind == model.REJECTING:
                 channel.basic_reject(method.delivery_tag, requeue=False)
             else:

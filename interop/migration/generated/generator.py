@@ -239,6 +239,10 @@ class _Builder:
         elif kind == model.STEADY and point.name not in self._policies:
             choices = choices + _CONSUMED_OPTIONS + (_TIGHT_OPTIONS if self._is_unusual else [])
         options = self._random.choice(choices)
+        # Neither a federated queue nor a single active consumer works with basic.get.
+        can_poll = point.name not in self._policies and "single-active-consumer" not in options
+        if kind == model.STEADY and can_poll and self._estate.seed % 7 in (1, 2):
+            kind = model.POLLING
         self._configure(point, options)
         self._consume(kind, point._replace(route=f"{point.route} {options or ''}".rstrip()))
 

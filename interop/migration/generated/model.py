@@ -13,6 +13,7 @@ SHOVEL, UPSTREAM = "shovel", "federation-upstream"
 
 # The kinds of consumers.
 STEADY: Final = "steady"  # It is always connected.
+POLLING: Final = "polling"  # It is steady, but uses basic.get.
 REJECTING: Final = "rejecting"  # It dead-letters every message.
 SUBSCRIBER: Final = "subscriber"  # It binds an exclusive queue to an exchange.
 LATE: Final = "late"  # It connects only after a migration, so its queue has a backlog.

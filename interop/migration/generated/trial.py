@@ -115,20 +115,21 @@ class Trial:
         self._pause(self._estate.pause_s)
         self._publish_to(target)
         self._pause(1)
-        self._switch_writers([each for each in self._remote_links if each not in readers], target)
+        writers = [each for each in self._remote_links if each not in readers]
+        self._switch_writers(command, writers, target)
         self._pause(1)
         self._interrupt(command)
         self._finish(*options)
 
-    def _switch_writers(self, links: list[Link], target: Server[Any]) -> None:
+    def _switch_writers(self, command: Program, links: list[Link], target: Server[Any]) -> None:
         """Change the shovels by which the remote site publishes to the migrated broker."""
-        if reads_exchange := any("src-exchange" in each.value for each in links):
+        is_warned = command.find_log("stop its publishers while you switch it")
+        if must_pause := is_warned and any("src-exchange" in each.value for each in links):
             self._stop_publishers()
             self._pause(1)
         self._moved.put_links(links, target)
-        if reads_exchange:
-            self._pause(1)
-            self._await_links(self._moved, links)
+        if must_pause:
+            self._await_changed_links(links)
             self._publish_to(target)
 
     def _switch_offline(self, target: Server[Any], *options: str) -> None:
@@ -138,9 +139,7 @@ class Trial:
         self._finish(*options, "--clients-stopped")
         self._moved.put_links(self._remote_links, target)
         self._consumers = self._connect(self._moved, target, self._switching)
-        # A link that has just been changed may still be listed as running.
-        self._pause(1)
-        self._await_links(self._moved, self._remote_links)
+        self._await_changed_links(self._remote_links)
         self._publish_to(target, _HISTORY_ROUNDS)
 
     # The command.
@@ -210,6 +209,7 @@ class Trial:
         while found := problem():
             if time.monotonic() > deadline:
                 raise FailedError(str(found))
+            # One thread serves all connections and processes, so it cannot block on any of them.
             time.sleep(_POLL_S)
             if time.monotonic() >= self._next_round_at:
                 self._send_round()
@@ -217,6 +217,7 @@ class Trial:
                 group.poll()
 
     def _pause(self, seconds: float) -> None:
+        """Let the traffic run, as it does while an operator prepares the next step."""
         end = time.monotonic() + seconds
         self._wait(lambda: time.monotonic() < end)
 
@@ -224,6 +225,11 @@ class Trial:
         self._wait(
             lambda: [f"not running: {x}" for x in links if not deployment.runs(x)], _DELIVERY_S
         )
+
+    def _await_changed_links(self, links: list[Link]) -> None:
+        # A link that has just been changed may still be listed as running.
+        self._pause(1)
+        self._await_links(self._moved, links)
 
     # The comparison.
 

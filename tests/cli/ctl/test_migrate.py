@@ -741,3 +741,33 @@ def test_a_shovel_that_names_the_source_by_an_alias_becomes_local(running, sourc
     assert migrate(running, source, "--move-links")[0].exit_code == 0
     publish(running, "", "q", "m")
     wait_until(lambda: bodies(running, "out") == ["m"], "the copy reads this broker")
+
+
+@pytest.mark.parametrize("options", [[], ["--rollback"]])
+@pytest.mark.parametrize("end", ["src-uri", "dest-uri"])
+def test_another_brokers_shovel_is_offline_unless_it_reads_a_queue(
+    running, source, tmp_path, options, end
+):
+    with broker(data_dir=str(tmp_path / "site")) as site:
+        add_shovel(site, {"src-queue": "q", end: (running if options else source).url})
+        _, rows = migrate(running, source, "--dry-run", *options)
+        assert ("theirs" in rows) == (end == "dest-uri")
+        if "theirs" in rows:
+            assert migrate(running, source, "--follow", *options)[0].exit_code == 65
+
+
+def test_without_statistics_a_queue_stays_until_its_pollers_switch(
+    running, source, channel, monkeypatch
+):
+    def act():
+        with connect(running) as connection:
+            if connection.channel().basic_get("switched")[0]:
+                raise KeyboardInterrupt
+
+    for name in ("polled", "switched"):
+        fill(channel, name)
+    # Only RabbitMQ can disable its statistics.
+    monkeypatch.setattr(directions.RabbitMQ, "_optional_rows", lambda *_: None)
+    on_poll(monkeypatch, act)
+    result, rows = migrate(running, source, "--follow")
+    assert (rows["polled"]["left"], rows["polled"]["moved"]) == (3, 0), result.output

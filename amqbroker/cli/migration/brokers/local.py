@@ -8,16 +8,9 @@ from collections import Counter
 from dataclasses import replace
 
 from amqbroker.cli.client import Response, request_long_running, request_rows
+from amqbroker.cli.migration.brokers import clients
 from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY
-from amqbroker.cli.migration.objects.queues import (
-    CONSUMER_TAG,
-    Item,
-    QueueKey,
-    Queues,
-    QueueState,
-    count_gets,
-    key_of,
-)
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState, key_of
 
 
 def rows(command: str, **arguments: object) -> list[Item]:
@@ -48,7 +41,7 @@ def queues_to_roll_back() -> Queues:
     counts = Counter(
         QueueKey(row["vhost"], row["queue_name"])
         for row in listed
-        if row["consumer_tag"] != CONSUMER_TAG
+        if row["consumer_tag"] != clients.CONSUMER_TAG
     )
     found = {key: replace(queue, consumers=counts[key]) for key, queue in found.items()}
     for row in rows("list_delay_queues"):
@@ -84,10 +77,20 @@ def unroutable_counts() -> Counter[QueueKey]:
     return counts
 
 
+def shovel_connections() -> set[clients.ShovelConnection]:
+    """Return the shovels that are connected over the network."""
+    consumed = {
+        str(row["channel_name"]): QueueKey(row["vhost"], row["queue_name"])
+        for row in rows("list_consumers", columns=["vhost", "queue_name", "channel_name"])
+    }
+    connections = rows("list_connections", columns=["vhost", "name", "user_provided_name"])
+    return clients.find_shovels(connections, consumed)
+
+
 def has_migration_consumer() -> bool:
     """Return whether a shovel of a migration consumes from this broker."""
     consumers = rows("list_consumers", columns=["consumer_tag"])
-    return any(row["consumer_tag"] == CONSUMER_TAG for row in consumers)
+    return any(row["consumer_tag"] == clients.CONSUMER_TAG for row in consumers)
 
 
 def global_parameter(name: str) -> Item:
@@ -113,7 +116,7 @@ def _read_queue(row: Item) -> QueueState:
         size_bytes=row["message_bytes"] or 0,
         stream_length=row["messages"] if is_up and not is_counted else None,
         consumers=row["consumers"] or 0,
-        gets=count_gets(row),
+        gets=clients.count_gets(row),
         arguments=row["arguments"],
         policy=row["effective_policy_definition"] or {},
         # The proof notices a restart by the counts that start again.

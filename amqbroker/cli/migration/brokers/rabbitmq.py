@@ -11,21 +11,15 @@ from collections import Counter
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
+from time import sleep
 from typing import Final, final
 from urllib.parse import SplitResult, parse_qsl, quote, unquote, urlsplit
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_UNAVAILABLE, EXIT_USAGE, BrokerError
+from amqbroker.cli.migration.brokers import clients
 from amqbroker.cli.migration.objects.link_values import address_of
 from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY, PolicyTable
-from amqbroker.cli.migration.objects.queues import (
-    CONSUMER_TAG,
-    Item,
-    QueueKey,
-    Queues,
-    QueueState,
-    count_gets,
-    key_of,
-)
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState, key_of
 
 # The temporary user as which the shovels of a rollback log in.
 ROLLBACK_USER: Final = "amqbroker-rollback"
@@ -40,6 +34,7 @@ _QUEUES: Final = "queues?disable_stats=true"
 # For this listing, RabbitMQ asks classic queues for their length instead of reporting a sample that
 # is seconds old. It silently omits the queues that do not respond, such as those still recovering.
 _QUEUE_TOTALS: Final = f"{_QUEUES}&enable_queue_totals=true"
+_CONNECTION_NAMES: Final = "connections?columns=vhost,name,user_provided_name"
 _POLICY: Final = "effective_policy_definition"
 _QUEUE_STATISTICS: Final = f"queues?columns=vhost,name,{_POLICY},message_bytes,message_stats"
 
@@ -135,7 +130,8 @@ class RabbitMQ:
         consumers = Counter(
             key_of(row["queue"])
             for row in listed or []
-            if isinstance(row.get("queue"), dict) and row.get("consumer_tag") != CONSUMER_TAG
+            if isinstance(row.get("queue"), dict)
+            and row.get("consumer_tag") != clients.CONSUMER_TAG
         )
         # Statistics can be disabled, and a new queue has none yet.
         if unsampled := [key for key in rows if statistics.get(key, {}).get(_POLICY) is None]:
@@ -175,6 +171,22 @@ class RabbitMQ:
     def connections(self) -> list[Item]:
         """Return the connections. This listing is current, and needs no statistics."""
         return self._rows("connections?disable_stats=true")
+
+    def shovel_connections(self) -> set[clients.ShovelConnection]:
+        """Return the shovels that are connected over the network. Only statistics reveal them."""
+        if not self.has_statistics():
+            return set()
+        current = {row.get("name") for row in self.connections() if not clients.is_local_end(row)}
+        if current - {row.get("name") for row in self._rows(_CONNECTION_NAMES)}:
+            # A new connection and its consumers appear only with the next sample.
+            sleep(SAMPLE_S)
+        consumed = {
+            str(row["channel_details"].get("name")): key_of(row["queue"])
+            for row in self._rows("consumers")
+            if row.get("channel_details") and row.get("queue")
+        }
+        connections = [row for row in self._rows(_CONNECTION_NAMES) if row.get("name") in current]
+        return clients.find_shovels(connections, consumed)
 
     def parameters(self) -> list[Item]:
         """Return the parameters of all virtual hosts."""
@@ -322,7 +334,7 @@ class RabbitMQ:
             stream_length=row.get("messages") if is_up and kind == "stream" else None,
             consumers=consumers or 0,
             are_consumers_known=consumers is not None,
-            gets=count_gets(statistics),
+            gets=clients.count_gets(statistics),
             arguments=row.get("arguments") or {},
             policy=statistics[_POLICY] or {},
         )

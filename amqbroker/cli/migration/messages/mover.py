@@ -195,7 +195,7 @@ class Mover:
 
     def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
         # A consumer may yet attach at the source, or be waiting there for the dead letters.
-        is_needed_there = queue.source.is_read or queue.source.can_drop
+        is_needed_there = queue.source.may_be_read or queue.source.can_drop
         queue.is_left_alone = self._must_yield(queue) and is_needed_there
         if queue.needs_shovel and queue.is_at_delivery_limit and not self._options.force:
             queue.obstacle = _LIMIT_REACHED

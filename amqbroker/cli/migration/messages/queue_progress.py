@@ -170,6 +170,8 @@ class QueueProgress:
         if self.is_left_alone:
             if source.is_read:
                 return "it has consumers only at the source"
+            if source.may_be_read:
+                return "without statistics, --follow leaves a queue until it has a new consumer"
             return "--follow leaves a queue that can drop messages until it has a new consumer"
         if self.end.error:
             return f"its end cannot be found: {self.end.error}"

@@ -8,7 +8,8 @@ from urllib.parse import SplitResult, quote
 
 from amqbroker.cli.client import request
 from amqbroker.cli.migration.brokers import local
-from amqbroker.cli.migration.objects.queues import CONSUMER_TAG, Item, QueueKey, QueueState
+from amqbroker.cli.migration.brokers.clients import CONSUMER_TAG
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState
 
 SHOVEL_PREFIX: Final = "migrate: "
 ROLLBACK_PREFIX: Final = "rollback: "

@@ -9,8 +9,6 @@ from typing import Any, Final, NamedTuple
 
 Item = dict[str, Any]
 
-# The tag by which the migration's consumers are told apart from applications.
-CONSUMER_TAG: Final = "amqbroker-migrate"
 # The lowest limits with which a queue can go unread while its shovel starts or is replaced.
 LIMITS_MIN: Final = {"message-ttl": 5000, "max-length": 10, "max-length-bytes": 10_000}
 
@@ -98,24 +96,29 @@ class QueueState:
         return self.consumers > 0 or not self.are_consumers_known
 
     @property
+    def may_be_read(self) -> bool:
+        return self.is_read or not self.are_consumers_known
+
+    @property
     def can_drop(self) -> bool:
         """Whether the queue's settings let it drop or dead-letter messages that nobody consumes."""
-        return self._overflows or self.has_any("message-ttl", "dead-letter-exchange")
+        return self.overflows or self.has_any("message-ttl", "dead-letter-exchange")
 
     @property
     def needs_consumer(self) -> bool:
         """Whether a limit of the queue removes messages that a consumer would have received."""
-        return not self.is_stream and (self._overflows or self.has_any("message-ttl", "expires"))
+        return not self.is_stream and (self.overflows or self.has_any("message-ttl", "expires"))
 
     @property
     def headroom(self) -> float:
         """The tightest limit that drops unread messages, as a multiple of `LIMITS_MIN`."""
-        options = list(LIMITS_MIN) if self._overflows else ["message-ttl"]
+        options = list(LIMITS_MIN) if self.overflows else ["message-ttl"]
         ratios = [n / LIMITS_MIN[each] for each in options if (n := self.limit(each)) is not None]
         return min(ratios) if ratios and not self.is_stream else math.inf
 
     @property
-    def _overflows(self) -> bool:
+    def overflows(self) -> bool:
+        """Whether a length limit drops or dead-letters messages."""
         return self.has_any("max-length", "max-length-bytes") and not self.rejects_overflow
 
     def describe(self, key: QueueKey) -> str:
@@ -131,6 +134,10 @@ class QueueState:
     def has_any(self, *options: str) -> bool:
         """Return whether the arguments or the policy set one of the options."""
         return any(map(self._values, options))
+
+    def names(self, option: str) -> list[str]:
+        """Return the names that the arguments and the policy give an option."""
+        return list(map(str, self._values(option)))
 
     def is_stricter_than(self, other: QueueState, *options: str) -> bool:
         """Return whether one of the options is lower than in `other`, or is set only here."""
@@ -148,9 +155,3 @@ Queues = dict[QueueKey, QueueState]
 def key_of(item: Item) -> QueueKey:
     """Return the virtual host and the name of a definition or a row."""
     return QueueKey(str(item.get("vhost")), str(item.get("name")))
-
-
-def count_gets(row: Item) -> int:
-    """Return the number of `basic.get` requests in a queue's statistics."""
-    counters = row.get("message_stats") or {}
-    return sum(counters.get(name, 0) for name in ("get", "get_no_ack", "get_empty"))

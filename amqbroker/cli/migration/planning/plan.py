@@ -156,7 +156,11 @@ class Plan:
             key for key in occupied if key in movable and queues[key].has_any("message-ttl")
         ]
         consumed = [key for key in movable if queues[key].is_read]
-        dropping = [key for key in movable if self.follow and queues[key].can_drop]
+        dropping = [
+            key
+            for key in movable
+            if self.follow and (queues[key].can_drop or not queues[key].are_consumers_known)
+        ]
         federated = self.late_federated_queues()
         retrying = [key for key in movable if queues[key].waiting_retries]
         throttled = [

@@ -12,6 +12,8 @@ from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from amqbroker.cli.migration.brokers.clients import ShovelConnection
+from amqbroker.cli.migration.messages.shovels import PREFIXES
 from amqbroker.cli.migration.objects import link_values
 from amqbroker.cli.migration.objects.definitions import has_unusable_hash, inexact_bindings
 from amqbroker.cli.migration.objects.link_values import (
@@ -24,7 +26,9 @@ from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY, PolicyTabl
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState, key_of
 from amqbroker.cli.migration.objects.routes import routes_of, subscriber_queues
 from amqbroker.cli.migration.planning.comparison import diverted
+from amqbroker.cli.migration.planning.inflow import overflowing_queues
 from amqbroker.cli.migration.planning.plan import Plan
+from amqbroker.cluster.replication.node_loads import CELERY_DELAY_PREFIX
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.link_providers import PROVIDERS
@@ -100,13 +104,14 @@ class Survey:
     # The reason why shovels cannot log in to RabbitMQ, by virtual host.
     login_problems: Mapping[str, str] = field(default_factory=dict)
     remote_stream_shovels: Set[QueueKey] = frozenset()
+    connected_shovels: Set[ShovelConnection] = frozenset()
 
     def risks(self) -> list[Risk]:
         """Return all objects that are not live."""
         parts = (self._queues, self._exchanges, self._links, self._policies, self._users)
         return [
             risk
-            for part in (*parts, self._diversions, self._bindings, self._logins)
+            for part in (*parts, self._diversions, self._bindings, self._logins, self._visitors)
             for risk in part()
         ]
 
@@ -124,7 +129,9 @@ class Survey:
             q.needs_consumer and q.may_have_consumers and not q.is_temporary for q in queues
         )
         late = plan.late_federated_queues() if is_urgent else []
+        overflowing = overflowing_queues(plan)
         for key, queue in sorted(plan.source_queues.items()):
+            unseen = "" if queue.is_read else "; without statistics, it may have consumers"
             if key in subscribers:
                 text = "it is temporary, so it misses the messages published to the other broker"
                 yield Risk("queue", key, WITH_CLIENTS, text)
@@ -140,9 +147,15 @@ class Survey:
                 words = shlex.join(["-p", key.vhost, plan.user, ".*", ".*", ".*"])
                 text = f"{plan.obstacle(key)}; run: rabbitmqctl set_permissions {words}"
                 yield Risk("queue", key, NO_ACCESS, text)
-            elif queue.headroom < 1 and _may_be_read(queue):
+            elif queue.headroom < 1 and _may_be_read(key, queue):
                 text = "its TTL or length limit is too low for it to go unread for a few seconds"
-                yield Risk("queue", key, WITH_FOLLOW, text)
+                yield Risk("queue", key, WITH_FOLLOW, text + unseen)
+            elif key in overflowing and _may_be_read(key, queue):
+                text = (
+                    "links, dead letters or delayed messages could exceed its length limit while "
+                    "it goes unread between two runs"
+                )
+                yield Risk("queue", key, WITH_FOLLOW, text + unseen)
             elif key in late:
                 text = (
                     "it shares its upstream with an exchange, and the restart that moves the "
@@ -157,6 +170,9 @@ class Survey:
                     "it drops messages once its consumers leave, and without statistics, RabbitMQ "
                     "does not report their arrival"
                 )
+                yield Risk("queue", key, WITH_FOLLOW, text)
+            elif queue.gets and not self.has_statistics:
+                text = "it is polled, and without statistics, RabbitMQ does not report polling"
                 yield Risk("queue", key, WITH_FOLLOW, text)
 
     def _exchanges(self) -> Iterator[Risk]:
@@ -219,6 +235,30 @@ class Survey:
             if row.get("type") == "static" and not (self.is_rollback or self.vhost):
                 text = "it is static; replace it with a dynamic shovel"
                 yield Risk(SHOVEL, QueueKey("", key_of(row).name), ALWAYS, text)
+
+    def _visitors(self) -> Iterator[Risk]:
+        """Yield the shovels of other brokers, except those that are seen to read a queue."""
+        plan = self.plan
+        own = {
+            (QueueKey(vhost, key_of(link).name), end)
+            for link in (*running_links(plan.definitions), *plan.other_links)
+            for end in ("src-uri", "dest-uri")
+            for vhost in link_values.local_vhosts(link, (end,))
+        }
+        streams = {key for key, queue in plan.source_queues.items() if queue.is_stream}
+        found = {
+            key
+            for key, queue in self.connected_shovels
+            if (queue is None or queue in streams)
+            and (key, "src-uri" if queue else "dest-uri") not in own
+        }
+        for key in sorted(found):
+            if self.vhost in ("", key.vhost) and not key.name.startswith(PREFIXES):
+                text = (
+                    "it runs in another broker, and if it reads an exchange or a stream, it loses "
+                    "messages when its URI is changed"
+                )
+                yield Risk(SHOVEL, key, WITH_FOLLOW, text)
 
     def _why_unsupported(self, link: Item) -> str:
         (vhost, name), component, value = key_of(link), link["component"], value_of(link)
@@ -295,10 +335,9 @@ class Survey:
                 yield Risk("user", key, NEVER, text)
 
 
-def _may_be_read(queue: QueueState) -> bool:
-    """Without statistics, a queue with a dead-letter exchange is taken to be a delay queue."""
-    is_unknown = not (queue.are_consumers_known or queue.has_any("dead-letter-exchange"))
-    return queue.is_read or is_unknown
+def _may_be_read(key: QueueKey, queue: QueueState) -> bool:
+    """Without statistics, only Celery's delay queues are known to have no readers."""
+    return queue.is_read if key.name.startswith(CELERY_DELAY_PREFIX) else queue.may_be_read
 
 
 def _routing(exchange: Item) -> tuple[object, object]:

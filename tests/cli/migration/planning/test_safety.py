@@ -2,6 +2,7 @@
 
 import pytest
 
+from amqbroker.cli.migration.brokers.clients import ShovelConnection
 from amqbroker.cli.migration.objects.queues import QueueKey, QueueState
 from amqbroker.cli.migration.objects.routes import Route
 from amqbroker.cli.migration.planning.plan import Plan
@@ -10,6 +11,13 @@ from amqbroker.cli.migration.planning.safety import Survey, refusal
 EXCLUSIVE = QueueState(is_exclusive=True)
 EXPIRING = QueueState(consumers=1, policy={"message-ttl": 5000})
 TIGHT = {"message-ttl": 0}
+BOUNDED = QueueState(consumers=1, policy={"max-length": 1000})
+REJECTING = QueueState(consumers=1, policy=BOUNDED.policy | {"overflow": "reject-publish"})
+RETRY = QueueState(policy={"dead-letter-exchange": "e"})
+UNSEEN_DELAY = QueueState(are_consumers_known=False, policy=TIGHT | RETRY.policy)
+WRITER = ShovelConnection(QueueKey("/", "s"), None)
+READER = WRITER._replace(queue=QueueKey("/", "q"))
+FEDERATED = {"vhost": "/", "pattern": "^e$", "definition": {"federation-upstream": "site"}}
 STREAM = {"q": QueueState("stream")}
 RANDOM = {"vhost": "/", "name": "e", "type": "x-random"}
 DIRECT = RANDOM | {"type": "direct"}
@@ -48,13 +56,15 @@ def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(),
     [
         {"queues": {"q": EXPIRING}},
         {"queues": {"q": QueueState(policy=TIGHT)}},
-        {
-            "queues": {
-                "q": QueueState(
-                    are_consumers_known=False, policy=TIGHT | {"dead-letter-exchange": "e"}
-                )
-            }
-        },
+        {"queues": {"celery_delayed_0": UNSEEN_DELAY}},
+        {"queues": {"q": BOUNDED}, "shovel": FROM_QUEUE},
+        {"queues": {"out": REJECTING}, "shovel": FROM_QUEUE},
+        {"queues": {"out": QueueState(policy=BOUNDED.policy)}, "shovel": FROM_QUEUE},
+        {"queues": {"out": BOUNDED}, "shovel": FROM_QUEUE | {"dest-uri": "amqp://site"}},
+        {"queues": {"q": BOUNDED, "retry": RETRY}, "bound_to": "other"},
+        {"connected_shovels": {READER}},
+        {"connected_shovels": {WRITER}, "shovel": FROM_QUEUE},
+        {"connected_shovels": {WRITER}, "vhost": "other"},
         {
             "queues": {
                 "q": QueueState(gets=1, policy={"max-length": 1, "overflow": "reject-publish"})
@@ -82,9 +92,27 @@ def test_a_safe_run_is_not_refused(estate):
         {"queues": {"q": QueueState(are_consumers_known=False, policy=TIGHT)}},
         {"queues": {"q": QueueState(gets=1, arguments={"x-max-length": 1})}},
         {"queues": {"q": EXPIRING}, "is_rollback": True, "has_statistics": False},
+        {"queues": {"q": QueueState(gets=1)}, "is_rollback": True, "has_statistics": False},
+        {"queues": {"q": UNSEEN_DELAY}},
+        {"queues": {"out": BOUNDED}, "shovel": FROM_QUEUE | REMOTE},
+        {"queues": {"q": BOUNDED}, "bound_to": "e", "policies": [FEDERATED]},
+        {"queues": {"q": REJECTING, "retry": RETRY}, "bound_to": "e"},
+        {"queues": {"q": BOUNDED, "retry": QueueState(policy={"dead-letter-exchange": ""})}},
+        {
+            "queues": {"q": BOUNDED, "retry": RETRY},
+            "bound_to": "other",
+            "exchanges": [DIRECT | {"arguments": {"alternate-exchange": "other"}}],
+        },
+        {
+            "queues": {"q": BOUNDED},
+            "bound_to": "e",
+            "exchanges": [DIRECT | {"type": "x-delayed-message"}],
+        },
+        {"connected_shovels": {WRITER}},
+        {"connected_shovels": {READER}, "queues": STREAM},
     ],
 )
-def test_follow_is_refused_if_messages_would_expire_at_the_source(estate):
+def test_follow_is_refused_if_switching_under_traffic_could_lose_messages(estate):
     assert refused_runs(**estate) == [True, False, False]
 
 
