@@ -187,6 +187,7 @@ class Migration:
             has_statistics=self._rabbitmq.has_statistics(),
             delayed_counts=self._delayed_in_rabbitmq(),
             connected_shovels=self._connected_shovels,
+            rabbitmq_parameters=self._rabbitmq.parameters(),
             rabbitmq_objects=self._rabbitmq.objects(),
         )
 

@@ -8,16 +8,18 @@ setting is unsupported, and an object whose safety depends on missing data is no
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from amqbroker.cli.migration.brokers.clients import ShovelConnection
+from amqbroker.cli.migration.links.changes import needs_protection
 from amqbroker.cli.migration.messages.shovels import PREFIXES
 from amqbroker.cli.migration.objects import link_values
 from amqbroker.cli.migration.objects.definitions import has_unusable_hash, inexact_bindings
 from amqbroker.cli.migration.objects.link_values import (
     SHOVEL,
+    UPSTREAM,
     local_source,
     running_links,
     value_of,
@@ -31,6 +33,7 @@ from amqbroker.cli.migration.planning.plan import Plan
 from amqbroker.cluster.replication.node_loads import CELERY_DELAY_PREFIX
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
+from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.spec import InvalidLinkError
 
@@ -104,15 +107,23 @@ class Survey:
     # The reason why shovels cannot log in to RabbitMQ, by virtual host.
     login_problems: Mapping[str, str] = field(default_factory=dict)
     remote_stream_shovels: Set[QueueKey] = frozenset()
+    # The parameters of all of RabbitMQ's virtual hosts.
+    rabbitmq_parameters: Sequence[Item] = ()
     connected_shovels: Set[ShovelConnection] = frozenset()
 
     def risks(self) -> list[Risk]:
         """Return all objects that are not live."""
-        parts = (self._queues, self._exchanges, self._links, self._policies, self._users)
         return [
-            risk
-            for part in (*parts, self._diversions, self._bindings, self._logins, self._visitors)
-            for risk in part()
+            *self._queues(),
+            *self._exchanges(),
+            *self._links(),
+            *self._foreign_shovels(),
+            *self._restarts(),
+            *self._policies(),
+            *self._users(),
+            *self._diversions(),
+            *self._bindings(),
+            *self._logins(),
         ]
 
     def _logins(self) -> Iterator[Risk]:
@@ -236,7 +247,7 @@ class Survey:
                 text = "it is static; replace it with a dynamic shovel"
                 yield Risk(SHOVEL, QueueKey("", key_of(row).name), ALWAYS, text)
 
-    def _visitors(self) -> Iterator[Risk]:
+    def _foreign_shovels(self) -> Iterator[Risk]:
         """Yield the shovels of other brokers, except those that are seen to read a queue."""
         plan = self.plan
         own = {
@@ -259,6 +270,32 @@ class Survey:
                     "messages when its URI is changed"
                 )
                 yield Risk(SHOVEL, key, WITH_FOLLOW, text)
+
+    def _restarts(self) -> Iterator[Risk]:
+        """Yield the parameters that cannot be set in RabbitMQ without disturbing other links.
+
+        An upstream restarts its namesakes in all virtual hosts, and a set restarts every link.
+        """
+        existing = {
+            (row["component"], key_of(row)): row["value"] for row in self.rabbitmq_parameters
+        }
+        running = {key for component, key in existing if component == UPSTREAM}
+        items = list(filter(link_values.is_running, self.plan.definitions["parameters"]))
+        upstreams = running | {key_of(item) for item in items if item.get("component") == UPSTREAM}
+        for item in items:
+            component, key = item.get("component"), key_of(item)
+            if component == UPSTREAM and (self.is_rollback or needs_protection(item)):
+                others = {each for each in upstreams - {key} if each.name == key.name}
+            elif component == UPSTREAM_SET and self.is_rollback:
+                others = set() if existing.get((component, key)) == item["value"] else running
+            else:
+                continue
+            if names := ", ".join(sorted({f"'{each.vhost}'" for each in others})):
+                text = (
+                    f"setting it makes RabbitMQ restart federation links in vhost {names}, which "
+                    "lose messages unless their publishers are stopped"
+                )
+                yield Risk(component, key, WITH_CLIENTS, text)
 
     def _why_unsupported(self, link: Item) -> str:
         (vhost, name), component, value = key_of(link), link["component"], value_of(link)

@@ -18,6 +18,14 @@ UNSEEN_DELAY = QueueState(are_consumers_known=False, policy=TIGHT | RETRY.policy
 WRITER = ShovelConnection(QueueKey("/", "s"), None)
 READER = WRITER._replace(queue=QueueKey("/", "q"))
 FEDERATED = {"vhost": "/", "pattern": "^e$", "definition": {"federation-upstream": "site"}}
+UPSTREAM = {
+    "vhost": "/",
+    "component": "federation-upstream",
+    "name": "site",
+    "value": {"uri": "amqp://site"},
+}
+NAMESAKE = UPSTREAM | {"vhost": "other"}
+SET = UPSTREAM | {"component": "federation-upstream-set", "value": [{"upstream": "site"}]}
 STREAM = {"q": QueueState("stream")}
 RANDOM = {"vhost": "/", "name": "e", "type": "x-random"}
 DIRECT = RANDOM | {"type": "direct"}
@@ -26,7 +34,9 @@ REMOTE = {"src-uri": "amqp://site"}
 DEAD_LETTERS = {"vhost": "/", "pattern": "", "definition": {"dead-letter-exchange": "e"}}
 
 
-def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(), **facts):
+def refused_runs(
+    queues=(), bound_to="", shovel=None, exchanges=(), policies=(), parameters=(), **facts
+):
     """Return whether a run is refused with --follow, with clients, and without clients."""
     states = {QueueKey("/", name): queue for name, queue in dict(queues).items()}
     value = {"src-uri": "amqp://", "dest-uri": "amqp://", "dest-queue": "out", **(shovel or {})}
@@ -34,7 +44,7 @@ def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(),
     plan = Plan(
         definitions={
             "users": [],
-            "parameters": links,
+            "parameters": [*links, *parameters],
             "exchanges": exchanges,
             "policies": policies,
         },
@@ -78,6 +88,8 @@ def refused_runs(queues=(), bound_to="", shovel=None, exchanges=(), policies=(),
         {"shovel": FROM_QUEUE | REMOTE, "vhost": "/"},
         {"queues": {"1.reply.celery.pidbox": EXCLUSIVE}},
         {"exchanges": [RANDOM]},
+        {"parameters": [UPSTREAM], "rabbitmq_parameters": [UPSTREAM, NAMESAKE | {"name": "b"}]},
+        {"parameters": [SET], "rabbitmq_parameters": [SET, NAMESAKE], "is_rollback": True},
     ],
 )
 def test_a_safe_run_is_not_refused(estate):
@@ -130,6 +142,9 @@ def test_follow_is_refused_if_switching_under_traffic_could_lose_messages(estate
             "shovel": FROM_EXCHANGE,
         },
         {"shovel": FROM_EXCHANGE | REMOTE},
+        {"parameters": [UPSTREAM], "rabbitmq_parameters": [NAMESAKE], "vhost": "/"},
+        {"parameters": [UPSTREAM, NAMESAKE], "is_rollback": True},
+        {"parameters": [SET], "rabbitmq_parameters": [NAMESAKE], "is_rollback": True},
         {"shovel": FROM_QUEUE | REMOTE | {"src-consumer-args": {"x-stream-offset": 0}}},
         {"queues": STREAM, "shovel": FROM_QUEUE, "is_rollback": True},
         {"exchanges": [DIRECT], "delayed_counts": {("/", "e"): None}},
