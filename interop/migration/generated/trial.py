@@ -191,6 +191,7 @@ class Trial:
         self._publishers = self._stack.enter_context(closing(Publishers(self._moved, home)))
         for _ in range(rounds_at_once):
             self._send_round()
+            self._poll()
 
     def _stop_publishers(self) -> None:
         if self._publishers:
@@ -213,8 +214,11 @@ class Trial:
             time.sleep(_POLL_S)
             if time.monotonic() >= self._next_round_at:
                 self._send_round()
-            for group in self._groups:
-                group.poll()
+            self._poll()
+
+    def _poll(self) -> None:
+        for group in self._groups:
+            group.poll()
 
     def _pause(self, seconds: float) -> None:
         """Let the traffic run, as it does while an operator prepares the next step."""
@@ -238,6 +242,8 @@ class Trial:
         with closing(Publishers(self._control, self._control.home)) as publishers:
             for number in range(self._control_rounds, self._rounds):
                 publishers.send(number)
+                # A client that polls has no prefetch, so its queue could overflow in a burst.
+                self._poll()
         self._control_rounds = self._rounds
 
         def differences() -> str:
