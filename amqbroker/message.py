@@ -42,6 +42,9 @@ IN_STREAM: Final = -4
 # higher bits hold the term (queues/replication/replica.py).
 TERM_BITS: Final = 40
 
+# The number of body bytes that the checksum in a message's ref covers (transfer/selection.py).
+REF_BODY_BYTES: Final = 4096
+
 # Per-object memory overhead, measured on CPython 3.11 with compiled classes.
 MESSAGE_OVERHEAD_BYTES: Final = 190
 ENTRY_OVERHEAD_BYTES: Final = 150

@@ -2,6 +2,13 @@
 #
 #   rule_files: [alerts.yaml]
 #   scrape_configs: [{job_name: amqbroker, static_configs: [{targets: ["broker:15692"]}]}]
+#   global: {external_labels: {amqbroker_docs: "https://git.example.com/amqbroker/blob/main/"}}
+#
+# The optional label amqbroker_docs is the URL of your copy of the repository. It turns each
+# `runbook` annotation into a link that a pager can open.
+#
+# Give each cluster its own job, and add its name to the two uses of `up{job=...}`. A dead node
+# raises one alert, because the alerts about its consequences stay quiet within its job.
 #
 # The series of findings name the queue, exchange or link. Where a rule has a second part
 # with `unless on (job, instance)`, that part covers the problems of a node that name nothing.
@@ -17,14 +24,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is down"
           description: "Check its log. In a cluster, its replicated queues fail over to other nodes."
-          runbook: docs/RUNBOOK.md#brokerdown
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#brokerdown"
       - alert: JournalFailed
         expr: rabbitmq_journal_failed == 1
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot write its journal and is rejecting all publishes"
           description: "Check its log for the error. Repair the disk, then restart a single broker. A cluster node reopens its data directory by itself."
-          runbook: docs/RUNBOOK.md#journalfailed
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#journalfailed"
       # The counters of disk damage may be above 0 from the start, which increase() would miss.
       - alert: DiskDamaged
         expr: rabbitmq_disk_damage_found_total > 0 unless rabbitmq_disk_damage_found_total == rabbitmq_disk_damage_found_total offset 1d
@@ -32,7 +39,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has had {{ $value }} damaged files or failed writes"
           description: "The node repairs what it can, and its log names the files. Check the disk, and replace it if the damage recurs."
-          runbook: docs/RUNBOOK.md#diskdamaged
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#diskdamaged"
       - alert: RepairStalled
         expr: >-
           rabbitmq_finding_replica{kind="awaiting_repair"}
@@ -43,7 +50,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}the damaged replica of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} on {{ $labels.instance }} has not been repaired{{ else }}{{ $value }} damaged replicas or files on {{ $labels.instance }} have not been repaired{{ end }}"
           description: "A replica needs an intact replica on a running node, and a file needs free disk space."
-          runbook: docs/RUNBOOK.md#repairstalled
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#repairstalled"
       - alert: QueueDamaged
         expr: >-
           rabbitmq_finding_replica{kind="damaged_queue"}
@@ -53,7 +60,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has damaged segments on {{ $labels.instance }} and no other replica{{ else }}{{ $value }} damaged segments on {{ $labels.instance }} have no other replica{{ end }}"
           description: "The unreadable messages are lost unless a backup has them. The log names the files."
-          runbook: docs/RUNBOOK.md#queuedamaged
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#queuedamaged"
       - alert: MessagesLost
         expr: >-
           rabbitmq_finding_messages{kind="messages_lost"}
@@ -64,7 +71,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has lost {{ $value }} messages to disk damage on {{ $labels.instance }}{{ else }}{{ $labels.instance }} has lost data to disk damage{{ end }}"
           description: "No other replica could supply the data. The log names the files, which are kept with the suffix .damaged."
-          runbook: docs/RUNBOOK.md#messageslost
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messageslost"
       - alert: MessagesUnroutable
         expr: >-
           rabbitmq_finding_age_seconds{kind="unroutable"} < 900
@@ -74,7 +81,7 @@ groups:
         annotations:
           summary: "{{ if $labels.exchange }}exchange {{ $labels.exchange }} in virtual host {{ $labels.vhost }} is dropping messages that no binding matches{{ else }}{{ $labels.instance }} is dropping messages that no binding matches{{ end }}"
           description: "Bind a queue, or set an alternate exchange. `amqbroker ctl list_unroutable` counts the messages of each exchange."
-          runbook: docs/RUNBOOK.md#messagesunroutable
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messagesunroutable"
       - alert: DeadLettersDropped
         expr: >-
           rabbitmq_finding_age_seconds{kind=~"no_dead_letter_target|cycle"} < 900
@@ -85,7 +92,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} is dropping dead letters ({{ $labels.kind }}){{ else }}{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }}){{ end }}"
           description: "The dead-letter exchange is missing, routes to no queue, or routes into a cycle. Correct the route."
-          runbook: docs/RUNBOOK.md#deadlettersdropped
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#deadlettersdropped"
       - alert: DeadLettersWaiting
         expr: >-
           rabbitmq_finding_age_seconds{kind="held_dead_letters"} > 900
@@ -94,21 +101,21 @@ groups:
         annotations:
           summary: "dead letters of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} are waiting for a route or for room"
           description: "Correct the dead-letter route, or consume from its target."
-          runbook: docs/RUNBOOK.md#deadletterswaiting
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#deadletterswaiting"
       - alert: DataSetAside
         expr: rabbitmq_disk_set_aside_directories > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has set aside confirmed data that its cluster lacks"
           description: "`amqbroker status` shows the directory. Recover the messages that you need, then remove it."
-          runbook: docs/RUNBOOK.md#datasetaside
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#datasetaside"
       - alert: VerificationBehind
         expr: rabbitmq_disk_verification_age_seconds > 7 * 86400
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not verified all its files for {{ $value | humanizeDuration }}"
           description: "Damage may stay unnoticed. Raise store.verify_bytes_per_second."
-          runbook: docs/RUNBOOK.md#verificationbehind
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#verificationbehind"
       - alert: PlaintextNode
         expr: max by (job) (rabbitmq_plaintext_nodes) > 0
         for: 10m
@@ -116,7 +123,15 @@ groups:
         annotations:
           summary: "{{ $value }} nodes store plaintext, although they have an empty key source or encrypted peers"
           description: "The log and the web UI name the nodes. Give each a key, and run `amqbroker journal convert --in-place`."
-          runbook: docs/RUNBOOK.md#plaintextnode
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#plaintextnode"
+      - alert: RemoteGuest
+        expr: >-
+          max without (instance, pod) (rabbitmq_remote_guest) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "other hosts can log in as guest with the default password"
+          description: "Change that password, delete the user, or add it to loopback_users."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#remoteguest"
       - alert: CertificateExpiring
         expr: >-
           0 < rabbitmq_certificate_remaining_seconds
@@ -125,14 +140,14 @@ groups:
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Renew the file, and run `amqbroker ctl reload`."
-          runbook: docs/RUNBOOK.md#certificateexpiring
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#certificateexpiring"
       - alert: CertificateExpired
         expr: rabbitmq_certificate_remaining_seconds <= 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} has expired"
           description: "New connections may fail. Renew the file, and run `amqbroker ctl reload`."
-          runbook: docs/RUNBOOK.md#certificateexpired
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#certificateexpired"
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
         for: 1m
@@ -140,18 +155,39 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot use ZooKeeper"
           description: "No failover is possible and no node can join. Check ZooKeeper's quorum and the network to it."
-          runbook: docs/RUNBOOK.md#zookeeperunreachable
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#zookeeperunreachable"
       - alert: ReplicasMissing
         expr: >-
-          rabbitmq_finding_replica{kind="behind"}
-          or ((rabbitmq_queue_copies_behind > 0)
-            unless on (job, instance) rabbitmq_finding_replica{kind="behind"})
+          sum without (instance, pod, kind, vhost, queue) (
+            rabbitmq_queue_copies_behind or rabbitmq_finding_messages{kind="eroded"}) > 0
+          unless on (job) (rabbitmq_unreachable_cluster_peers_count > 0 or rabbitmq_node_demoted == 1 or rabbitmq_disk_slow == 1)
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has replicas that are missing or out of sync{{ else }}{{ $value }} replicas of queues led by {{ $labels.instance }} are missing or out of sync{{ end }}"
-          description: "Another failure could make the queue unavailable. `amqbroker ctl cluster_status` shows which node is down."
-          runbook: docs/RUNBOOK.md#replicasmissing
+          summary: "{{ $value }} replicas are missing or out of sync, although all nodes are running"
+          description: "Another failure could make their queues unavailable. `amqbroker ctl list_findings` names the node or the queues."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#replicasmissing"
+      - alert: PublishesRefused
+        expr: >-
+          sum without (instance, pod, kind, vhost, queue) (
+            (rabbitmq_finding_messages{kind="too_few_replicas"} >= bool 0)
+            or rabbitmq_finding_unnamed_queues{kind="too_few_replicas"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} queues refuse publishes, because too few of their replicas are in sync"
+          description: "Start the missing nodes. `amqbroker ctl list_findings` names the queues."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#publishesrefused"
+      - alert: QueuesDown
+        expr: >-
+          max without (instance, pod) (rabbitmq_queues_down) > 0
+          unless on (job) rabbitmq_unreachable_cluster_peers_count > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} queues have no leader, although all nodes are running"
+          description: "No node has all their messages. `amqbroker ctl list_queues name state` names them."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#queuesdown"
       - alert: DiskSlow
         expr: rabbitmq_disk_slow == 1
         for: 1m
@@ -159,7 +195,7 @@ groups:
         annotations:
           summary: "Journal writes on {{ $labels.instance }} take more than a second"
           description: "Its mirrors are out of sync, and the queues that it leads are slow. Drain the node and check its disk."
-          runbook: docs/RUNBOOK.md#diskslow
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#diskslow"
       - alert: NodeDemoted
         expr: rabbitmq_node_demoted == 1
         for: 1m
@@ -167,15 +203,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} lags behind the other nodes"
           description: "Its mirrors are out of sync, so queues have one replica fewer. Check its disk, its CPU limit and its network."
-          runbook: docs/RUNBOOK.md#nodedemoted
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#nodedemoted"
       - alert: NodeUnreachable
-        expr: rabbitmq_unreachable_cluster_peers_count > 0
-        for: 10m
+        expr: >-
+          max without (instance, pod) (rabbitmq_unreachable_cluster_peers_count) > 0
+          unless on (job) (max by (job) (rabbitmq_unreachable_cluster_peers_count) <= count by (job) (up{job="amqbroker"} == 0))
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot reach {{ $value }} cluster nodes"
+          summary: "a node cannot reach {{ $value }} other nodes of its cluster"
           description: "`amqbroker ctl cluster_status` names the cause. Remove a node only if it will not return."
-          runbook: docs/RUNBOOK.md#nodeunreachable
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#nodeunreachable"
       - alert: PublishersBlocked
         expr: rabbitmq_alarms_memory_used_watermark == 1 or rabbitmq_alarms_free_disk_space_watermark == 1
         for: 1m
@@ -183,7 +221,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is blocking all publishers"
           description: "Memory or disk space is low. Start consumers, purge unneeded queues, or free disk space."
-          runbook: docs/RUNBOOK.md#publishersblocked
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#publishersblocked"
       - alert: DiskFull
         expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes
         for: 5m
@@ -191,7 +229,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
           description: "Publishers are blocked when free space falls below disk.free_limit."
-          runbook: docs/RUNBOOK.md#diskfull
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#diskfull"
       - alert: NobodyConsumes
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="unconsumed"}
@@ -202,7 +240,7 @@ groups:
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} messages and no consumers"
           description: "Start its workers, or delete the queue if it is abandoned."
-          runbook: docs/RUNBOOK.md#nobodyconsumes
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#nobodyconsumes"
       - alert: ConsumersStalled
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="idle"}
@@ -213,20 +251,37 @@ groups:
         annotations:
           summary: "the consumers of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} have stalled"
           description: "The Consumers tab of the queue shows why each consumer waits. Restart the workers that hang."
-          runbook: docs/RUNBOOK.md#consumersstalled
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#consumersstalled"
+      - alert: MessagesFailing
+        expr: >-
+          max without (instance, pod) (rabbitmq_finding_messages{kind="failing"})
+        for: 3m
+        keep_firing_for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "most messages of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} fail"
+          description: "Consumers reject them or crash. Check their logs, and pause the queue until they are fixed."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messagesfailing"
+      - alert: PoisonMessage
+        expr: >-
+          max without (instance, pod) (rabbitmq_finding_messages{kind="poison"})
+        for: 3m
+        keep_firing_for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} keeps redelivering a message that has failed {{ $value }} times"
+          description: "`amqbroker ctl list_findings` names it. Pause the queue, delete the message and resume, or set a delivery limit."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#poisonmessage"
       - alert: MessagesUnacknowledged
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="unacknowledged"})
-          > max without (instance, pod) (rabbitmq_finding_messages{kind="unacknowledged"} offset 5m)
-          or (max without (instance, pod) (rabbitmq_finding_messages{kind="unacknowledged"})
-            and max without (instance, pod) (rabbitmq_finding_age_seconds{kind="unacknowledged"}) > 1800)
-        for: 1m
-        keep_firing_for: 10m
+        for: 2m
+        keep_firing_for: 6m
         labels: {severity: warning}
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has {{ $value }} unacknowledged messages, and a consumer seems to hang"
-          description: "The overview in the web UI names the connection. Restart that worker. If tasks take this long, set the queue's consumer-timeout."
-          runbook: docs/RUNBOOK.md#messagesunacknowledged
+          description: "`amqbroker ctl list_findings` names the message and the worker. Restart that worker. If tasks take this long, set the queue's consumer-timeout."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messagesunacknowledged"
       - alert: BacklogGrowing
         expr: >-
           max without (instance, pod, kind) (rabbitmq_finding_messages{kind=~"growing|slow"})
@@ -238,7 +293,7 @@ groups:
         annotations:
           summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has grown to {{ $value }} messages"
           description: "Messages wait for over five minutes, and the backlog is rising. Add workers, or find out what slows them."
-          runbook: docs/RUNBOOK.md#backloggrowing
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#backloggrowing"
       - alert: MessagesWaitLong
         expr: >-
           max without (instance, pod, kind) (rabbitmq_finding_age_seconds{kind=~"unconsumed|idle|paused|blocked|growing|slow"}) > 3600
@@ -247,16 +302,16 @@ groups:
         annotations:
           summary: "a message in queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} has waited for {{ $value | humanizeDuration }}"
           description: "Consumers are not keeping up, or the queue is paused or abandoned. The overview in the web UI says which."
-          runbook: docs/RUNBOOK.md#messageswaitlong
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messageswaitlong"
       - alert: ManyQueuesAffected
         expr: >-
-          rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying"} > 0
+          rabbitmq_finding_unnamed_queues{kind!~"dead_letters|replies|dying|too_few_replicas|eroded"} > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} more queues on {{ $labels.instance }} have the problem {{ $labels.kind }}"
           description: "Only the 100 largest queues with each problem get alerts. `amqbroker ctl list_queues name messages consumers` shows all."
-          runbook: docs/RUNBOOK.md#manyqueuesaffected
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#manyqueuesaffected"
       - alert: StreamConsumerOvertaken
         expr: >-
           rabbitmq_finding_age_seconds{kind="overtaken"} < 900
@@ -266,7 +321,7 @@ groups:
         annotations:
           summary: "{{ if $labels.queue }}a consumer of stream {{ $labels.queue }} in virtual host {{ $labels.vhost }} has missed messages that retention removed{{ else }}a stream consumer on {{ $labels.instance }} has missed messages that retention removed{{ end }}"
           description: "The log names the consumer. Raise the stream's limits, or speed up the consumer."
-          runbook: docs/RUNBOOK.md#streamconsumerovertaken
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#streamconsumerovertaken"
       - alert: LinkFailed
         expr: >-
           rabbitmq_finding_link{kind="link_failed"}
@@ -277,7 +332,7 @@ groups:
         annotations:
           summary: "{{ if $labels.link }}{{ $labels.type }} {{ $labels.link }} in virtual host {{ $labels.vhost }} has failed{{ else }}{{ $value }} shovels or federation links on {{ $labels.instance }} have failed{{ end }}"
           description: "`amqbroker ctl shovel_status` and `amqbroker ctl federation_status` show the reason."
-          runbook: docs/RUNBOOK.md#linkfailed
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#linkfailed"
       - alert: LinkBlocked
         expr: >-
           rabbitmq_finding_link{kind="link_blocked"}
@@ -288,7 +343,7 @@ groups:
         annotations:
           summary: "{{ if $labels.link }}{{ $labels.type }} {{ $labels.link }} in virtual host {{ $labels.vhost }} cannot deliver{{ else }}{{ $value }} shovels or federation links on {{ $labels.instance }} cannot deliver{{ end }}"
           description: "The destination is full or has an alarm. Messages accumulate at the source."
-          runbook: docs/RUNBOOK.md#linkblocked
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#linkblocked"
       - alert: FewFilesLeft
         expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
         for: 5m
@@ -296,4 +351,4 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} open files and will soon refuse connections"
           description: "Each connection uses a file descriptor. Raise LimitNOFILE, or find the clients that open too many connections."
-          runbook: docs/RUNBOOK.md#fewfilesleft
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#fewfilesleft"

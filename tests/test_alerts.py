@@ -4,6 +4,7 @@ import json
 import re
 import subprocess
 
+import pytest
 import yaml
 
 from tests.support.admin.metrics import RULES, needs_promtool
@@ -46,6 +47,11 @@ CASES = {
     "CertificateExpired": {"rabbitmq_certificate_remaining_seconds": "0x30 9000000x30"},
     "ZooKeeperUnreachable": {"rabbitmq_zookeeper_unreachable": ON_OFF},
     "ReplicasMissing": {"rabbitmq_queue_copies_behind": ON_OFF},
+    "PublishesRefused": {'rabbitmq_finding_unnamed_queues{kind="too_few_replicas"}': ON_OFF},
+    "QueuesDown": {"rabbitmq_queues_down": ON_OFF},
+    "RemoteGuest": {"rabbitmq_remote_guest": ON_OFF},
+    "MessagesFailing": named("messages", "failing"),
+    "PoisonMessage": named("messages", "poison"),
     "NodeDemoted": {"rabbitmq_node_demoted": ON_OFF},
     "DiskSlow": {"rabbitmq_disk_slow": ON_OFF},
     "NodeUnreachable": {"rabbitmq_unreachable_cluster_peers_count": ON_OFF},
@@ -57,8 +63,7 @@ CASES = {
     "NobodyConsumes": finding("messages", "unconsumed", PRESENT.format(3))
     | finding("messages", "dead_letters", "1x60"),
     "ConsumersStalled": finding("messages", "idle", PRESENT.format(3)),
-    "MessagesUnacknowledged": finding("messages", "unacknowledged", "1+6x30 stale")
-    | finding("age_seconds", "unacknowledged", PRESENT.format(600)),
+    "MessagesUnacknowledged": named("messages", "unacknowledged"),
     "BacklogGrowing": finding("messages", "growing", "100+10x30 400-10x30")
     | finding("age_seconds", "growing", "600x60"),
     "MessagesWaitLong": finding("age_seconds", "slow", PRESENT.format(4000))
@@ -79,9 +84,6 @@ NAMED_CASES = {
     "MessagesLost": named("messages", "messages_lost"),
     "MessagesUnroutable": named("age_seconds", "unroutable", "exchange", SINCE_DROP),
     "DeadLettersDropped": named("age_seconds", "cycle", values=SINCE_DROP),
-    "MessagesUnacknowledged": named("messages", "unacknowledged")
-    | finding("age_seconds", "unacknowledged", PRESENT.format(2000)),
-    "ReplicasMissing": named("replica", "behind"),
     "StreamConsumerOvertaken": named("age_seconds", "overtaken", values=SINCE_DROP),
     "LinkFailed": named("link", "link_failed", "link"),
     "LinkBlocked": named("link", "link_blocked", "link"),
@@ -92,7 +94,8 @@ def test_every_alert_has_a_case_and_a_runbook_entry():
     entries = re.findall(r"^### (\w+)\n\n\S", (RULES.parents[1] / RUNBOOK).read_text(), re.M)
     assert set(ALERTS) == set(CASES) == set(entries)
     for name, rule in ALERTS.items():
-        assert rule["annotations"]["runbook"] == f"{RUNBOOK}#{name.lower()}"
+        link = f"{{{{ $externalLabels.amqbroker_docs }}}}{RUNBOOK}#{name.lower()}"
+        assert rule["annotations"]["runbook"] == link
 
 
 def promtool_case(name, series):
@@ -122,14 +125,47 @@ def failover_case(name, kind, minute):
     return promtool_case(name, series)
 
 
-@needs_promtool
-def test_every_alert_fires_alone_and_clears(tmp_path):
-    tests = [promtool_case(name, series) for name, series in CASES.items()]
-    tests += [promtool_case(name, CASES[name] | more) for name, more in NAMED_CASES.items()]
+def cluster_cases():
+    """Return cases in which two nodes report many queues, and exactly one alert fires."""
+
+    def on_both(metric, values=ON_OFF, labels=""):
+        return {
+            f'rabbitmq_{metric}{{job="amqbroker",instance="{n}"{labels}}}': values for n in "ab"
+        }
+
+    def queues(metric, kind, value):
+        labels = [f',kind="{kind}",vhost="/",queue="q{number}"' for number in range(3)]
+        series = [on_both(f"finding_{metric}", PRESENT.format(value), each) for each in labels]
+        return {key: values for each in series for key, values in each.items()}
+
+    behind = on_both("queue_copies_behind") | queues("replica", "behind", 1)
+    gone = behind | on_both("unreachable_cluster_peers_count") | on_both("queues_down")
+    third = '{job="amqbroker",instance="c"}'
+    return [
+        promtool_case("BrokerDown", gone | {f"up{third}": "0x30 1x30"}),
+        promtool_case("NodeUnreachable", gone),
+        promtool_case("NodeDemoted", behind | {f"rabbitmq_node_demoted{third}": ON_OFF}),
+        promtool_case("ReplicasMissing", behind),
+        promtool_case("ReplicasMissing", queues("messages", "eroded", 1)),
+        promtool_case("PublishesRefused", queues("messages", "too_few_replicas", 0)),
+    ]
+
+
+def plain_cases():
+    return [promtool_case(name, series) for name, series in CASES.items()]
+
+
+def named_cases():
+    tests = [promtool_case(name, CASES[name] | more) for name, more in NAMED_CASES.items()]
     tests += [failover_case("NobodyConsumes", "unconsumed", minute) for minute in (12, 22)]
-    tests.append(failover_case("ConsumersStalled", "idle", 22))
+    return [*tests, failover_case("ConsumersStalled", "idle", 22)]
+
+
+@needs_promtool
+@pytest.mark.parametrize("cases", [plain_cases, named_cases, cluster_cases])
+def test_every_alert_fires_alone_and_clears(tmp_path, cases):
     file = tmp_path / "test.json"
-    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": cases()}))
     command = ["promtool", "test", "rules", str(file)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -13,7 +13,7 @@ from typing import Final, final
 from amqbroker.admin.commands.lists import name_filter
 from amqbroker.admin.registry import Arguments, Rows
 from amqbroker.core.broker import Broker
-from amqbroker.management.listings.down_queues import DOWN
+from amqbroker.management.listings.down_queues import DOWN, LEADER_ONLY_COLUMNS
 from amqbroker.management.listings.listing import QUEUES
 from amqbroker.management.listings.queue_item import QueueItem
 from amqbroker.queues.queue import Queue
@@ -61,4 +61,8 @@ class QueueListMerger:
                 known = broker.vhosts.get(str(vhost_name))
                 if known is not None and not queue.deleted:
                     item = QueueItem(known, queue, broker)
-                    yield [QUEUES.columns[each].getter(item) for each in self._columns]
+                    unknown = LEADER_ONLY_COLUMNS if item.state == DOWN else frozenset()
+                    yield [
+                        None if each in unknown else QUEUES.columns[each].getter(item)
+                        for each in self._columns
+                    ]

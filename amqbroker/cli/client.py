@@ -386,3 +386,8 @@ class ControlClient:
     def close(self) -> None:
         self._response_reader.close()
         self._socket.close()
+
+
+def missing_nodes() -> set[str]:
+    """Return the nodes that this command's requests have left out so far."""
+    return set(click.get_current_context().meta.get(_MISSING_NODES_KEY, ()))

@@ -621,9 +621,10 @@ class ClusterGateway(ClusterApi):
 
     def broadcast_status(self) -> None:
         """Send this node's status to its peers if it has changed."""
+        led = self.queue_leaders
         self.statuses.broadcast(
             is_draining=self.is_draining,
-            under_replicated=len(self.queue_leaders.under_replicated_queues),
+            under_replicated=len(led.under_replicated_queues) + len(led.eroded_queues),
         )
 
     def end_turn(self) -> None:

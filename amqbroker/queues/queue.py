@@ -24,7 +24,7 @@ from amqbroker.message import Message
 from amqbroker.queues import priorities
 from amqbroker.queues.consumers import Consumers
 from amqbroker.queues.dead_letters.backlog import DeadLetterBacklog
-from amqbroker.queues.dead_letters.discard import DROP_REASONS
+from amqbroker.queues.dead_letters.discard import DELIVERY_LIMIT, DROP_REASONS, REJECTED
 from amqbroker.queues.deduplication.cache import close_deduplication_log, create_deduplication_cache
 from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import QueueEntry
@@ -43,6 +43,7 @@ from amqbroker.queues.replication.watermark import Watermark, update_watermark
 from amqbroker.queues.rules.effective import Rules, rules_of
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.failures import Failures
 from amqbroker.queues.statistics.ledger import Ledger
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.types import QueueType, type_of
@@ -55,6 +56,7 @@ from amqbroker.store.line_ids import rank_of
 
 if TYPE_CHECKING:
     from amqbroker.queues.context import QueueContext
+    from amqbroker.queues.statistics.holds import Holds
     from amqbroker.queues.statistics.totals import Share
     from amqbroker.queues.streams.stream import Stream
     from amqbroker.queues.waiting.base import WaitingMessages
@@ -102,8 +104,10 @@ class Queue:
         "deleted",
         "due_times",
         "durable",
+        "failures",
         "groups",
         "has_hidden_headers",
+        "holds",
         "id",
         "idle_timeout",
         "is_closed",
@@ -157,15 +161,13 @@ class Queue:
         self.owner = owner  # The connection that an exclusive queue belongs to, or 0.
         self._settings = Settings(arguments)
         self.rules = rules_of(arguments)
-        # True for the internal queues that store the messages of a delayed exchange.
-        self.is_delay_queue = False
+        self.is_delay_queue = False  # True for the internal queues of a delayed exchange.
         self.is_closed = self.is_doomed = self.deleted = False
 
         self.leader = ""  # The id of the node that leads the queue; empty outside a cluster.
         self.role: i64 = SOLE_REPLICA
         self.placement: Placement | None = None
-        # On the leader of a replicated queue, sends changes to the mirrors.
-        self.replicator: Replicator | None = None
+        self.replicator: Replicator | None = None  # On a leader, sends changes to the mirrors.
 
         # The base line: the only one, or the one of priority 0 with `x-max-priority`.
         self.line = Line(self, queue_id, context.memory)
@@ -177,6 +179,8 @@ class Queue:
         self.unacked_count: i64 = 0
         self.traffic = Traffic()
         self.ledger = Ledger(context.wall_ms())
+        self.failures: Failures | None = None
+        self.holds: Holds | None = None
         self.share: Share | None = None  # In the node's totals; None after a change.
         self.consumers = Consumers(is_single_active(arguments))
 
@@ -230,6 +234,12 @@ class Queue:
         if self.dead_letters is None:
             self.dead_letters = DeadLetterBacklog(self)
         return self.dead_letters
+
+    def ensure_failures(self) -> Failures:
+        """Return the recent failures, in order to add one."""
+        if self.failures is None:
+            self.failures = Failures(self)
+        return self.failures
 
     def ensure_retries(self) -> Retries:
         """Return the delayed messages. After adding any, call their `update_timer`."""
@@ -803,6 +813,8 @@ class Queue:
     def discard(self, entries: list[QueueEntry], reason: int) -> None:
         """Dead-letter entries at the end of the turn, or drop them if the queue has no dead-letter
         exchange. The entries must be neither ready nor unacknowledged."""
+        if reason in (REJECTED, DELIVERY_LIMIT) and self.stream is None and not self.deleted:
+            self.ensure_failures().discarded(entries, reason == REJECTED)
         if self.rules.dead_letter_exchange is not None and not self.deleted:
             self.ensure_dead_letters().add(entries, reason)
             return
@@ -869,6 +881,8 @@ class Queue:
 
     def step_down(self) -> None:
         """Stop timers and abandon pending work, because another node now leads the queue."""
+        self.failures = None
+        self.holds = None
         if self.stream is not None:
             self.stream.step_down()
         if self.due_times is not None:
@@ -961,6 +975,8 @@ class Queue:
         Unacknowledged messages are dropped when they are settled or requeued.
         """
         self.deleted = True
+        self.failures = None
+        self.holds = None
         self.context.census.remove(self)
         if self.idle_timeout is not None:
             self.idle_timeout.cancel()

@@ -137,11 +137,11 @@ def oldest_arrival(queue: Queue, state: str) -> float:
     for line in queue.lines():
         index = _oldest_index(line, state)
         if index < line.next_index:
-            time = min(time, _waiting_since(line, index, state))
+            time = min(time, waiting_since(line, index, state))
     return time
 
 
-def _waiting_since(line: Line, index: i64, state: str) -> float:
+def waiting_since(line: Line, index: i64, state: str) -> float:
     """Return when a message arrived, or when it became due if it then began to wait."""
     schedule = line.queue.schedule
     if schedule is None or state not in (READY, BLOCKED):

@@ -176,6 +176,10 @@ class UnackedDeliveries:
             return []
         return self.take_first(count)
 
+    def has_tag(self, delivery_tag: i64) -> bool:
+        """Return whether the delivery with this tag is outstanding."""
+        return self._find_position(delivery_tag) >= 0
+
     def first_tag(self) -> i64:
         """Return the tag of the oldest delivery, or 0 if there is none."""
         return self._entries[self._head].delivery_tag if self.count > 0 else 0

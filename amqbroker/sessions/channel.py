@@ -87,6 +87,7 @@ class Channel(Holder):
         "delivery_times",
         "detached_consumers",
         "effects_position",
+        "examined_tag",
         "fair_shares",
         "global_prefetch_used",
         "last_address",
@@ -123,6 +124,7 @@ class Channel(Holder):
         self.unacked = UnackedDeliveries()
         # Samples for estimating the age of unacknowledged deliveries; None if all are acknowledged.
         self.delivery_times: ArrivalTimes | None = None
+        self.examined_tag: i64 = 0  # The position of sessions/monitoring/old_deliveries.py.
         self.consumers: dict[str, ChannelConsumer] = {}
         # Consumers whose queue has no reachable leader (sessions/remote/leader_changes.py).
         self.detached_consumers: dict[str, ChannelConsumer] = {}

@@ -70,9 +70,12 @@ class Inspection:
     """
 
     def queues(self, vhost: str = "/") -> dict[str, int]:
-        """Return the message count of each queue by name, including unacknowledged messages."""
+        """Return the message count of each queue by name, including unacknowledged messages.
+
+        A queue that has no leader counts as empty.
+        """
         rows = self._query("list_queues", vhost, columns=["name", "messages"])
-        return {row["name"]: row["messages"] for row in rows}
+        return {row["name"]: row["messages"] or 0 for row in rows}
 
     def messages(
         self, queue: str, vhost: str = "/", *, state: str | None = None, offset: int | None = None

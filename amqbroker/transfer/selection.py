@@ -11,7 +11,7 @@ from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.headers import BOUND_FROM, MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
-from amqbroker.message import Message
+from amqbroker.message import REF_BODY_BYTES, Message
 from amqbroker.queues.dead_letters.headers import DeadLetterOrigin, origin_of
 from amqbroker.queues.hidden_headers import may_have_hidden_headers, without_hidden_headers
 from amqbroker.queues.line import Line
@@ -30,8 +30,6 @@ WORDS_MAX: Final = 16
 SECONDS_PER_UNIT: Final = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 DURATION: Final = re.compile(r"([0-9]{1,10}(?:\.[0-9]{1,6})?)([smhd]?)")
 REF: Final = re.compile(r"([0-9]{1,19})-([0-9]{1,18})-[0-9a-f]{8}")
-# The number of body bytes that the checksum in a ref covers.
-REF_BODY_BYTES: Final = 4096
 # The factor by which the age of a match may exceed `newer_than`, because ages are sampled.
 AGE_TOLERANCE: Final = 1.2
 # The reasons why a filter cannot tell whether a message matches.

@@ -113,6 +113,7 @@ class ClusterCommands:
                     "draining": status.is_draining,
                     "leads": status.leader_count,
                     "lacking": status.under_replicated_count + leaderless.get(member.id, 0),
+                    "leaderless": leaderless.get(member.id, 0),
                     "replicas": loads.replicas.total(member.id),
                     "zone": self._gateway.placements.zones.zone_of(member.id),
                     "memory_alarm": status.memory_is_low,

@@ -65,8 +65,33 @@ class DiagnosticCommands:
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
                 rows.append([kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])
             if await admits_remote_guest(broker):
-                rows.append([kinds.REMOTE_GUEST, "", broker.name, 1, *report.NO_DETAILS])
-        return Rows(list(report.COLUMNS), iter(rows))
+                rows.append([kinds.REMOTE_GUEST, "", broker.name, 1, *kinds.NO_DETAILS])
+            rows += await self._outages()
+        return Rows(list(kinds.COLUMNS), iter(rows))
+
+    async def _outages(self) -> list[report.Row]:
+        """Return the findings about conditions that stop a node's publishers, queues or
+        failover.
+        """
+        broker = self._runner.node.broker
+        ping = await self._commands.run_locally("ping", {})
+        status = await self._commands.run_locally("cluster_status", {})
+        assert isinstance(ping, dict), ping
+        assert isinstance(status, dict), status
+        members = status["members"]
+        assert isinstance(members, list), members
+        found = [
+            (kinds.ALARM, broker.name, broker.alarms.memory_is_low, "memory is low"),
+            (kinds.ALARM, broker.name, broker.alarms.is_disk_low_or_full(), "disk space is low"),
+            (kinds.JOURNAL_FAILED, broker.name, bool(ping["fault"]), ""),
+            (kinds.ZOOKEEPER_UNREACHABLE, broker.name, not status["coordinator_answers"], ""),
+            *[(kinds.QUEUES_DOWN, each["name"], each["leaderless"], "") for each in members],
+        ]
+        return [
+            [kind, "", node, int(count), 0.0, 0.0, reason, "", ""]
+            for kind, node, count, reason in found
+            if count
+        ]
 
     async def _should_report_unreplicated(self) -> bool:
         """Return whether to report unreplicated queues.

@@ -15,6 +15,7 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.plaintext import plaintext_nodes
+from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.registry import On, Result, Rows, Since
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
@@ -131,6 +132,7 @@ class Statistics:
             "sync_count": self._runner.node.sync_count,
             "sync_s": self._runner.node.sync_s,
             "plaintext_nodes": len(await plaintext_nodes(broker, self._admin.commands)),
+            "remote_guest": await admits_remote_guest(broker),
             "fault": status["fault"],
             "files_open": files,
             "files_max": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
@@ -155,7 +157,7 @@ class Statistics:
         )
 
     async def _reachability(self) -> Result:
-        """Report whether ZooKeeper is unreachable, and the number of unreachable nodes."""
+        """Report whether ZooKeeper is unreachable, and how many nodes and queues are."""
         status = await self._admin.commands.run_locally("cluster_status", {})
         assert isinstance(status, dict), status
         members = status["members"]
@@ -163,6 +165,7 @@ class Statistics:
         return {
             "zookeeper_unreachable": not status["coordinator_answers"],
             "nodes_unreachable": sum(not member["running"] for member in members),
+            "queues_down": sum(member["leaderless"] for member in members),
         }
 
     async def queue_samples(self, vhost: str, name: str, samples: int = 0) -> Result:

@@ -7,7 +7,6 @@ and resume a shovel are LavinMQ's.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from amqbroker.api.api import Api
 from amqbroker.api.auth.access import MONITORING, POLICYMAKER, has_tag
@@ -15,7 +14,6 @@ from amqbroker.api.handlers import administration
 from amqbroker.api.http import Item, Request, Response, no_content, not_authorised
 from amqbroker.api.listings.lists import render_list
 from amqbroker.auth.users import User
-from amqbroker.management.findings import kinds, report
 from amqbroker.management.link_fields import (
     FEDERATION,
     SHOVEL,
@@ -25,12 +23,6 @@ from amqbroker.management.link_fields import (
 )
 from amqbroker.management.parameters import link_author
 from amqbroker.transfer.federation.upstreams import Upstreams
-from amqbroker.transfer.relay.status import BLOCKED, TERMINATED
-
-FINDING_BY_STATE: Final = {
-    TERMINATED: kinds.LINK_FAILED,
-    BLOCKED: kinds.LINK_BLOCKED,
-}
 
 
 async def links(api: Api, request: Request) -> Response:
@@ -111,26 +103,12 @@ async def resume(api: Api, request: Request) -> Response:
     return no_content()
 
 
-async def link_findings(api: Api, request: Request) -> list[Item]:
-    """Return the failed and blocked links as rows of `list_findings`, with their summary rows."""
-    if not _may_view_links(request.user):
-        return []
-    blank = dict(zip(report.COLUMNS, ("", "", "", 0, *report.NO_DETAILS), strict=True))
-    found: list[Item] = []
-    for row in await api.pacer.collect(await _rows(api, request, "")):
-        if kind := FINDING_BY_STATE.get(row["state"]):
-            link = {name: row[name] for name in ("vhost", "name", "reason")}
-            found.append({**blank, **link, "kind": kind, "link": row["kind"]})
-            found.append({**blank, "kind": kind, "count": 1})
-    return found
-
-
-def _may_view_links(user: User) -> bool:
+def may_view_links(user: User) -> bool:
     return has_tag(user, MONITORING, POLICYMAKER)
 
 
 def _check_viewer(request: Request) -> None:
-    if not _may_view_links(request.user):
+    if not may_view_links(request.user):
         raise not_authorised("Not monitor or policymaker user")
 
 

@@ -298,9 +298,9 @@ async def _messages_response(
     remaining = await api.rows(
         "list_queues", columns=columns, vhost=arguments["vhost"], name=arguments["name"]
     )
-    count = sum(row[column] for row in remaining)
+    count = sum(row[column] or 0 for row in remaining)
     if state == READY:
-        count -= sum(row[COUNT_COLUMN_BY_STATE[BLOCKED]] for row in remaining)
+        count -= sum(row[COUNT_COLUMN_BY_STATE[BLOCKED]] or 0 for row in remaining)
     if outcome != "requeue":
         count += len(rows)
     return Response(

@@ -46,6 +46,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.management.link_fields import FEDERATION, SHOVEL, federation_status
 from amqbroker.management.links import STATES
+from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.management.listings.listing import rows_of_down_queues
 from amqbroker.management.listings.statistics import queue_totals
 from amqbroker.runtime.traffic import BUCKET_BOUNDS_S
@@ -246,7 +247,10 @@ class Metrics:
             chosen = [each for each in specs if prefix == PREFIX or each.family in wanted]
             if not chosen:
                 continue
-            rows = await self._api.iter_local_rows(command, columns=columns_for(chosen, labels))
+            columns = columns_for(chosen, labels)
+            if specs is QUEUE_METRIC_SPECS:
+                columns.append("state")
+            rows = await self._api.iter_local_rows(command, columns=columns)
             pieces += await self._group_by_metric(
                 _render_in_batches(rows, chosen, labels, vhosts, prefix), chosen
             )
@@ -344,7 +348,8 @@ def _render_in_batches(
         labelled = [
             (",".join([f'{label}="{_label_text(row[key])}"' for label, key in in_order]), row)
             for row in batch
-            if not vhosts or row["vhost"] in vhosts
+            # The counts of a queue that is down are unknown.
+            if (not vhosts or row["vhost"] in vhosts) and row.get("state") != DOWN
         ]
         for name, each in zip(names, specs, strict=True):
             read = each.value

@@ -11,12 +11,12 @@ from typing import Final, final
 import anyio.lowlevel
 
 from amqbroker.admin.findings import current_findings
-from amqbroker.api.handlers.links import FINDING_BY_STATE
 from amqbroker.api.http import Item
 from amqbroker.core.broker import Broker
 from amqbroker.management.findings import kinds
 from amqbroker.management.findings.disk_health import DiskHealth
-from amqbroker.management.findings.report import COLUMNS, QUEUE_KINDS, Row, drop_findings
+from amqbroker.management.findings.kinds import COLUMNS
+from amqbroker.management.findings.report import QUEUE_KINDS, Row, drop_findings
 from amqbroker.queues.statistics.drops import Losses
 from amqbroker.queues.statistics.reasons import UNROUTABLE
 
@@ -115,7 +115,7 @@ def _certificate_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
 def link_samples(reports: list[Item]) -> Samples:
     """Return a sample for each failed or blocked link among the rows of `list_link_reports`."""
     samples: Samples = []
-    for state, kind in FINDING_BY_STATE.items():
+    for state, kind in kinds.KIND_BY_LINK_STATE.items():
         links = {(r["kind"], r["vhost"], r["name"]) for r in reports if r["state"] == state}
         samples += [
             ({"kind": kind, "type": link_type, "vhost": _valid(vhost), "link": _valid(name)}, 1)

@@ -536,6 +536,20 @@ NODE_METRIC_SPECS: Final = (
     ),
     MetricSpec(
         None,
+        "queues_down",
+        GAUGE,
+        "Durable queues of the cluster that have no leader",
+        _column_source("queues_down"),
+    ),
+    MetricSpec(
+        None,
+        "remote_guest",
+        GAUGE,
+        "1 if other hosts can log in as guest with the default password",
+        _column_source("remote_guest"),
+    ),
+    MetricSpec(
+        None,
         "zookeeper_unreachable",
         GAUGE,
         "1 if the node is in a cluster and cannot use ZooKeeper",

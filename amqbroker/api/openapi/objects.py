@@ -566,7 +566,7 @@ _FINDING: Final = named(
     count=integer("For most kinds, the number of affected messages."),
     growth=number("Messages per second."),
     oldest_message_s=number("The age of the oldest message, or of the latest drop."),
-    reason=text("The cause, if known."),
+    reason=text("The cause, a routing key or a message filter. The last two need `read`."),
     **alike("connection client", text("The consumer that is involved, if any.")),
     paused=flag("Whether the cause is that the queue is paused."),
     link=text("For a link: its kind."),
@@ -576,6 +576,7 @@ FINDINGS: Final = named(
     "The problems that need attention.",
     findings=list_of(_FINDING, "The largest of each kind, the most severe first."),
     counts=counts("The number of affected objects by kind, including those that are not listed."),
+    unchecked=texts("What could not be checked, such as a node that is down or a virtual host."),
 )
 EVENT: Final = named(
     "Event",

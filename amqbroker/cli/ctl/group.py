@@ -16,6 +16,7 @@ from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their comman
     access,
     cluster,
     definitions,
+    findings,
     health,
     history,
     ledgers,

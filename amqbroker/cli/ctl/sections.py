@@ -103,6 +103,7 @@ SECTIONS: Final = {
     ),
     "Status and health checks": (
         "status",
+        "list_findings",
         "report",
         "environment",
         "listeners",

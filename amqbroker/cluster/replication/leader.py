@@ -52,6 +52,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.erosion import unassigned_replicas
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.replication.replicator import Replicator
@@ -453,8 +454,11 @@ class QueueLeader(Replicator):
             for connection in self._in_sync_connections:
                 self._request_storage_ack(connection)
         self.spared_nodes = self._nodes_to_spare()
+        self._led_queues.eroded_queues.discard(self.queue.id)
         if self.is_fully_replicated():
             self._led_queues.under_replicated_queues.pop(self.queue.id, None)
+            if unassigned_replicas(self.queue, self.placement) > 0:
+                self._led_queues.eroded_queues.add(self.queue.id)
         else:
             self._led_queues.under_replicated_queues[self.queue.id] = self
         self._led_queues.required_nodes_changed = True
@@ -832,6 +836,8 @@ class QueueLeaders:
         self.queues: dict[int, QueueLeader] = {}
         # The under-replicated queues, which are the only ones that need periodic work.
         self.under_replicated_queues: dict[int, QueueLeader] = {}
+        # The ids of the other queues that lack replicas: their policy names unknown nodes.
+        self.eroded_queues: set[int] = set()
         # The queues with an in-sync replica that is missing messages.
         self.lagging_queues: dict[int, QueueLeader] = {}
         # The queues with settlements to send at the end of the turn.
@@ -953,6 +959,7 @@ class QueueLeaders:
         """Stop leading a queue that has a new leader or was deleted."""
         led = self.queues.pop(queue_id, None)
         self.under_replicated_queues.pop(queue_id, None)
+        self.eroded_queues.discard(queue_id)
         if led is not None:
             led.stop()
             self.required_nodes_changed = True

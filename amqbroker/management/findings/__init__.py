@@ -1,5 +1,5 @@
 """Findings: the problems that need an operator's attention.
 
-kinds.py declares them, queue_problems.py judges one queue, and report.py ranks the results. The
-other modules each examine one cause, such as an idle consumer or a failing disk.
+kinds.py declares them, queue_problems.py judges one queue, report.py lists the results of a node,
+and summary.py combines those of all nodes. The other modules each examine one cause.
 """

@@ -9,7 +9,8 @@ from typing import final
 from amqbroker.core.broker import Broker
 from amqbroker.core.recovery.verification import Verifier
 from amqbroker.management.findings import kinds
-from amqbroker.management.findings.report import LISTED_QUEUES_MAX, Row
+from amqbroker.management.findings.kinds import LISTED_QUEUES_MAX
+from amqbroker.management.findings.report import Row
 from amqbroker.queues.queue import Queue
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from amqbroker.management.findings.kinds import PAUSED
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.queue import Queue
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 
-PAUSED: Final = "the queue is paused"
 NAME_IN_USE: Final = "another consumer with the same name is active"
 
 

@@ -1,10 +1,20 @@
-"""The kinds of findings, and their severities."""
+"""The kinds of findings, their severities and their columns. The CLI imports this module."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.management.findings.idle_consumers import PAUSED
+# The columns of `list_findings`. `count` is a number of messages, except that for BEHIND it is a
+# number of queues. `growth` is in messages per second. Each kind of queue finding also gets a
+# summary row with an empty name, whose `count` is the number of affected queues.
+COLUMNS: Final = (
+    *("kind", "vhost", "name", "count", "growth", "oldest_message_s", "reason", "connection"),
+    "client",
+)
+# The maximum number of queues that are listed for each kind of finding.
+LISTED_QUEUES_MAX: Final = 10
+# Placeholders for the columns after `count`, for findings that have no such details.
+NO_DETAILS: Final = (0.0, 0.0, "", "", "")
 
 # A non-empty queue has at most one of the first six kinds.
 UNCONSUMED: Final = "unconsumed"  # The queue has no consumers.
@@ -14,11 +24,19 @@ GROWING: Final = "growing"  # Messages arrive faster than they are consumed.
 SLOW: Final = "slow"  # Messages wait long, although the backlog is not growing.
 THROTTLED: Final = "throttled"  # A rate limit keeps messages waiting, but not for long.
 UNACKNOWLEDGED: Final = "unacknowledged"  # A consumer has held a message for a long time.
+FAILING: Final = "failing"  # Most messages fail. `count` is the number of failures.
+POISON: Final = "poison"  # One message keeps returning, and has failed `count` times.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.
 HELD_DEAD_LETTERS: Final = "held_dead_letters"  # Dead letters wait for a route or for room.
 IGNORED_POLICY: Final = "ignored_policy"  # One unsupported key costs the queue a whole policy.
 UNREPLICATED: Final = "unreplicated"  # A durable queue in a cluster has no mirrors.
+TOO_FEW_REPLICAS: Final = "too_few_replicas"  # A queue refuses publishes for lack of replicas.
+ERODED: Final = "eroded"  # A queue lacks `count` replicas, because its policy names unknown nodes.
+QUEUES_DOWN: Final = "queues_down"  # `count` durable queues that a node led last have no leader.
+ALARM: Final = "alarm"  # A node blocks publishers.
+JOURNAL_FAILED: Final = "journal_failed"  # A node cannot write its journal.
+ZOOKEEPER_UNREACHABLE: Final = "zookeeper_unreachable"  # A node cannot use ZooKeeper.
 BEHIND: Final = "behind"  # A node has mirrors that are not in sync.
 LINK_FAILED: Final = "link_failed"  # A shovel or federation link cannot connect or start.
 LINK_BLOCKED: Final = "link_blocked"  # The destination of a link does not accept messages.
@@ -43,21 +61,33 @@ CRITICAL_KINDS: Final = (
     RECORDS_LOST,
     SET_ASIDE,
     REMOTE_GUEST,
+    FAILING,
+    TOO_FEW_REPLICAS,
+    QUEUES_DOWN,
+    ALARM,
+    JOURNAL_FAILED,
+    ZOOKEEPER_UNREACHABLE,
 )
+# The `reason` of these is a filter that finds the message, so it needs the permission to read.
+MESSAGE_KINDS: Final = (POISON, UNACKNOWLEDGED)
+KIND_BY_LINK_STATE: Final = {"terminated": LINK_FAILED, "blocked": LINK_BLOCKED}
 INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
 # The kinds that the web UI of release 0.3 knows. It fails on others, which later ones ignore.
 OLDEST_KINDS: Final = (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS)
 
+PAUSED: Final = "the queue is paused"
+PAUSED_VARIANT: Final = "paused"
 # The `reason` of an UNCONSUMED finding if having no consumers is normal (queue_purposes.py).
 HOLDS_DEAD_LETTERS_REASON: Final = "the queue holds dead letters"
 HOLDS_REPLIES_REASON: Final = "the queue holds replies or results"
 DEAD_LETTERS: Final = "dead_letters"
 _VARIANTS_BY_REASON: Final = {
-    PAUSED: "paused",
+    PAUSED: PAUSED_VARIANT,
     HOLDS_DEAD_LETTERS_REASON: DEAD_LETTERS,
     HOLDS_REPLIES_REASON: "replies",
 }
-# The `reason` of a BEHIND finding if the mirrors have left because the node is slow.
+# The `reason` of a BEHIND finding if it is known why the mirrors have left.
+DOWN_REASON: Final = "the node is down"
 SLOW_DISK_REASON: Final = "the node's disk is slow"
 DEMOTED_REASON: Final = "the node lags behind the others"
 # The `reason` of a PLAINTEXT finding.
@@ -72,7 +102,8 @@ SEVERITIES: Final = (CRITICAL, WARNING, INFO)
 
 def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding: one of SEVERITIES."""
-    if kind in INFO_KINDS or reason in (HOLDS_DEAD_LETTERS_REASON, HOLDS_REPLIES_REASON):
+    is_normal = kind == UNCONSUMED and reason in (HOLDS_DEAD_LETTERS_REASON, HOLDS_REPLIES_REASON)
+    if kind in INFO_KINDS or is_normal:
         return INFO
     return CRITICAL if kind in CRITICAL_KINDS or (kind == IDLE and reason != PAUSED) else WARNING
 

@@ -5,32 +5,39 @@ A backlog is judged by how long its oldest message has waited and by its trend, 
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.findings import kinds, queue_purposes
 from amqbroker.management.findings.idle_consumers import (
-    PAUSED,
     idle_reason,
     rate_limit_reason,
     stall_reason,
 )
 from amqbroker.management.findings.ignored_policies import ignored_policy_reason
-from amqbroker.management.findings.long_holds import longest_hold
+from amqbroker.management.findings.kinds import PAUSED
 from amqbroker.management.listings.listing import oldest_ready_s
 from amqbroker.management.listings.statistics import (
     COUNTER_INDEXES,
     DELIVERY_COUNTERS,
     READY_COUNT_INDEX,
 )
+from amqbroker.message import Message
 from amqbroker.queues import state_names, states
 from amqbroker.queues.consumers import Consumer
+from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.erosion import unassigned_replicas
 from amqbroker.queues.rules.effective import NO_LIMIT
+from amqbroker.queues.statistics.failures import Failures, fate_of
 from amqbroker.queues.streams.stream import Stream
 from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
+from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.transfer.selection import ID_HEADER, ref_of
+from amqbroker.wire.properties import headers_of
 
 # The period over which a queue's growth, idleness and blocking are measured.
 WINDOW_S: Final = 60
@@ -40,14 +47,18 @@ DEAD_LETTER_WINDOW_S: Final = 3600
 # The waiting times from which a growing backlog, and any backlog, is reported.
 GROWING_WAIT_MIN_S: Final = 30
 SLOW_WAIT_MIN_S: Final = 300
-# A delivery is reported after the first time if the queue has had no acknowledgement meanwhile,
-# and in any case after the second, which is RabbitMQ's default consumer timeout.
-SILENT_HOLD_MIN_S: Final = 300
-HOLD_MIN_S: Final = 1800
+# A delivery is reported when it has taken twice as long as any that the queue has finished, within
+# these bounds. The upper one is RabbitMQ's default consumer timeout.
+HOLD_MIN_S: Final = 300
+HOLD_MAX_S: Final = 1800
+# The number of blocked groups that are examined if the oldest waits for a countdown.
+EXAMINED_GROUPS_MAX: Final = 500
 # A few unread replies or results are normal.
 UNREAD_REPLIES_MIN: Final = 1000
 
 CONSUMPTION_COUNTERS: Final = (*DELIVERY_COUNTERS, "ack")
+# An id that needs no quotes in a filter or a shell.
+_PLAIN_ID: Final = re.compile(r"[A-Za-z0-9_.-]{1,100}")
 
 
 class Problem(NamedTuple):
@@ -63,13 +74,14 @@ class Problem(NamedTuple):
 
 
 def problems_of(broker: Broker, queue: Queue) -> list[Problem]:
-    """Return the problems of a queue that this node leads, apart from those of its replicas."""
+    """Return the problems of a queue that this node leads, apart from lagging replicas."""
     found: list[Problem | None] = []
     # A stream keeps its messages on purpose, so they are no backlog.
     if queue.ready_count() > 0 and not queue.type.retains_messages:
         found.append(_backlog_problem(queue))
-    if not any(each is not None and each.kind == kinds.IDLE for each in found):
-        found.append(_long_hold(queue))
+    found += [_long_hold(queue), _replica_problem(broker, queue)]
+    if queue.failures is not None:
+        found.append(_failure_problem(queue, queue.failures))
     if queue.stream is not None:
         found.append(_name_problem(queue.stream))
     if queue.dead_letters is not None:
@@ -97,6 +109,10 @@ def _backlog_problem(queue: Queue) -> Problem | None:
         return backlog._replace(kind=kind, reason=PAUSED)
     if not _is_consumed(queue):
         return _unconsumed(queue, backlog._replace(kind=kinds.UNCONSUMED))
+    blocked_s = _blocked_age_s(queue)
+    if queue.groups is not None:
+        waited_s = max(blocked_s, states.oldest_age_s(queue, state_names.READY))
+        backlog = backlog._replace(oldest_message_s=min(waited_s, backlog.oldest_message_s))
     had_backlog = _value_ago(queue, READY_COUNT_INDEX, WINDOW_S) > 0
     # A new queue's history is shorter than the window, so it alone does not prove a stall.
     has_waited = backlog.oldest_message_s >= WINDOW_S - SAMPLE_INTERVAL_S
@@ -107,7 +123,6 @@ def _backlog_problem(queue: Queue) -> Problem | None:
         return backlog._replace(
             kind=kinds.IDLE, reason=reason, connection=connection, client=client
         )
-    blocked_s = states.oldest_age_s(queue, state_names.BLOCKED)
     # At the limit on blocked messages, however, a throttled group holds up all others.
     stall = stall_reason(queue)
     if (stall and blocked_s >= SAMPLE_INTERVAL_S) or (blocked_s >= WINDOW_S and not throttling):
@@ -122,6 +137,18 @@ def _backlog_problem(queue: Queue) -> Problem | None:
     if throttling and backlog.oldest_message_s >= SAMPLE_INTERVAL_S:
         return backlog._replace(kind=kinds.THROTTLED, reason=throttling)
     return None
+
+
+def _blocked_age_s(queue: Queue) -> float:
+    """Return the age of the oldest blocked message, without the groups that await a countdown."""
+    groups, now = queue.groups, queue.context.now
+    if groups is None or groups.is_stalled:
+        return states.oldest_age_s(queue, state_names.BLOCKED)
+    # A task that has become due gets as much time as any other.
+    index = groups.oldest_without_countdown(now - WINDOW_S, EXAMINED_GROUPS_MAX)
+    if index == queue.line.next_index:
+        return 0.0
+    return max(0.0, now - states.waiting_since(queue.line, index, state_names.BLOCKED))
 
 
 def _is_consumed(queue: Queue) -> bool:
@@ -173,23 +200,61 @@ def _first_idle_reason(consumers: list[Consumer]) -> tuple[str, str, str]:
 
 
 def _long_hold(queue: Queue) -> Problem | None:
-    """Find a consumer that hangs although no ready message waits for it.
+    """Find a delivery that seems to hang.
 
     The census recounts a queue for as long as it has unacknowledged messages, so it stays pending.
     """
     # With a consumer timeout, the operator has said how long a delivery may take.
-    if queue.unacked_count == 0 or queue.rules.consumer_timeout_ms != NO_LIMIT:
+    if queue.holds is None or queue.rules.consumer_timeout_ms != NO_LIMIT:
         return None
-    # A message is at least as old as its delivery.
-    if states.oldest_age_s(queue, state_names.UNACKNOWLEDGED) < SILENT_HOLD_MIN_S:
+    hold = queue.holds.longest
+    if hold is None or hold.has_ended():
         return None
-    is_silent = _increase(queue, ("ack",), SILENT_HOLD_MIN_S) == 0
-    found = longest_hold(queue, SILENT_HOLD_MIN_S if is_silent else HOLD_MIN_S)
-    if found is None:
+    held_s = queue.context.now - hold.since
+    if held_s < min(max(HOLD_MIN_S, 2 * queue.holds.finished_max_s), HOLD_MAX_S):
         return None
-    held_s, client = found
-    count = int(queue.unacked_messages())
-    return Problem(kinds.UNACKNOWLEDGED, count, 0.0, held_s, "", client.name, _chosen_name(client))
+    assert isinstance(hold.channel, Channel), hold.channel
+    client, entry, count = hold.channel.client, hold.entry, int(queue.unacked_messages())
+    name = _filter_for(entry.line, entry.index, entry.message)
+    return Problem(
+        kinds.UNACKNOWLEDGED, count, 0.0, held_s, name, client.name, _chosen_name(client)
+    )
+
+
+def _failure_problem(queue: Queue, failures: Failures) -> Problem | None:
+    streak, suspect, now = failures.streak, failures.suspect, queue.context.now
+    if streak is not None and streak.is_reported:
+        age_s = now - streak.started_at
+        return Problem(kinds.FAILING, int(streak.count), 0.0, age_s, fate_of(queue, streak))
+    # Other messages overtake a delayed retry, and a limit will end it.
+    is_handled = queue.rules.backoff is not None and queue.rules.delivery_limit != NO_LIMIT
+    if suspect is None or not suspect.is_reported() or is_handled or not states.held_count(queue):
+        return None
+    name = _filter_for(suspect.line, suspect.index, suspect.excerpt)
+    return Problem(kinds.POISON, int(suspect.deliveries), 0.0, now - suspect.started_at, name)
+
+
+def _filter_for(line: Line, index: int, message: Message | None) -> str:
+    """Return a search filter that finds a message, or "" if the message is not in memory."""
+    if message is None or message.is_evicted():
+        return ""
+    task_id = (headers_of(message.header) or {}).get(ID_HEADER)
+    if isinstance(task_id, str) and _PLAIN_ID.fullmatch(task_id):
+        return f"id:{task_id}"
+    return f"ref:{ref_of(line, index, message)}"
+
+
+def _replica_problem(broker: Broker, queue: Queue) -> Problem | None:
+    placement = queue.placement
+    if placement is None or broker.cluster is None:
+        return None
+    in_sync = len(placement.in_sync)
+    if in_sync < placement.peak_in_sync and not broker.cluster.accepts_publishes(queue):
+        reason = f"only {in_sync} {'replica is' if in_sync == 1 else 'replicas are'} in sync"
+        return Problem(kinds.TOO_FEW_REPLICAS, int(queue.ready_count()), reason=reason)
+    if count := unassigned_replicas(queue, placement):
+        return Problem(kinds.ERODED, count, reason="its policy names nodes that are not members")
+    return None
 
 
 def _chosen_name(client: Client) -> str:

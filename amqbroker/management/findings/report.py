@@ -15,30 +15,20 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.management.findings import kinds
+from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX, NO_DETAILS
 from amqbroker.management.findings.queue_problems import Problem, depends_on_time, problems_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics.drops import DropSeries
 from amqbroker.queues.statistics.watch_lists import WatchList, count_of
 
-# The columns of `list_findings`. `count` is a number of messages, except that for BEHIND it is a
-# number of queues. `growth` is in messages per second. Each kind of queue finding also gets a
-# summary row with an empty name, whose `count` is the number of affected queues.
-COLUMNS: Final = (
-    *("kind", "vhost", "name", "count", "growth", "oldest_message_s", "reason", "connection"),
-    "client",
-)
-# The maximum number of queues that are listed for each kind of finding.
-LISTED_QUEUES_MAX: Final = 10
 QUEUE_KINDS: Final = (
     *(*kinds.OLDEST_KINDS, kinds.UNREPLICATED, kinds.BLOCKED, kinds.HELD_DEAD_LETTERS),
     *(kinds.NAME_BEYOND_END, kinds.SLOW, kinds.THROTTLED, kinds.UNACKNOWLEDGED),
-    kinds.IGNORED_POLICY,
+    *(kinds.IGNORED_POLICY, kinds.FAILING, kinds.POISON, kinds.TOO_FEW_REPLICAS, kinds.ERODED),
 )
 
 Row = list[object]
-# Placeholders for the columns after `count`, for findings that have no such details.
-NO_DETAILS: Final = (0.0, 0.0, "", "", "")
 
 
 @final
@@ -99,6 +89,7 @@ class Findings:
             for node, count in lagging.items():
                 reason = kinds.DEMOTED_REASON if cluster.is_demoted(node) else ""
                 reason = kinds.SLOW_DISK_REASON if cluster.has_slow_disk(node) else reason
+                reason = reason if cluster.is_up(node) else kinds.DOWN_REASON
                 name = cluster.name_of(node)
                 found.append([kinds.BEHIND, "", name, count, 0.0, 0.0, reason, "", ""])
         return found

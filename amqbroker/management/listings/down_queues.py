@@ -1,7 +1,7 @@
 """Listing of queues whose leader is down.
 
 Such a queue is listed by another node, which has none of the queue's messages or consumers, so the
-counts in its row are meaningless. The counts are still sent between nodes, but are not displayed.
+counts in its row are meaningless. They are still sent between nodes, but clients get null.
 """
 
 from __future__ import annotations

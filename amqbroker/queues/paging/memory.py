@@ -230,9 +230,8 @@ class Memory:
         message = entry.message
         self.release(message)
         size: i64 = len(message.body)
-        # A requeue before a task's `eta` is no attempt (queues/waiting/retries.py).
-        may_count = entry.consumer is not None and entry.line.queue.rules.counts_deliveries
-        eta_ms = eta_of(message) if may_count else NO_TIME
+        # A task that a worker holds before its `eta` has neither been attempted nor hung.
+        eta_ms = NO_TIME if entry.consumer is None else eta_of(message)
         entry.message = (
             self.placeholder(size) if eta_ms == NO_TIME else eta_placeholder(size, eta_ms)
         )

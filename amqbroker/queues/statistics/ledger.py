@@ -68,6 +68,7 @@ class NodeLedger:
         # Separate budgets, so that a churn of temporary queues cannot hide the loss of another.
         self.temporary_deletions = LineBudget()
         self.other_deletions = LineBudget()
+        self.failing_queues = LineBudget()
 
 
 @final

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.replication.erosion import unassigned_replicas
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import READY, STATES
 from amqbroker.queues.states import has_only_ready_messages, oldest_arrival
@@ -286,11 +287,16 @@ def _may_have_problem(queue: Queue, figures: list[int]) -> bool:
     if placement is None:
         lacks_replicas = queue.durable and queue.leader != ""
     else:
-        lacks_replicas = len(placement.replicas) < 2 or placement.replicas != placement.in_sync
+        lacks_replicas = (
+            len(placement.replicas) < max(2, placement.peak_in_sync)
+            or placement.replicas != placement.in_sync
+            or unassigned_replicas(queue, placement) > 0
+        )
     return (
         figures[READY_INDEX] > 0
         or queue.unacked_count > 0
         or queue.traffic.dead_lettered > 0
+        or queue.failures is not None
         or queue.stream is not None
         or queue.dead_letters is not None
         or lacks_replicas

@@ -32,6 +32,7 @@ delivered in three rounds: a1 b1 c1, a2 b2, and a3. All messages without a group
 from __future__ import annotations
 
 import heapq
+from itertools import islice
 from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
@@ -163,11 +164,13 @@ class MessageGroup:
     that hold a slot. `released_count` counts the messages that have returned to the ready list and
     are expected to take a slot; `last_released_index` is an upper bound on their indexes. Blocked
     entries refer to the group by its `number`. `blocked_entries` is None if there are none, and
-    omits the `packed_count` packed ones.
+    omits the `packed_count` packed ones. `countdown` has the index and the due time of a task
+    that was seen holding a slot.
     """
 
     __slots__ = (
         "blocked_entries",
+        "countdown",
         "in_flight",
         "key",
         "last_released_index",
@@ -184,6 +187,7 @@ class MessageGroup:
         self.number: i64 = 0
         self.blocked_entries: SortedEntries | None = None
         self.packed_count: i64 = 0
+        self.countdown: tuple[int, float] | None = None
 
     def blocked_count(self) -> i64:
         return 0 if self.blocked_entries is None else self.blocked_entries.count + self.packed_count
@@ -512,6 +516,29 @@ class MessageGroups(WaitingMessages):
             (-int(group.blocked_count()), group.key) for group in self._groups_by_number.values()
         ]
         return [(format_key(key), -size) for size, key in heapq.nsmallest(count_max, sizes)]
+
+    def note_countdown(self, index: i64, due_at: float) -> None:
+        """Record that a worker holds message `index` until its `eta`, a monotonic time."""
+        group = self._slot_holders.get(index)
+        if group is not None and not self._has_countdown(group, due_at):
+            group.countdown = (int(index), due_at)
+
+    def _has_countdown(self, group: MessageGroup, due_after: float) -> bool:
+        found = group.countdown
+        return found is not None and found[1] > due_after and found[0] in self._slot_holders
+
+    def oldest_without_countdown(self, due_after: float, groups_max: int) -> i64:
+        """Return the index of the oldest blocked message whose group waits for no task that is due
+        after this time, or the line's next index. Only `groups_max` groups are examined.
+        """
+        first, groups = self.entries.first(), self._groups_by_number
+        if first is not None and not self._has_countdown(groups[first.delivery_tag], due_after):
+            return first.index
+        oldest = self._line.next_index
+        for group in islice(groups.values(), groups_max):
+            if not self._has_countdown(group, due_after):
+                oldest = min(oldest, self._first_blocked(group, 1)[0].index)
+        return oldest
 
     def _add_group(self, key: bytes) -> MessageGroup:
         group = MessageGroup(key)

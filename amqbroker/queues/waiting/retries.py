@@ -54,13 +54,20 @@ def count_attempts(
     """
     attempted: list[QueueEntry] = []
     unattempted: list[QueueEntry] = []
+    is_recorded = False
     for entry in entries:
         entry.redelivered = True
         if not is_attempt or (entry.consumer is not None and entry.consumer.link_name):
             unattempted.append(entry)
         else:
-            if not queue.rules.counts_deliveries or _until_eta_ms(queue, entry) <= 0:
+            must_know = queue.rules.counts_deliveries or not is_recorded
+            is_early = must_know and until_eta_ms(queue, eta_of(entry.message)) > 0
+            if not (is_early and queue.rules.counts_deliveries):
                 entry.deliveries += 1
+            # A client that gets a message and hands it back is only looking at it.
+            if not (is_recorded or is_early) and (failed or entry.consumer is not None):
+                is_recorded = True
+                queue.ensure_failures().requeued(entry)
             attempted.append(entry)
         entry.consumer = None
         if entry.line.traced is not None:
@@ -70,8 +77,8 @@ def count_attempts(
     return unattempted + attempted if unattempted else attempted
 
 
-def _until_eta_ms(queue: Queue, entry: QueueEntry) -> i64:
-    eta_ms = eta_of(entry.message)
+def until_eta_ms(queue: Queue, eta_ms: i64) -> i64:
+    """Return the time until a result of `eta_of`, or 0 for NO_TIME."""
     return (
         0
         if eta_ms == NO_TIME
@@ -125,9 +132,9 @@ def _apply_backoff(
     for entry in entries:
         delay_ms = backoff.delay_ms(max(entry.deliveries, 1), failed)
         delay_ms = backoff.with_jitter(delay_ms, entry.queue_id, entry.index, entry.deliveries)
-        if (until_eta_ms := _until_eta_ms(queue, entry)) > 0:
+        if (left_ms := until_eta_ms(queue, eta_of(entry.message))) > 0:
             # The task must not be late, but a worker that keeps returning it must not spin either.
-            delay_ms = min(delay_ms, until_eta_ms)
+            delay_ms = min(delay_ms, left_ms)
         if entry.expires_at != 0 and queue.schedule is not None:
             queue.schedule.requeued(entry)
         if entry.expires_at != 0:

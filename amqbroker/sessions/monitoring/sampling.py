@@ -30,6 +30,7 @@ from amqbroker.runtime.traffic import (
     Traffic,
 )
 from amqbroker.sessions.client import Client
+from amqbroker.sessions.monitoring.old_deliveries import DELIVERIES_PER_SLICE, OldDeliveries
 
 # The limit on the number of samples kept across all objects.
 TOTAL_SAMPLES_MAX: Final = 200_000
@@ -66,6 +67,7 @@ class SamplingPass:
         self._queues = context.census.queues_to_sample()
         self._clients = list(broker.clients.values())
         self._holders = broker.holders()
+        self._old_deliveries = OldDeliveries()
         # The remaining entries of the holder that is being scanned.
         self._slices: Iterator[list[QueueEntry]] | None = None
         # The index of the oldest unacknowledged message in each line, keyed by line id.
@@ -89,6 +91,9 @@ class SamplingPass:
                 self._sample_queue(self._queues.pop())
             elif self._clients:
                 self._sample_client(self._clients.pop())
+            elif self._old_deliveries.channels:
+                self._old_deliveries.step(self._broker.now)
+                count -= DELIVERIES_PER_SLICE
             else:
                 self._finish()
                 return False
@@ -132,11 +137,16 @@ class SamplingPass:
         for line in queue.lines():
             sample_ages(line, self._oldest_unacked_indexes.get(line.id, ALL))
         save_ledger(queue)
-        census.sampled(queue, is_active, needs_another)
+        if queue.holds is not None:
+            queue.holds.review(self._broker.now, queue.traffic.acknowledged)
+        if queue.failures is not None:
+            queue.failures.review()
+        census.sampled(queue, is_active, needs_another or queue.failures is not None)
 
     def _sample_client(self, client: Client) -> None:
         for channel in client.channels.values():
             channel.sample_delivery_ages(self._broker.now)
+            self._old_deliveries.add(channel, self._broker.now)
         if client.proxy_for:
             # A remote client's traffic is counted on the node that the client is connected to.
             return

@@ -1,5 +1,12 @@
 """`GET /api/attention` lists the queues that need an operator's attention."""
 
+import pika
+import pytest
+
+from amqbroker import testing
+from tests.support.admin.api import Api
+from tests.support.polling import wait_until
+
 
 def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     api.put("queues/%2F/forgotten", {})
@@ -9,10 +16,40 @@ def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     (row,) = found["findings"]
     assert (row["kind"], row["name"], row["count"]) == ("unconsumed", "forgotten", 1)
     assert found["counts"]["unconsumed"] == 1
-    assert api.as_user("management").get("attention") == found
+    assert api.as_user("management").get("attention")["findings"] == [row]
     api.put("users/stranger", {"password": "stranger", "tags": "monitoring"})
     found = api.as_user("stranger").get("attention")
     assert found["findings"] == []
+    assert found["unchecked"] == ["the virtual hosts in which you have no permissions"]
+    assert api.get("attention")["unchecked"] == []
+
+
+@pytest.mark.parametrize(
+    ("read", "expected"), [("^other$", ["", ""]), ("^q$", ["id:42", ""]), ("^amq", ["", "secret"])]
+)
+def test_the_parts_of_a_message_need_the_permission_to_read(read, expected):
+    with testing.broker(management={"listeners": ["127.0.0.1:0"]}) as broker:
+        api, thread = Api(broker), broker._require_thread()
+        api.put("users/ann", {"password": "ann", "tags": "monitoring"})
+        api.put("permissions/%2F/ann", {"configure": "", "write": "", "read": read})
+        with api.connect() as connection:
+            channel = connection.channel()
+            channel.queue_declare("q")
+            channel.basic_publish("amq.direct", "secret", b"m")
+            channel.basic_publish("", "q", b"m", pika.BasicProperties(headers={"id": "42"}))
+            for _ in range(5):
+                channel.basic_reject(channel.basic_get("q")[0].delivery_tag)
+        thread.runner.node.broker.vhosts["/"].queues["q"].failures.suspect.started_at -= 60
+        found = {row["kind"]: row for row in api.as_user("ann").get("attention")["findings"]}
+    assert [found[kind]["reason"] for kind in ("poison", "unroutable")] == expected
+
+
+def test_an_alarm_is_a_finding():
+    with testing.broker(
+        management={"listeners": ["127.0.0.1:0"]}, disk={"free_limit": 1 << 48}
+    ) as broker:
+        (row,) = wait_until(lambda: Api(broker).get("attention")["findings"], "the alarm is raised")
+    assert (row["kind"], row["severity"]) == ("alarm", "critical")
 
 
 def test_findings_are_ranked_by_severity_before_size(api):

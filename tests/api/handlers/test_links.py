@@ -74,7 +74,9 @@ def test_a_failed_link_is_reported_without_its_password(api, metrics_url):
         "critical",
         link["reason"],
     )
-    assert "link_failed" not in api.as_user("management").get("attention")["counts"]
+    partial = api.as_user("management").get("attention")
+    assert "link_failed" not in partial["counts"]
+    assert partial["unchecked"][-1].startswith("shovels and federation links")
     assert 'rabbitmq_federation_links{status="error"} 1.0' in metrics(f"{metrics_url}/metrics")
     assert "s3cret" not in str([link, attention, api.get("links"), only(api, "upstreams")])
     assert api.ask("DELETE", f"federation-links/vhost/%2F/{link['id']}/any/restart")[0] == 204

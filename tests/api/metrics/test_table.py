@@ -78,12 +78,16 @@ def test_a_missing_replica_and_an_unreachable_zookeeper_raise_alerts(tmp_path):
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
             quorum = {"x-queue-type": "quorum"}
             connection.channel().queue_declare("orders", durable=True, arguments=quorum)
+        with pika.BlockingConnection(pika.URLParameters(nodes.urls[1])) as connection:
+            connection.channel().queue_declare("single", durable=True)
         assert_firing(tmp_path, scrape(url))
         nodes.stop(1)
         wait_until(lambda: scrape(url)["rabbitmq_queue_copies_behind"] == "1.0", "a copy lacks")
-        assert_firing(tmp_path, scrape(url), "ReplicasMissing", "NodeUnreachable")
+        assert_firing(tmp_path, scrape(url), "NodeUnreachable")
         assert 'rabbitmq_finding_replica{kind="behind",queue="orders",vhost="/"}' in scrape(url)
+        assert scrape(url)["rabbitmq_queues_down"] == "1.0"
+        assert not [line for line in metrics(f"{url}/metrics/per-object") if '"single"' in line]
         nodes._coordinator_state.is_unavailable = True
         wait_until(lambda: scrape(url)["rabbitmq_zookeeper_unreachable"] == "1.0", "it is missed")
-        alerts = ("ReplicasMissing", "NodeUnreachable", "ZooKeeperUnreachable")
+        alerts = ("NodeUnreachable", "ZooKeeperUnreachable")
         assert_firing(tmp_path, scrape(url), *alerts)

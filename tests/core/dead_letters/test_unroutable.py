@@ -8,8 +8,8 @@ from pamqp import commands
 from amqbroker.exchanges.base import Table
 from amqbroker.management import actions
 from amqbroker.management.errors import ManagementError
-from amqbroker.management.findings.kinds import HELD_DEAD_LETTERS
-from amqbroker.management.findings.report import COLUMNS, Findings
+from amqbroker.management.findings.kinds import COLUMNS, HELD_DEAD_LETTERS
+from amqbroker.management.findings.report import Findings
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.dead_letters.discard import DEAD_LETTER_COST
 from amqbroker.queues.states import has_waiting_dead_letters, held_count

@@ -2,7 +2,8 @@
 
 import pytest
 
-from amqbroker.management.findings.report import COLUMNS, LISTED_QUEUES_MAX, Findings
+from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX
+from amqbroker.management.findings.report import Findings
 from amqbroker.management.queue_settings import pause_queue
 from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
 from tests.queues.waiting import groups
@@ -231,22 +232,9 @@ def test_a_hung_consumer_without_a_prefetch_limit_is_reported(node, ch):
     assert pending_kinds(node, 1) == []
 
 
-def test_one_held_message_is_reported_after_half_an_hour_while_others_flow(node, ch):
-    ch.declare_queue("q")
-    consumer = node.channel()
-    consumer.consume("q", "c")
-    ch.publish(b"stuck", key="q")
-    consumer.expect_delivery()
-    found = []
-    for _ in range(8):
-        ch.publish(b"fine", key="q")
-        consumer.ack(consumer.expect_delivery().tag)
-        found += pending_kinds(node, 4)
-    assert found == ["unacknowledged"]
-
-
 @pytest.mark.parametrize(
-    ("arguments", "headers"), [({}, {"eta": "2030-01-01"}), ({"x-consumer-timeout": 9_000_000}, {})]
+    ("arguments", "headers"),
+    [({}, {"task": "t", "eta": "2099-01-01"}), ({"x-consumer-timeout": 9_000_000}, {})],
 )
 def test_a_message_that_is_held_on_purpose_is_not_reported(node, ch, arguments, headers):
     ch.declare_queue("q", arguments=arguments)

@@ -20,6 +20,7 @@ from amqbroker.cluster.transport.packing import Packer
 from amqbroker.exchanges.registry import EVENT_EXCHANGE
 from amqbroker.server.cluster.handshake import PeerHandshake
 from tests.support.admin.api import Api
+from tests.support.admin.control import rows
 from tests.support.admin.rabbitmqctl import invoke
 from tests.support.cluster.processes import SECRET, Processes, delete_register, run
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
@@ -175,6 +176,12 @@ def test_a_queue_whose_node_is_down_is_listed_as_down_without_counts(cluster):
     assert listed.stderr == where
     tool = invoke(str(first.data_dir), "-q", "list_queues", "name", "messages", "state")
     assert tool.stdout.splitlines()[-1] == "orders\t\tdown"
+    assert rows(first, "list_queues") == [["orders", None]]
+    wait_until(lambda: api.get("attention")["findings"], "the node has left")
+    assert api.get("attention")["unchecked"] == ["node b, which did not respond"]
+    listed = CliRunner().invoke(ctl, ["list_findings", "--data-dir", str(first.data_dir)])
+    assert listed.stdout.splitlines()[-1].split()[:4] == ["critical", "queues_down", "b", "1"]
+    assert listed.exit_code == 69
     message = {"properties": {}, "payload": "x", "payload_encoding": "string"}
     status, refusal = api.ask(
         "POST", "exchanges/%2F/amq.default/publish", {**message, "routing_key": "orders"}

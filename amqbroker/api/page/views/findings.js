@@ -44,8 +44,70 @@ const droppedDeadLetters = (cause, remedy) => ({
   more: `with dead letters dropped ${cause}`,
 });
 
+// The reason is a filter. It is empty if the user may not read the queue, or the message is paged out.
+const messageLink = ({ vhost, name, reason }) => link(["search"], reason, { q: reason, vhost, queue: name });
+
+const unroutableCause = ({ name, reason }) =>
+  reason
+    ? `No queue ${name ? "is bound for the routing key" : "is named"} "${reason}".`
+    : "No queue matches the routing key.";
+
+// A node of a later version may report more kinds.
+const UNKNOWN = { describe: ({ kind, name, reason }) => [`${name} has the problem "${kind}".`, reason] };
+
 // For each kind: `describe` returns [headline, detail], and `more` describes the unlisted queues.
 const KINDS = {
+  failing: {
+    describe: (finding) => [
+      ["Most messages of ", queueLink(finding), ` fail, and ${finding.reason}.`],
+      `${plural(finding.count, "failure")} in ${duration(finding.oldest_message_s)}. ` +
+        "Check the workers' logs, and pause the queue until they are fixed.",
+    ],
+    more: "whose messages fail",
+  },
+  poison: {
+    describe: (finding) => [
+      [queueLink(finding), ` keeps redelivering a message that has failed ${plural(finding.count, "time")}.`],
+      [
+        "Pause the queue, delete or move ",
+        finding.reason ? messageLink(finding) : "the message",
+        ", and resume. A delivery limit prevents this.",
+      ],
+    ],
+    more: "with a message that keeps failing",
+  },
+  too_few_replicas: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "replicas" }), ` refuses publishes, because ${finding.reason}.`],
+      "Start the missing nodes, or lower min-in-sync in its policy.",
+    ],
+    more: "with too few replicas to accept publishes",
+  },
+  eroded: {
+    describe: (finding) => [
+      [queueLink(finding, { tab: "replicas" }), ` lacks ${plural(finding.count, "replica")}.`],
+      `${capitalize(finding.reason)}. Update ha-params.`,
+    ],
+    more: "with an outdated ha-mode policy",
+  },
+  queues_down: {
+    describe: ({ name, count }) => [
+      [`Node ${name} has `, link(["queues"], plural(count, "unavailable queue"), { state: "down" }), "."],
+      "No running node has all the messages. Start the nodes that are down.",
+    ],
+  },
+  alarm: {
+    describe: ({ name, reason }) => [
+      `Node ${name} blocks publishers, because ${reason}.`,
+      "Start consumers, or purge unneeded queues.",
+    ],
+  },
+  journal_failed: {
+    describe: ({ name }) => [`Node ${name} cannot write its journal.`, "Its log has the error. Repair the disk."],
+  },
+  zookeeper_unreachable: {
+    describe: ({ name }) => [`Node ${name} cannot use ZooKeeper.`, "No failover is possible, and no node can join."],
+  },
   idle: {
     describe: (finding) => [
       [queueLink(finding, { tab: "consumers" }), " has stalled consumers."],
@@ -59,6 +121,7 @@ const KINDS = {
       [
         `${plural(finding.count, "message")} unacknowledged, one held for ${duration(finding.oldest_message_s)} by `,
         link(["connections", finding.connection], finding.client || finding.connection),
+        finding.reason && [": ", messageLink(finding)],
         ".",
       ],
     ],
@@ -141,7 +204,7 @@ const KINDS = {
         finding.vhost !== "/" && ` (virtual host ${finding.vhost})`,
         ` has dropped ${plural(finding.count, "unroutable message")}.`,
       ],
-      `${latest(finding)}No queue ${finding.name ? "is bound for the routing key" : "is named"} "${finding.reason}".`,
+      latest(finding) + unroutableCause(finding),
     ],
   },
   no_dead_letter_target: droppedDeadLetters(
@@ -225,7 +288,7 @@ const KINDS = {
 
 function item(finding) {
   const { kind, vhost, name, reason, severity } = finding;
-  const [headline, detail] = (finding.paused ? paused : KINDS[kind].describe)(finding);
+  const [headline, detail] = (finding.paused ? paused : (KINDS[kind] ?? UNKNOWN).describe)(finding);
   return h(
     "li",
     { key: `${kind} ${vhost} ${name} ${reason}` },
@@ -244,16 +307,23 @@ const unlisted = (findings, counts) =>
 
 const EXPANDED_MAX = 6;
 
-export function findingsCard({ findings: all, counts }) {
-  // A node of a later version may report more kinds.
-  const findings = all.filter(({ kind }) => kind in KINDS);
-  if (!findings.length)
+const uncheckedItem = (parts) =>
+  h(
+    "li",
+    { key: "unchecked" },
+    h("span", { class: "badge warning" }, icon("warning"), "Partial"),
+    h("p", {}, "There may be problems that are not listed. ", muted(`Not checked: ${parts.join("; ")}.`)),
+  );
+
+export function findingsCard({ findings, counts, unchecked = [] }) {
+  const gaps = unchecked.length > 0 && uncheckedItem(unchecked);
+  if (!findings.length && !gaps)
     return card("Needs attention", h("p", { class: "all-clear", key: "ok" }, icon("ok"), "No problems found."));
   const shown = Math.max(EXPANDED_MAX, findings.filter(({ severity }) => severity === "critical").length);
   const collapsed = findings.slice(shown).map(item);
   const rest = unlisted(findings, counts);
   return card("Needs attention", [
-    h("ul", { class: "findings" }, findings.slice(0, shown).map(item), !collapsed.length && rest),
+    h("ul", { class: "findings" }, gaps, findings.slice(0, shown).map(item), !collapsed.length && rest),
     collapsed.length > 0 &&
       h(
         "details",

@@ -1,0 +1,1 @@
+"""Times the shipped alerting rules, with real Celery workers, brokers and Prometheus."""
