@@ -1,9 +1,10 @@
 """Fair scheduling of pending password checks.
 
 The I/O layer runs only a few checks at a time. They are served round-robin by client address, and
-within an address by user name. A flood of wrong passwords therefore slows down logins from its own
-address but barely affects others. An IPv6 /64 network counts as one address, because a single
-client can use any address in it.
+within an address by user name and then by password. A flood of wrong passwords therefore slows down
+logins from its own address but barely affects others, and clients with an outdated password do not
+hold up those with the new one. An IPv6 /64 network counts as one address, because a single client
+can use any address in it.
 
 Each external back end has its own queue, so a slow service delays only the logins that need it.
 """
@@ -57,19 +58,15 @@ class PasswordCheck:
 
 @final
 class LoginQueue:
-    """The queue of pending password checks, round-robin by address and then by user name."""
+    """The queue of pending password checks, round-robin by address, user name and password."""
 
     def __init__(self) -> None:
-        self._by_address: dict[str, dict[str, deque[PasswordCheck]]] = {}
+        self._by_address: dict[str, dict[str, dict[bytes, deque[PasswordCheck]]]] = {}
 
     def add(self, host: str, user: str, check: PasswordCheck) -> None:
         """Enqueue a check for `user`, who connects from `host`."""
         users = self._by_address.setdefault(address_group(host), {})
-        checks = users.get(user)
-        if checks is None:
-            checks = deque()
-            users[user] = checks
-        checks.append(check)
+        users.setdefault(user, {}).setdefault(check.password, deque()).append(check)
 
     def take(self) -> PasswordCheck | None:
         """Remove and return the next check, or None if the queue is empty."""
@@ -124,12 +121,15 @@ class PendingChecks:
         self._running[check.source] -= 1
 
 
-def _take_round_robin(users: dict[str, deque[PasswordCheck]]) -> PasswordCheck:
+def _take_round_robin(users: dict[str, dict[bytes, deque[PasswordCheck]]]) -> PasswordCheck:
     user = next(iter(users))
-    checks = users.pop(user)
+    passwords = users.pop(user)
+    checks = passwords.pop(next(iter(passwords)))
     check = checks.popleft()
     if checks:
-        users[user] = checks
+        passwords[check.password] = checks
+    if passwords:
+        users[user] = passwords
     return check
 
 

@@ -42,6 +42,14 @@ def test_password_checks_alternate_between_users_of_one_address() -> None:
     assert taken(logins)[:3] == [0, 5000, 1]
 
 
+def test_password_checks_alternate_between_passwords_of_one_user() -> None:
+    logins = LoginQueue()
+    for number in range(1000):
+        logins.add(CLIENT, "ann", PasswordCheck(number, None, b"old"))
+    logins.add(CLIENT, "ann", PasswordCheck(5000, None, b"new"))
+    assert taken(logins) == [0, 5000, *range(1, 1000)]
+
+
 @given(
     st.lists(st.tuples(st.sampled_from(["a", "b", "c"]), st.sampled_from(["x", "y"])), max_size=30)
 )
