@@ -26,6 +26,8 @@ LARGE_BYTES: Final = 256 * 1024
 # The fractions of the memory watermark for the pool and for the reservations.
 POOL_DIVISOR: Final = 16
 RESERVED_DIVISOR: Final = 8
+# Bodies up to this fraction may fill the pool twice over, so that larger ones do not hold them up.
+MEDIUM_DIVISOR: Final = 128
 RESERVATIONS_MIN: Final = 2
 CHECK_INTERVAL_S: Final = 1.0
 # A sender has stalled if it takes this many checks to send LARGE_BYTES.
@@ -82,7 +84,11 @@ class LargeBodies(TimerTarget):
         _block_during_alarm(client)
         if upload.reserved == 0:
             self._pooled_bytes += growth
-            if self._pooled_bytes > watermark // POOL_DIVISOR:
+            pool = watermark // POOL_DIVISOR
+            if self._pooled_bytes > 2 * pool or (
+                self._pooled_bytes > pool
+                and client.parser.announced_bytes() > watermark // MEDIUM_DIVISOR
+            ):
                 upload.is_waiting = True
                 self._waiting[client] = upload
                 self._admit()

@@ -74,6 +74,18 @@ def test_a_small_message_does_not_wait(node, ch):
     assert node.queue("q").ready_count() == 1
 
 
+def test_a_medium_message_does_not_wait_behind_larger_ones(node, ch):
+    node.broker.alarms.memory_watermark = 32 * SIZE
+    senders = [Sender(node, PIECES - 1) for _ in range(8)]
+    assert senders[-1].is_paused()
+    ch.send(commands.Basic.Publish(routing_key="q"))
+    ch.send(header.ContentHeader(0, 8 * PIECE))
+    for _ in range(8):
+        assert not node.is_held_back(ch.peer.transport)
+        ch.send(body.ContentBody(bytes(PIECE)))
+    assert node.queue("q").ready_count() == 1
+
+
 def test_a_stalled_sender_is_closed_if_others_wait_but_a_slow_one_is_not(node):
     slow, stalled, waiting = crowd(node)
     for _ in range(STALLED_CHECKS):
