@@ -289,8 +289,10 @@ class Node:
         if context.damage.damaged_journal_files and not self._journal.health.is_repairing():
             report_repaired_journal(context)
         self._broker.alarms.record_disk_write(self._batch_bytes)
-        if self._gateway is not None and self._batch_block > 0:
-            self._gateway.lost_writes.synced_block = self._batch_block
+        if self._gateway is not None:
+            self._gateway.statuses.batch = None
+            if self._batch_block > 0:
+                self._gateway.lost_writes.synced_block = self._batch_block
         if position != RELIEF_POSITION:
             self._after_sync()
 
@@ -777,7 +779,9 @@ class Node:
         self._batch_bytes = batch.size()
         self._batch_taken_at = now
         self._batch_block = batch.sequence if batch.sync else 0
-        batch.may_block = self._gateway is not None and self._gateway.only_mirrors()
+        if self._gateway is not None:
+            batch.may_block = self._gateway.only_mirrors()
+            self._gateway.statuses.batch = batch
         return batch
 
     def _can_write_to_disk(self) -> bool:

@@ -288,6 +288,12 @@ class ClusterGateway(ClusterApi):
         self._upkeep.set_slow_nodes(slow, demoted)
         self.placements.window.has_slow_disk = bool(slow or demoted)
         demotions, wanted = self.nodes.election.demotions, self.laggards.nodes_to_demote()
+        if wanted and any(
+            node not in wanted and self.statuses.status_of(node).is_draining
+            for node in self.nodes.members()
+        ):
+            # A draining node is about to stop, and waits for the laggards' mirrors to catch up.
+            wanted = []
         if wanted != demotions.wanted:
             demotions.wanted = wanted
             if self.nodes.is_controller:

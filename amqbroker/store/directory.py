@@ -244,19 +244,24 @@ class JournalFiles:
     def _write(self, batch: Batch) -> None:
         disk = self._disk
         self._write_segments(batch.segments)
+        batch.finished_steps += 1
         if batch.starts_file:
             self._start_file(batch.file_number)
         assert batch.file_number == self._file_number, (batch.file_number, self._file_number)
         self._file_size += self._current_file().write(batch)
+        batch.finished_steps += 1
         if batch.sync or batch.deletable_files:
             self._synced_size = self._file_size
         if batch.starts_file:
             self._sync_directory()
+            batch.finished_steps += 1
         snapshot = batch.snapshot
         uncopied = None if snapshot is None else self._write_snapshot(b"".join(snapshot))
+        batch.finished_steps += 1
         if batch.deletable_files:
             try:
                 self._delete_journal_files(batch)
+                batch.finished_steps += 1
                 if uncopied is not None and self._copy_snapshot(uncopied):
                     uncopied = None
             except DiskFullError as error:
@@ -312,6 +317,7 @@ class JournalFiles:
         for number in batch.deletable_files:
             if self._has_unsynced_delete:
                 self._sync_directory()
+            batch.finished_steps += 1
             name = journal_name(number)
             try:
                 if name in self._damaged_names:

@@ -16,6 +16,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.store.journal.batch import Batch
 
 # The interval between recounts of the queues that this node leads. Counting takes about a
 # microsecond per queue.
@@ -136,6 +137,9 @@ class StatusExchange:
         self._last_sent_status = b""
         # The journal's synced position at the last check for a hung disk.
         self._last_synced_position: i64 = 0
+        # The batch in flight, and its finished steps at the last check.
+        self.batch: Batch | None = None
+        self._last_finished_steps: i64 = 0
         self._disk_progress_at = broker.now
         self._not_copying_at = broker.now
         # The queue counts are cached, and refreshed every `RECOUNT_INTERVAL_S`.
@@ -179,7 +183,10 @@ class StatusExchange:
         """
         journal, now = self._broker.journal, self._broker.now
         is_idle = journal.is_idle() and not journal.is_disk_full()
-        if is_idle or journal.synced_position != self._last_synced_position:
+        steps: i64 = 0 if self.batch is None else self.batch.finished_steps
+        has_advanced = steps > self._last_finished_steps and not journal.is_disk_full()
+        self._last_finished_steps = steps
+        if is_idle or has_advanced or journal.synced_position != self._last_synced_position:
             self._last_synced_position = journal.synced_position
             self._disk_progress_at = now
         if not self._broker.context.damage.set_aside_reason:

@@ -75,8 +75,8 @@ class ReplicationReports:
         if count > 0:
             self._broker.log(
                 log.WARNING,
-                f"publishes to {_format_count(count)} led by this node are refused: too few "
-                "replicas are in sync. Start the nodes that are down "
+                f"publishes to {_format_count(count)} led by this node wait or are refused: "
+                "too few replicas are in sync. Start the nodes that are down "
                 "(`amqbroker ctl cluster_status`), or remove those that will not return "
                 "(`amqbroker ctl forget_cluster_node`)",
             )

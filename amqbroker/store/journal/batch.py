@@ -54,6 +54,8 @@ class Batch:
         self.leaves_seal = False
         # Whether the deletions must be durable, because a crash could bring a damaged file back.
         self.syncs_deletions = False
+        # Increases while the batch is written. A dozen slow syncs must not look like a hung disk.
+        self.finished_steps: i64 = 0
         self.deletable_files = deletable
         self.segments: list[SegmentWrite] = []
         self.unlinks: list[str] = []

@@ -6,7 +6,7 @@ from pamqp.commands import Basic, Tx
 from amqbroker.cluster.replication.catch_up_waits import CATCH_UP_WAIT_S
 from tests.sim.lag.runs import loaded_cluster
 from tests.sim.lag.timed import TimedClient
-from tests.support.cluster.access import queue
+from tests.support.cluster.access import broker, queue
 from tests.support.cluster.replicas import bodies, in_sync
 from tests.support.messages import PERSISTENT
 from tests.support.node import items
@@ -63,3 +63,23 @@ def test_publishes_are_nacked_if_the_catch_up_takes_too_long():
     assert items(ch) == []
     cluster.play(2.5)
     assert [type(each) for each in items(ch)] == [Basic.Nack]
+
+
+@pytest.mark.parametrize(("draining", "expected"), [("b", "abc"), ("c", "ab")])
+def test_a_demoted_mirror_catches_up_while_another_node_drains(draining, expected):
+    cluster = loaded_cluster(leader="a", client_nodes="a")
+    demote_c(cluster)
+    broker(cluster, draining).cluster.is_draining = True
+    cluster.play(4.0)
+    assert in_sync(cluster) == expected
+
+
+@pytest.mark.parametrize("steps", [0, 1])
+def test_a_long_batch_counts_as_a_hung_disk_only_without_progress(steps):
+    cluster = loaded_cluster(leader="a", client_nodes="a")
+    cluster.play(0.1)
+    cluster.set_syncs("c", 6.0)
+    for _ in range(4):
+        cluster.play(1.0)
+        broker(cluster, "c").cluster.statuses.batch.finished_steps += steps
+    assert broker(cluster, "a").cluster.is_member("c") == (steps > 0)

@@ -71,7 +71,8 @@ def test_queues_with_too_few_replicas_are_logged_in_one_line(cluster):
         cluster.nodes[node].stop()
         cluster.advance(5.0)
     assert replica_log_lines(cluster) == [
-        "publishes to 2 queues led by this node are refused: too few replicas are in sync. Start "
+        "publishes to 2 queues led by this node wait or are refused: too few replicas are in "
+        "sync. Start "
         "the nodes that are down (`amqbroker ctl cluster_status`), or remove those that will not "
         "return (`amqbroker ctl forget_cluster_node`)"
     ]
