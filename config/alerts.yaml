@@ -262,6 +262,16 @@ groups:
           summary: "most messages of queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} fail"
           description: "Consumers reject them or crash. Check their logs, and pause the queue until they are fixed."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messagesfailing"
+      - alert: FailedMessagesDropped
+        expr: >-
+          max without (instance, pod) (rabbitmq_finding_messages{kind="dropping"})
+        for: 3m
+        keep_firing_for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} drops failed messages"
+          description: "Consumers reject some messages, and no dead-letter exchange keeps them. Check the consumers' logs."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#failedmessagesdropped"
       - alert: PoisonMessage
         expr: >-
           max without (instance, pod) (rabbitmq_finding_messages{kind="poison"})

@@ -51,6 +51,7 @@ CASES = {
     "QueuesDown": {"rabbitmq_queues_down": ON_OFF},
     "RemoteGuest": {"rabbitmq_remote_guest": ON_OFF},
     "MessagesFailing": named("messages", "failing"),
+    "FailedMessagesDropped": named("messages", "dropping"),
     "PoisonMessage": named("messages", "poison"),
     "NodeDemoted": {"rabbitmq_node_demoted": ON_OFF},
     "DiskSlow": {"rabbitmq_disk_slow": ON_OFF},

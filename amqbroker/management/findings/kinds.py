@@ -25,6 +25,7 @@ SLOW: Final = "slow"  # Messages wait long, although the backlog is not growing.
 THROTTLED: Final = "throttled"  # A rate limit keeps messages waiting, but not for long.
 UNACKNOWLEDGED: Final = "unacknowledged"  # A consumer has held a message for a long time.
 FAILING: Final = "failing"  # Most messages fail. `count` is the number of failures.
+DROPPING: Final = "dropping"  # `count` failed messages were dropped, although others succeed.
 POISON: Final = "poison"  # One message keeps returning, and has failed `count` times.
 RECENT_DEAD_LETTERS: Final = "dying"  # Messages were dead-lettered in the last hour.
 NAME_BEYOND_END: Final = "name_beyond_end"  # A stream's consumer name skips `count` new messages.

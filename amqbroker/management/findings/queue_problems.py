@@ -53,6 +53,8 @@ HOLD_MIN_S: Final = 300
 HOLD_MAX_S: Final = 1800
 # The number of blocked groups that are examined if the oldest waits for a countdown.
 EXAMINED_GROUPS_MAX: Final = 500
+# The number of failed and dropped messages from which a queue is reported.
+DROPS_MIN: Final = 5
 # A few unread replies or results are normal.
 UNREAD_REPLIES_MIN: Final = 1000
 
@@ -81,7 +83,7 @@ def problems_of(broker: Broker, queue: Queue) -> list[Problem]:
         found.append(_backlog_problem(queue))
     found += [_long_hold(queue), _replica_problem(broker, queue)]
     if queue.failures is not None:
-        found.append(_failure_problem(queue, queue.failures))
+        found += [_failure_problem(queue, queue.failures), _drop_problem(queue, queue.failures)]
     if queue.stream is not None:
         found.append(_name_problem(queue.stream))
     if queue.dead_letters is not None:
@@ -232,6 +234,15 @@ def _failure_problem(queue: Queue, failures: Failures) -> Problem | None:
         return None
     name = _filter_for(suspect.line, suspect.index, suspect.excerpt)
     return Problem(kinds.POISON, int(suspect.deliveries), 0.0, now - suspect.started_at, name)
+
+
+def _drop_problem(queue: Queue, failures: Failures) -> Problem | None:
+    is_failing = failures.streak is not None and failures.streak.is_reported
+    if failures.dropped < DROPS_MIN or is_failing:
+        return None
+    age_s = queue.context.now - failures.dropped_at
+    reason = "the queue has no dead-letter exchange"
+    return Problem(kinds.DROPPING, int(failures.dropped), 0.0, age_s, reason)
 
 
 def _filter_for(line: Line, index: int, message: Message | None) -> str:

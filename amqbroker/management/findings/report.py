@@ -26,6 +26,7 @@ QUEUE_KINDS: Final = (
     *(*kinds.OLDEST_KINDS, kinds.UNREPLICATED, kinds.BLOCKED, kinds.HELD_DEAD_LETTERS),
     *(kinds.NAME_BEYOND_END, kinds.SLOW, kinds.THROTTLED, kinds.UNACKNOWLEDGED),
     *(kinds.IGNORED_POLICY, kinds.FAILING, kinds.POISON, kinds.TOO_FEW_REPLICAS, kinds.ERODED),
+    kinds.DROPPING,
 )
 
 Row = list[object]

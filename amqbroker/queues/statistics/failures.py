@@ -5,7 +5,8 @@ of the oldest: a worker that stops returns all that it has prefetched, and has n
 
 A *streak* begins with a failure. It ends after a minute in which more than a third of the messages
 succeeded, so an occasional dead letter never adds up. A minute without any outcome does not end it,
-so a queue with little traffic is judged too.
+so a queue with little traffic is judged too. Dropped messages are counted whatever else succeeds,
+because they cannot be replayed.
 """
 
 from __future__ import annotations
@@ -92,6 +93,9 @@ class Failures:
         self._newly_failed: i64 = 0
         self.streak: Streak | None = None
         self.suspect: Suspect | None = None
+        # The messages dropped since the last MEMORY_S without a drop, and the time of the latest.
+        self.dropped: i64 = 0
+        self.dropped_at = 0.0
 
     def requeued(self, entry: QueueEntry) -> None:
         """Record a failure that `entry.deliveries` already includes."""
@@ -114,6 +118,9 @@ class Failures:
             if self.suspect is not None and self.suspect.is_about(entry):
                 self.suspect = None
         self._current_streak().discarded += len(entries)
+        if self._queue.rules.dead_letter_exchange is None:
+            self.dropped += len(entries)
+            self.dropped_at = self._latest_at
 
     def _add(self, entry: QueueEntry, is_first: bool) -> None:
         streak = self._current_streak()
@@ -141,11 +148,16 @@ class Failures:
         now = queue.context.now
         if self.suspect is not None and now >= self.suspect.expires_at:
             self.suspect = None
+        if now >= self.dropped_at + MEMORY_S:
+            self.dropped = 0
         if now >= self._latest_at + MEMORY_S:
             queue.failures = None
         elif streak is not None and now >= self._period_started_at + PERIOD_S:
             succeeded = queue.traffic.acknowledged - self._acknowledged_before
             if 2 * succeeded > self._newly_failed:
+                if streak.is_reported:
+                    # Its drops have been reported, and would only outlast the recovery.
+                    self.dropped = 0
                 self.streak = None
             elif not streak.is_reported and self._is_serious(streak):
                 streak.is_reported = True

@@ -114,7 +114,7 @@ def test_a_queue_whose_messages_all_fail_is_critical_until_they_succeed(
     assert site.wait(65) == {}
 
 
-@pytest.mark.parametrize(("count", "expected"), [(19, []), (20, ["failing"])])
+@pytest.mark.parametrize(("count", "expected"), [(4, []), (19, ["dropping"]), (20, ["failing"])])
 def test_a_burst_of_drops_is_reported_for_ten_minutes(site, count, expected):
     site.start(LIMIT)
     for _ in range(count):
@@ -135,6 +135,18 @@ def test_failures_between_successes_are_not_reported(site, requeue):
             site.send()
         site.worker.ack(site.take())
         assert site.wait(10) == {}
+
+
+@anywhere
+def test_drops_between_successes_are_reported(site):
+    site.start()
+    for _ in range(5):
+        assert site.wait(20) == {}
+        site.send()
+        site.worker.reject(site.take(), requeue=False)
+        site.succeed()
+    (row,) = site.wait(65).values()
+    assert (row["kind"], row["severity"], row["count"]) == ("dropping", "warning", 5)
 
 
 def test_expiry_is_no_failure(site):

@@ -65,6 +65,13 @@ const KINDS = {
     ],
     more: "whose messages fail",
   },
+  dropping: {
+    describe: (finding) => [
+      [queueLink(finding), ` has dropped ${plural(finding.count, "failed message")}.`],
+      "Check the workers' logs. Set a dead-letter exchange to keep such messages.",
+    ],
+    more: "that drop failed messages",
+  },
   poison: {
     describe: (finding) => [
       [queueLink(finding), ` keeps redelivering a message that has failed ${plural(finding.count, "time")}.`],
