@@ -53,8 +53,6 @@ HOLD_MIN_S: Final = 300
 HOLD_MAX_S: Final = 1800
 # The number of blocked groups that are examined if the oldest waits for a countdown.
 EXAMINED_GROUPS_MAX: Final = 500
-# The number of failed and dropped messages from which a queue is reported.
-DROPS_MIN: Final = 5
 # A few unread replies or results are normal.
 UNREAD_REPLIES_MIN: Final = 1000
 
@@ -238,7 +236,7 @@ def _failure_problem(queue: Queue, failures: Failures) -> Problem | None:
 
 def _drop_problem(queue: Queue, failures: Failures) -> Problem | None:
     is_failing = failures.streak is not None and failures.streak.is_reported
-    if failures.dropped < DROPS_MIN or is_failing:
+    if failures.dropped == 0 or is_failing:
         return None
     age_s = queue.context.now - failures.dropped_at
     reason = "the queue has no dead-letter exchange"

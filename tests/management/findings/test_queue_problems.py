@@ -104,8 +104,8 @@ def test_a_queue_whose_messages_all_fail_is_critical_until_they_succeed(
     site.start(arguments)
     for _ in range(20):
         site.succeed()
-    for _ in range(5):
-        assert site.wait(20) == {}
+    for failed in range(5):
+        assert list(site.wait(20)) == (["dropping"] if failed and "dropped" in fate else [])
         site.send()
         site.worker.reject(site.take(), requeue=requeue)
     (row,) = site.wait(50).values()
@@ -114,7 +114,9 @@ def test_a_queue_whose_messages_all_fail_is_critical_until_they_succeed(
     assert site.wait(65) == {}
 
 
-@pytest.mark.parametrize(("count", "expected"), [(4, []), (19, ["dropping"]), (20, ["failing"])])
+@pytest.mark.parametrize(
+    ("count", "expected"), [(1, ["dropping"]), (19, ["dropping"]), (20, ["failing"])]
+)
 def test_a_burst_of_drops_is_reported_for_ten_minutes(site, count, expected):
     site.start(LIMIT)
     for _ in range(count):
@@ -141,7 +143,7 @@ def test_failures_between_successes_are_not_reported(site, requeue):
 def test_drops_between_successes_are_reported(site):
     site.start()
     for _ in range(5):
-        assert site.wait(20) == {}
+        site.wait(20)
         site.send()
         site.worker.reject(site.take(), requeue=False)
         site.succeed()
