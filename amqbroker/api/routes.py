@@ -313,7 +313,7 @@ ROUTES: Final[list[Route]] = [
     # Health.
     Route("aliveness-test/{vhost}", MANAGEMENT, GET=nodes.aliveness),
     Route("healthchecks/node", MANAGEMENT, GET=nodes.local_alarms),
-    Route("healthchecks/node/{name}", MANAGEMENT, GET=nodes.local_alarms),
+    Route("healthchecks/node/{name}", MANAGEMENT, GET=nodes.check_node),
     Route("health/checks/alarms", MANAGEMENT, GET=nodes.alarms),
     Route("health/checks/local-alarms", MANAGEMENT, GET=nodes.local_alarms),
     Route("health/checks/virtual-hosts", MANAGEMENT, GET=nodes.check_virtual_hosts_running),

@@ -37,8 +37,11 @@ def test_the_api_and_ctl_name_a_node_that_is_down():
         for path in (*CLUSTER_WIDE, "queues", "queues/%2F/log", "queues/%2F/log/offsets"):
             assert header(api, path, "X-Missing-Nodes") is None, path
         assert invoke(local, "list_connections").stderr == ""
+        check = f"/api/healthchecks/node/{last['name']}"
+        assert api.open("GET", check).status == 200
         nodes.stop(2)
         wait_until(lambda: not api.get("nodes")[2]["running"], "the node is down")
+        assert api.open("GET", check).status == 503
         for path in CLUSTER_WIDE:
             assert header(api, path, "X-Missing-Nodes") == last["name"], path
         assert header(api, "users", "X-Missing-Nodes") is None

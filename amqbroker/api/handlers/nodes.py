@@ -273,14 +273,17 @@ def _format_node(name: str, facts: Item) -> Item:
     }
 
 
+async def _member_names(api: Api) -> list[str]:
+    return [member["name"] for member in (await api.run("cluster_status"))["members"]]
+
+
 async def _all_nodes(api: Api) -> list[Item]:
     found = [_format_node(name, facts) for name, facts in (await _stats_by_node(api)).items()]
     names = {each["name"] for each in found}
-    status = await api.run("cluster_status")
     found += [
-        {"name": member["name"], "type": "disc", "running": False}
-        for member in status["members"]
-        if member["name"] not in names
+        {"name": name, "type": "disc", "running": False}
+        for name in await _member_names(api)
+        if name not in names
     ]
     return sorted(found, key=lambda each: str(each["name"]))
 
@@ -385,8 +388,23 @@ async def local_alarms(api: Api, _request: Request) -> Response:
     """Check that this node is live and has no alarm."""
     await probe(api, LIVENESS_PROBE)
     (row,) = await api.iter_local_rows("list_nodes")
-    found = _alarms({row["name"]: row["facts"]})
-    if found:
+    return _check_node_alarms(row["name"], row["facts"])
+
+
+async def check_node(api: Api, request: Request) -> Response:
+    """Check that a node is running and has no alarm. An unknown name selects this node."""
+    name = request.path_param("name")
+    if name == api.broker.name or name not in await _member_names(api):
+        return await local_alarms(api, request)
+    facts = (await _stats_by_node(api)).get(name)
+    if facts is None:
+        raise _health_check_error(f"node {name} does not respond")
+    _check_faults({name: facts})
+    return _check_node_alarms(name, facts)
+
+
+def _check_node_alarms(name: str, facts: Item) -> Response:
+    if found := _alarms({name: facts}):
         raise _health_check_error("There are alarms in effect on the node", alarms=found)
     return Response(HEALTHY_BODY)
 

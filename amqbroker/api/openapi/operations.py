@@ -163,6 +163,7 @@ SECTIONS: Final[dict[str, dict[Handler, Operation]]] = {
     "Health checks": {
         nodes.alarms: _CHECK,
         nodes.local_alarms: _CHECK,
+        nodes.check_node: _CHECK,
         nodes.check_virtual_hosts_running: _CHECK,
         nodes.check_quorum_critical: _CHECK,
         nodes.check_mirror_sync_critical: _CHECK,
