@@ -72,6 +72,34 @@ def test_a_mirror_that_has_crashed_inherits_exact_marks(cluster):
     assert flags(cluster) == [False] * 3
 
 
+def test_a_message_that_arrives_during_a_handover_is_not_marked(cluster):
+    fill(declared(cluster, "b"), 1)
+    ch = channel(cluster, "a")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.until(lambda: queue(cluster, "c").leader == "a")
+    # The new leader accepts publishes while it waits for the claims of `c`.
+    cluster.late = {("c", "a")}
+    fill(ch, 2)
+    cluster.advance(0.1)
+    cluster.late = set()
+    assert flags(cluster) == [False] * 3
+
+
+def test_a_queue_is_not_passed_to_a_node_that_is_about_to_stop(cluster):
+    declared(cluster, "b")
+    nodes = [cluster.nodes[name].node for name in "ab"]
+    for node in nodes:
+        node.shut_down("shutdown", cluster.now)
+    # The preferred successor, `a`, becomes quiet and waits for `b`, which then resigns.
+    for node in nodes:
+        for _ in range(6):
+            node.wind_down(cluster.now)
+            cluster.advance(0.1)
+    cluster.nodes["b"].stop()
+    cluster.advance(2.0)
+    assert queue(cluster, "c").leader == "c"
+
+
 @pytest.mark.parametrize("operation", [drain, restart_all])
 def test_a_stream_marks_only_what_a_name_has_received(cluster, operation):
     arguments = {"x-stream-offset": "first", "x-stream-consumer-name": "n"}

@@ -50,3 +50,8 @@ def test_an_async_replication_policy_releases_pending_confirms():
     set_policy(cluster.administered, "/", "fast", "^q", {"replication": "async"})
     cluster.advance(0.2)
     ch.expect_confirms(1)
+
+
+def test_a_turn_without_acknowledgements_wakes_no_waiting_work(cluster):
+    declared(cluster, "b")
+    assert [broker(cluster, name).cluster.progress() for name in "abc"] == [False] * 3

@@ -132,6 +132,18 @@ def test_an_uncommitted_ack_suspends_the_consumer_timeout(cluster, node, end, re
     assert queue(cluster, "b").ready_count() == (end is Tx.Rollback)
 
 
+def test_a_leader_forgets_the_suspended_timeouts_of_committed_acks(cluster):
+    declare(cluster, "b", "q", TIMEOUT).fill("q", *[b"m"] * 8)
+    ch = channel(cluster, "c")
+    ch.call(Tx.Select(), Tx.SelectOk)
+    for _ in range(8):
+        ch.ack(ch.must_get("q").tag)
+        ch.call(Tx.Commit(), Tx.CommitOk)
+    clients = broker(cluster, "b").clients.values()
+    channels = [each for client in clients for each in client.channels.values()]
+    assert 0 < sum(len(each.uncommitted_tags or ()) for each in channels) <= 3
+
+
 @pytest.mark.parametrize("node", "bc")
 def test_a_purge_of_delayed_messages_spares_those_reserved_for_a_consumer(cluster, node):
     declare(cluster, "b", "q", {"x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000})

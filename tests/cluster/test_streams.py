@@ -171,6 +171,18 @@ def test_a_named_consumer_keeps_its_deliveries_through_handovers(cluster, node):
     assert Reader(channel(cluster, "c"), arguments=BILLING).numbers() == [2, 3, 4, 5, 6, 7]
 
 
+@pytest.mark.parametrize("node", "ca")
+def test_an_ack_of_a_delivery_from_before_a_handover_advances_the_stored_offset(cluster, node):
+    publish(channel(cluster, "b"), range(3))
+    named = Reader(channel(cluster, node), arguments=BILLING)
+    hand_over(cluster, "a")
+    named.ch.ack(2, multiple=True)
+    (bookmark,) = stream(cluster, "a").checkpoint.bookmarks.values()
+    assert bookmark.progress.resume_offset() == 2
+    named.ch.close()
+    assert Reader(channel(cluster, "b"), arguments=BILLING).numbers() == [2]
+
+
 @pytest.mark.parametrize("node", "ac")
 def test_deliveries_from_before_a_handover_time_out(cluster, node):
     publish(channel(cluster, "b"), [0])

@@ -219,6 +219,19 @@ def test_declare_get_and_purge_wait_for_earlier_publishes_to_commit(cluster, nod
     assert (counted.message_count, got.body, purged.message_count) == (2, b"2", 1)
 
 
+def test_a_command_does_not_wait_for_later_publishes_to_commit(cluster):
+    publisher, ch = declared(cluster, QUORUM), channel(cluster, "b")
+    cluster.late = {("c", "b")}
+    publish(publisher, b"earlier")
+    ch.send(Queue.Declare(queue="q", passive=True))
+    assert received(ch) == []
+    cluster.slow_disks = {"c"}
+    publish(publisher, b"later")
+    cluster.late = set()
+    cluster.run()
+    assert [type(each) for each in received(ch)] == [Queue.DeclareOk]
+
+
 def test_a_consumer_gets_the_messages_published_before_its_cancel(cluster):
     ch = declared(cluster, QUORUM)
     ch.consume("q", tag="t")

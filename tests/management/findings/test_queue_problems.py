@@ -151,6 +151,17 @@ def test_drops_between_successes_are_reported(site):
     assert (row["kind"], row["severity"], row["count"]) == ("dropping", "warning", 5)
 
 
+def test_an_occasional_success_does_not_clear_a_failing_queue(site):
+    site.start()
+    for number in range(12):
+        for _ in range(4):
+            site.send()
+            site.worker.reject(site.take(), requeue=False)
+        site.wait(10)
+        site.succeed()
+        assert "failing" in site.wait(10) or number < 6
+
+
 def test_expiry_is_no_failure(site):
     site.start(DEAD_LETTERS | {"x-message-ttl": 0})
     site.worker.cancel("c")

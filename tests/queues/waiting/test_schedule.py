@@ -389,6 +389,20 @@ def test_a_handover_keeps_paged_out_messages_and_their_flags():
     assert flags(channel(cluster, "c"), 5) == [False, False, False, True, False]
 
 
+def test_purged_messages_take_no_part_in_a_handover(cluster):
+    ch = declared(cluster, "b", **SCHEDULE)
+    schedule(cluster, ch, 60, 61)
+    assert ch.get("q") is None
+    ch.purge("q")
+    schedule(cluster, ch, 2)
+    assert [each.message.body for each in queue(cluster, "b").schedule.notable_entries()] == [b"2"]
+    cluster.drain("b")
+    cluster.advance(3.0)
+    assert broker(cluster, "b").memory.evicted_unacked_count == 0
+    assert channel(cluster, "c").get_bodies("q") == [b"2"]
+    assert counts(queue(cluster, "a")) == (0, 0)
+
+
 def test_a_due_message_waits_until_the_mirrors_expect_it():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **SCHEDULE)

@@ -9,7 +9,7 @@ from amqbroker.queues.states import bytes_in, count_in
 from amqbroker.queues.waiting.move_scan import FOUND, QueueScan
 from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE
 from amqbroker.runtime.scheduler import WORK_PER_TURN
-from tests.queues.waiting.groups import bodies
+from tests.queues.waiting.groups import GROUPS, bodies
 from tests.support.budgets import SHARE
 from tests.support.client import publish
 from tests.support.node import MemoryNode
@@ -88,6 +88,24 @@ def test_skipped_messages_expire(node):
     node.advance(1.1)
     assert node.queue("q").ready_count() == 0
     move.end()
+
+
+def test_a_blocked_message_expires_while_others_are_skipped(node, ch):
+    ch.declare_queue("q", arguments=GROUPS)
+    ch.declare_queue("other")
+    for customer, expiration in [("a", None), ("a", "1000"), ("b", None), ("c", None), ("d", None)]:
+        properties = Basic.Properties(headers={"customer": customer}, expiration=expiration)
+        ch.publish(customer.encode(), key="q", properties=properties)
+    first, _ = ch.must_get("q"), ch.must_get("q")
+    move = begin(node, "q", "other", routing_key="none")
+    move.send_batch(1, 2)
+    queue = node.queue("q")
+    assert (queue.groups.entries.count, queue.skipped.entries.count) == (1, 1)
+    node.advance(1.1)
+    assert (queue.groups.entries.count, queue.skipped.entries.count) == (0, 1)
+    move.end()
+    ch.ack(first.tag)
+    assert ch.get_bodies("q") == [b"c", b"d"]
 
 
 MANY = [b"%d" % number for number in range(SHARE + 100)]

@@ -68,6 +68,11 @@ def test_senders_finish_within_the_limit_although_one_stalls_and_some_disconnect
     assert node.queue("q").ready_bytes() == (completed + 1) * SIZE
 
 
+def test_completed_messages_leave_the_limits_as_they_were(node):
+    for _ in range(2):
+        assert all(each.send() for each in crowd(node))
+
+
 def test_a_small_message_does_not_wait(node, ch):
     crowd(node)
     ch.publish(bytes(LARGE_BYTES), key="q")

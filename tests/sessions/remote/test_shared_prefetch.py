@@ -11,6 +11,7 @@ from amqbroker.sessions.remote.prefetch_credit import ANSWER_TIMEOUT_S
 from amqbroker.sessions.remote.remote_sessions import consumer_count
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 from tests.support.cluster.versions import run_version
 from tests.support.node import items
 
@@ -120,6 +121,31 @@ def test_a_length_limit_refuses_only_what_the_channel_has_no_room_for(name, held
     publish(cluster, "a", name, *[b"m"] * 12)
     assert len(items(ch)) == 6
     assert channel(cluster, "a").purge(name) == 2
+
+
+def test_a_length_limit_follows_the_channels_room_after_a_handover():
+    cluster = spread("ac")
+    declared(cluster, "b", "q2", **{"x-max-length": 2, "x-overflow": "reject-publish"})
+    ch = worker(cluster, 6, 3)
+    cluster.drain("b")
+    assert queue(cluster, "a", "q2").leader == "a"
+    publish(cluster, "a", "q1", b"m")
+    publish(cluster, "a", "q2", *[b"m"] * 12)
+    assert len(items(ch)) == 6
+    assert channel(cluster, "a").purge("q2") == 2
+
+
+def test_a_byte_limit_spares_a_committed_message_that_waits_for_credit():
+    cluster = spread("a")
+    limit = {"x-max-length-bytes": 1, "x-overflow": "reject-publish"}
+    declared(cluster, "b", "q1", **limit, **{"x-quorum-initial-group-size": 1})
+    ch = worker(cluster, 1, 2)
+    cluster.late = {("c", "b")}
+    for body in (b"1", b"2", b"3"):
+        publish(cluster, "b", "q1", body)
+    cluster.late = set()
+    ch.expect_delivery(b"1")
+    assert channel(cluster, "b").get_bodies("q1") == [b"2"]
 
 
 @pytest.mark.parametrize("name", ["q1", "q2"])

@@ -23,6 +23,7 @@ from amqbroker.store.format.records import (
     header_crc,
     journal_name,
 )
+from amqbroker.store.journal.local_records import local_key
 from amqbroker.store.recovery.inspect import inspect_directory
 from amqbroker.store.recovery.replay import Recovered, recover_from_bytes
 from tests.support.store.fake_disk import FakeDisk
@@ -69,6 +70,18 @@ def test_a_fanout_is_recovered_as_one_shared_message() -> None:
     store.commit()
     recovered = recover(disk)
     assert recovered.messages[1][0].message is recovered.messages[2][0].message
+
+
+def test_replaced_and_deleted_definitions_are_listed_unless_they_are_local() -> None:
+    disk = FakeDisk()
+    store = Store(disk)
+    for value in (b"1", b"1", b"2"):
+        store.journal.define(b"a", value)
+        store.journal.define(local_key("record"), value)
+        store.commit()
+    store.journal.undefine(b"a")
+    store.commit()
+    assert recover(disk).superseded_definitions == [(b"a", b"1"), (b"a", b"2")]
 
 
 def test_the_last_record_of_each_definition_wins() -> None:
