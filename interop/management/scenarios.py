@@ -88,6 +88,20 @@ def findings(page: Page, api: Api) -> None:
     page.see("forgotten", "h1")
 
 
+def partial_findings(page: Page, api: Api) -> None:
+    """A user who cannot see every virtual host gets no all-clear."""
+    api.put("users/oncall", {"password": "oncall", "tags": "monitoring"})
+    page.open("Overview")
+    page.press("Log out")
+    page.log_in("oncall", "oncall")
+    page.see("Not checked: the virtual hosts in which you have no permissions.", ".findings")
+    assert not page.evaluate("document.querySelector('.all-clear')")
+    page.press("Log out")
+    page.log_in()
+    page.see("forgotten has no consumers.", "li")
+    api.ask("DELETE", "users/oncall")
+
+
 def pause_and_resume(page: Page, api: Api) -> None:
     """Pause a queue and resume it."""
     api.put("queues/%2F/busy", {"durable": True})
@@ -355,7 +369,8 @@ def administration(page: Page, _api: Api) -> None:
 
 
 SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
-    *(log_in, queue_and_messages, findings, pause_and_resume, keyboard, clients, delete_selected),
+    *(log_in, queue_and_messages, findings, partial_findings),
+    *(pause_and_resume, keyboard, clients, delete_selected),
     *(errors, changed_password, refresh_keeps_state, back_button, late_responses, percent, phone),
     *(users_and_policies, administration),
     *editing.SCENARIOS,

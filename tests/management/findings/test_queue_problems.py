@@ -18,6 +18,7 @@ from tests.support.cluster import memory
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import QUORUM
+from tests.support.queues.paging import press
 
 LIMIT = {"x-delivery-limit": 0}
 DEAD_LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}
@@ -57,11 +58,11 @@ class Site:
         self.worker.qos(prefetch)
         self.worker.consume("q", "c")
 
-    def send(self, countdown=None, **headers):
+    def send(self, countdown=None, body=b"m", **headers):
         if countdown is not None:
             eta = datetime.fromtimestamp(self.leader.wall_ms() / 1000 + countdown, UTC)
             headers["eta"] = eta.isoformat()
-        self.publisher.publish(b"m", key="q", headers={"task": "t", "eta": None, **headers})
+        self.publisher.publish(body, key="q", headers={"task": "t", "eta": None, **headers})
 
     def take(self):
         return self.worker.expect_delivery().tag
@@ -281,6 +282,17 @@ def test_a_queue_that_has_finished_a_long_task_gets_more_time(site, first_s, fin
         site.worker.reject(tag, requeue=True)
     assert site.wait(limit_s - 10) == {}
     assert list(site.wait(25)) == ["unacknowledged"]
+
+
+@pytest.mark.parametrize(("countdown", "expected"), [(86_400, []), (None, ["unacknowledged"])])
+def test_a_paged_out_task_is_judged_by_its_eta(site, node, countdown, expected):
+    site.start()
+    site.worker.qos(10, global_=True)
+    site.send(countdown, body=bytes(200_000))
+    site.take()
+    press(node)
+    assert node.broker.memory.evicted_unacked_count == 1
+    assert list(site.wait(310)) == expected
 
 
 def test_a_task_that_keeps_its_worker_from_stopping_is_reported(site):
