@@ -15,6 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from kombu import Queue
+
 from interop.alerts.site import Alert, Site, ticks
 from tests.support.cluster.zookeeper import RealZooKeeper
 
@@ -101,9 +103,7 @@ def delete_poison(site: Site) -> None:
 
 def dead_nodes(site: Site) -> bool:
     """Kill the leader of 60 replicated queues, and later a second node."""
-    with site.app.connection_for_write() as connection:
-        for number in range(48):
-            connection.default_channel.queue_declare(f"q{number}", durable=True, auto_delete=False)
+    site.declare([Queue(f"q{number}") for number in range(48)])
     site.start_worker(1, "plain")
     down = ("BrokerDown", "")
     site.nodes[0].kill()
@@ -152,7 +152,11 @@ def main() -> int:
 
         def run(name: str) -> bool:
             with ExitStack() as stack:
-                site = Site(Path(folder, name), stack, "" if name == "single" else zookeeper.hosts)
+                site = Site(
+                    Path(folder, name),
+                    stack,
+                    "" if name in ("single", "healthy") else zookeeper.hosts,
+                )
                 has_passed = scenarios.get(name, failing_tasks)(site)
                 site.report("ok" if has_passed else "FAILED")
                 return has_passed

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
+from kombu import Queue
+
 from interop.alerts.tasks import application
 from tests.support.polling import FailedError, wait_until
 from tests.support.ports import free_port
@@ -40,13 +42,19 @@ class Site:
         ]
         self._prometheus = f"127.0.0.1:{free_port()}"
         self._start_prometheus(targets)
-        wait_until(lambda: self._query("sum(up)") != [], "Prometheus scrapes", START_S)
+        wait_until(
+            lambda: len(self._query("up == 1")) == len(targets), "all are scraped", START_S, 1
+        )
         self.app = application(self.nodes[0].uri)
         stack.callback(self.app.close)
+        self.declare([Queue("failed"), *self.app.conf.task_queues])
+
+    def declare(self, queues: list[Queue]) -> None:
+        """Declare queues. On a busy machine, a change of the controller may interrupt that."""
         with self.app.connection_for_write() as connection:
-            connection.default_channel.queue_declare("failed", durable=True, auto_delete=False)
-            for queue in self.app.conf.task_queues:
-                queue(connection.default_channel).declare()
+            for queue in queues:
+                bound = queue(connection.default_channel)
+                connection.ensure(bound, bound.declare, max_retries=10)()
 
     def _start_node(self, name: str, metrics: str, zookeeper: str) -> BrokerProcess:
         settings: dict[str, object] = {
