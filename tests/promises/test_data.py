@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import tarfile
+import time
 from itertools import islice
 from pathlib import Path
 
 import pytest
 
 from amqbroker.testing import broker
+from amqbroker.testing.broker_thread import ThreadEnvironment
 from tests.promises.data import lost
 
 from .data import (
@@ -31,6 +34,16 @@ SINCE_0_6 = RELEASES[RELEASES.index("0.6.0") :]
 
 def recorded(release: str) -> dict[str, object]:
     return json.loads((HERE / f"data-{release}.json").read_text())
+
+
+@pytest.fixture(autouse=True)
+def _time_of_recording(request, monkeypatch) -> None:
+    """Set the broker's clock back, because stored retry delays and quotas run out."""
+    release = request.getfixturevalue("release") if "release" in request.fixturenames else ""
+    if release in SINCE_0_6:
+        with tarfile.open(HERE / f"data-{release}.tar.xz") as packed:
+            age_s = time.time() - max(member.mtime for member in packed)
+        monkeypatch.setattr(ThreadEnvironment, "wall_time", lambda _: time.time() - age_s)
 
 
 def opened(release: str, tmp_path: Path):
