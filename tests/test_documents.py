@@ -60,14 +60,14 @@ def test_every_relative_link_and_anchor_resolves(document: Path) -> None:
 def test_every_documented_command_and_option_exists(document: Path) -> None:
     for words in commands(document):
         command: click.Command = main
-        context = click.Context(main, info_name="amqbroker")
+        context = click.Context(main, info_name="amqbroker", **main.context_settings)
         while isinstance(command, click.Group):
             _, words, _ = command.make_parser(context).parse_args(words)
             name, *words = words
             found = command.get_command(context, name)
             assert found is not None, name
             command = found
-            context = click.Context(command, context, name)
+            context = click.Context(command, context, name, **command.context_settings)
         command.make_parser(context).parse_args(words)
 
 

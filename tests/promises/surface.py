@@ -98,7 +98,7 @@ def signatures(signature: inspect.Signature) -> list[inspect.Signature]:
 def commands(command: click.Command, path: str) -> Iterator[str]:
     """Yield a command and its subcommands, with the types and defaults of their parameters."""
     yield f"command {path}"
-    context = click.Context(command, info_name=path)
+    context = click.Context(command, info_name=path, **command.context_settings)
     place = 0
     for parameter in command.params:
         if isinstance(parameter, click.Argument):

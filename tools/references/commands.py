@@ -26,7 +26,7 @@ LISTINGS = {
 
 
 def render():
-    root = click.Context(main, info_name="amqbroker")
+    root = click.Context(main, info_name="amqbroker", **main.context_settings)
     group = click.Context(ctl, root, "ctl")
     sections = {TOP_LEVEL: dict(_top_level_commands(root))}
     for heading, names in SECTIONS.items():
@@ -50,7 +50,7 @@ def _top_level_commands(parent):
     """Yield the name and context of each command, without those that `ctl` also has."""
     for name in parent.command.list_commands(parent):
         command = parent.command.get_command(parent, name)
-        context = click.Context(command, parent, name)
+        context = click.Context(command, parent, name, **command.context_settings)
         if type(command) is click.Group:
             yield from _top_level_commands(context)
         elif not command.hidden and command not in ctl.commands.values():
