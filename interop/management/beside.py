@@ -205,7 +205,8 @@ def run(theirs: Api, ours: Api, uris: tuple[str, str]) -> list[str]:
 
 
 def _rows() -> list[tuple[str, str]]:
-    return ROW.findall(PAGE.read_text(encoding="utf-8")) if PAGE.exists() else []
+    text = PAGE.read_text(encoding="utf-8") if PAGE.exists() else ""
+    return ROW.findall(text.partition("## Differences from RabbitMQ")[2])
 
 
 def _matches(row: tuple[str, str], request: str, field: str) -> bool:
