@@ -143,7 +143,7 @@ class Failures:
         self._newly_failed = 0
 
     def review(self) -> None:
-        """Judge the period if it is over, and forget what has expired. Call this every sample."""
+        """Evaluate a completed period, and remove expired records. Called once per sample."""
         queue, streak = self._queue, self.streak
         now = queue.context.now
         if self.suspect is not None and now >= self.suspect.expires_at:

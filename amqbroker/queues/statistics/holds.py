@@ -49,7 +49,7 @@ class Holds:
         self.longest: Hold | None = None
 
     def review(self, now: float, acknowledged: i64) -> None:
-        """Forget a hold that has ended. Call this every sample, with the queue's count of acks."""
+        """Clear a finished hold. Called once per sample, with the queue's total number of acks."""
         hold = self.longest
         if hold is not None and hold.has_ended():
             self.longest = None

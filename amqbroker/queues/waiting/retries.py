@@ -78,7 +78,7 @@ def count_attempts(
 
 
 def until_eta_ms(queue: Queue, eta_ms: i64) -> i64:
-    """Return the time until a result of `eta_of`, or 0 for NO_TIME."""
+    """Return the milliseconds until `eta_ms`, or 0 if it is NO_TIME."""
     return (
         0
         if eta_ms == NO_TIME
