@@ -12,7 +12,7 @@ from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.cli.migration.brokers import local
 from amqbroker.cli.migration.brokers.clients import ShovelConnection
-from amqbroker.cli.migration.brokers.peers import Peers
+from amqbroker.cli.migration.brokers.peers import ConsumerCounts, Peers
 from amqbroker.cli.migration.brokers.rabbitmq import ROLLBACK_USER, SAMPLE_S, RabbitMQ
 from amqbroker.cli.migration.links.changes import needs_protection
 from amqbroker.cli.migration.messages.shovels import ROLLBACK_PREFIX
@@ -58,6 +58,9 @@ class Direction(Protocol):
 
     def destination_queues(self, *, is_first_look: bool = False) -> Queues:
         """Return the queues of the destination."""
+
+    def with_unlisted_consumers(self, destination_queues: Queues) -> Queues:
+        """Add the consumers that the destination reports only over AMQP."""
 
     def definitions(self, vhost: str) -> Item:
         """Return all definitions of the source, for a migration of `vhost` or of everything."""
@@ -114,6 +117,9 @@ class Cutover:
 
     def destination_queues(self, *, is_first_look: bool = False) -> Queues:
         return local.queues()
+
+    def with_unlisted_consumers(self, destination_queues: Queues) -> Queues:
+        return destination_queues
 
     def definitions(self, vhost: str) -> Item:
         document = self._rabbitmq.definitions()
@@ -227,6 +233,7 @@ class Rollback:
             login = f"{ROLLBACK_USER}:{self._password}"
             self.amqp_url = self.amqp_url._replace(netloc=f"{login}@{address}")
         self._has_user = False
+        self._consumers = ConsumerCounts(self.amqp_url)
 
     def source_queues(self) -> Queues:
         return local.queues_to_roll_back()
@@ -238,6 +245,9 @@ class Rollback:
             sleep(SAMPLE_S)
             return self._rabbitmq.queues()
         return queues
+
+    def with_unlisted_consumers(self, destination_queues: Queues) -> Queues:
+        return self._consumers.add_to(destination_queues)
 
     def definitions(self, vhost: str) -> Item:
         return exported_definitions()
@@ -299,6 +309,7 @@ class Rollback:
         return {}
 
     def clean_up(self) -> None:
+        self._consumers.stop()
         if self._has_user:
             self._rabbitmq.send("DELETE", f"users/{ROLLBACK_USER}")
 

@@ -52,7 +52,8 @@ class ProgressDisplay:
         if self._is_quiet:
             return
         if self._is_terminal:
-            bars = [_bar(queue.key.name, queue.moved, queue.source.messages) for queue in active]
+            shown = [each for each in active if not (each.needs_standing_shovel and each.is_idle)]
+            bars = [_bar(queue.key.name, queue.moved, queue.source.messages) for queue in shown]
             self._draw([*bars, total])
         elif now >= self._log_at:
             self._log_at = now + LOG_INTERVAL_S

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -26,7 +27,7 @@ from amqbroker.cli.migration.messages.queue_progress import QueueProgress
 from amqbroker.cli.migration.messages.shovels import PROBE_PREFIX, Shovels
 from amqbroker.cli.migration.objects.definitions import select_definitions, with_actual_queues
 from amqbroker.cli.migration.objects.link_values import from_stream_end, running_links
-from amqbroker.cli.migration.objects.queues import QueueKey, Queues, key_of
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, key_of
 from amqbroker.cli.migration.objects.routes import Route, RouteWatch, routes_of
 from amqbroker.cli.migration.planning.comparison import surplus_warnings
 from amqbroker.cli.migration.planning.plan import Plan, name_some
@@ -41,13 +42,13 @@ POLL_S: Final = 0.25
 # times as long as a listing took, up to a maximum.
 LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
-_GUARDED: Final = (
-    "shovels keep moving {} until the next run, because a TTL or a length limit would drop "
-    "messages at the source. To abandon the migration, delete them with clear_parameter"
+_LEFT_RUNNING: Final = (
+    "shovels keep moving {} until the next run, so that no message expires at the source. To "
+    "abandon the migration, run it in the other direction"
 )
 _UNSEEN_SHOVELS: Final = (
-    "without statistics, the shovels of other brokers cannot be seen. One that reads an exchange "
-    "or a stream loses messages when it is changed: stop its publishers while you switch it"
+    "without statistics, the shovels of other brokers cannot be seen. To switch one, add a copy "
+    "with the new URI, and delete the original once it has caught up; editing it can lose messages"
 )
 _NO_STATISTICS: Final = (
     "whether RabbitMQ has consumers, and the lengths of its streams: its statistics are disabled"
@@ -131,49 +132,65 @@ class Migration:
             self._print_report()
 
     def _migrate(self, survey: Survey) -> None:
-        options, plan = self._options, survey.plan
+        options, plan, mover = self._options, survey.plan, self._mover
         self._routes = RouteWatch(plan.routes, running_links(plan.definitions))
-        guarded: list[QueueKey] = []
+        # Links feed the source until they are moved, so a failure up to then stops no old shovel.
+        leaves_shovels = bool(self._shovels.statuses())
         try:
             self._import(survey, dry_run=False)
             self._add_queues(plan, plan.source_queues)
-            self._stop_shovels()
-            # Moving the links takes time, in which they still feed the source.
-            resumed = [queue for queue in self._mover.queues.values() if queue.was_left_running]
-            self._mover.guard(resumed, monotonic())
-            self._check_routes(plan.source_queues, plan.routes)
-            links = self._direction.links(plan.definitions)
-            self._handover.begin(
-                links, plan.source_queues, moves=options.move_links, follow=options.follow
-            )
-            # The handover has changed the source's links.
-            current = self._source_settings()
-            self._settings = {each: v for each, v in self._settings.items() if each.is_policy}
-            self._settings |= {each: v for each, v in current.items() if not each.is_policy}
+            mover.stop_all(spared=mover.inherited)
+            leaves_shovels = bool(mover.inherited)
+            self._hand_over_links(plan)
+            if mover.inherited:
+                # The ledgers have to be read before the new shovels start counting.
+                self._list_destination()
+                mover.restart(mover.inherited.values(), yields=False)
+            leaves_shovels = False
             # Ctrl-C ends only this step normally: the report would not show unfinished links.
             with suppress(KeyboardInterrupt):
                 if options.follow and (streams := self._streams_without_history()):
                     print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
                 self._move()
-            if options.follow:
-                guarded = self._leave_shovels()
+            if options.follow or (mover.inherited and self._handover.has_unmoved_links):
+                leaves_shovels = self._leave_standing_shovels()
         finally:
             # After SIGHUP, the terminal is gone.
             with suppress(OSError):
                 self._display.clear()
-            if not guarded:
+            if not leaves_shovels:
                 self._clean_up()
-        self._handover.finish(self._mover.queues)
-        if guarded:
-            print_warnings([_GUARDED.format(name_some(guarded))])
+        self._handover.finish(mover.queues)
+        if leaves_shovels:
+            self._list_destination()
+            print_warnings([_LEFT_RUNNING.format(name_some(mover.with_shovels()))])
         else:
             self._list_queues()
 
-    def _leave_shovels(self) -> list[QueueKey]:
-        """Take the final counts, and restart the shovels that are needed until the next run."""
-        self._stop_shovels()
+    def _hand_over_links(self, plan: Plan) -> None:
+        options = self._options
+        self._check_routes(plan.source_queues, plan.routes)
+        links = self._direction.links(plan.definitions)
+        self._handover.begin(
+            links, plan.source_queues, moves=options.move_links, follow=options.follow
+        )
+        # The handover has changed the source's links.
+        current = self._source_settings()
+        self._settings = {each: v for each, v in self._settings.items() if each.is_policy}
+        self._settings |= {each: v for each, v in current.items() if not each.is_policy}
+
+    def _leave_standing_shovels(self) -> bool:
+        """Take the source's final counts, and return whether shovels keep running.
+
+        Those shovels yield, in case the consumers return to the source.
+        """
+        mover = self._mover
+        mover.stop_all(spared=mover.standing())
         self._list_queues()
-        return self._mover.guard(self._mover.queues.values(), monotonic())
+        standing = mover.standing()
+        mover.stop_all(spared=standing)
+        mover.restart(standing.values(), yields=True)
+        return bool(mover.with_shovels())
 
     def _survey(self, plan: Plan) -> Survey:
         vhost = self._options.vhost
@@ -187,6 +204,7 @@ class Migration:
             has_statistics=self._rabbitmq.has_statistics(),
             delayed_counts=self._delayed_in_rabbitmq(),
             connected_shovels=self._connected_shovels,
+            client_counts=Counter(row["vhost"] for row in self._source_clients()),
             rabbitmq_parameters=self._rabbitmq.parameters(),
             rabbitmq_objects=self._rabbitmq.objects(),
         )
@@ -210,16 +228,17 @@ class Migration:
         options = self._options
         self._risks = set(risks)
         if risks and not options.force:
-            has_clients = not options.clients_stopped and self._source_has_clients()
+            has_clients = not options.clients_stopped and bool(self._source_clients())
             if lines := refusal(risks, follow=options.follow, has_clients=has_clients):
                 fail(EXIT_DATA, *map(escape_controls, lines))
         print_warnings([f"{risk.safety}: {risk}" for risk in risks])
 
-    def _source_has_clients(self) -> bool:
-        return any(
-            self._options.vhost in ("", row.get("vhost")) and not is_local_end(row)
+    def _source_clients(self) -> list[Item]:
+        return [
+            row
             for row in self._direction.source_connections()
-        )
+            if self._options.vhost in ("", row.get("vhost")) and not is_local_end(row)
+        ]
 
     def _make_plan(self, *, is_first_look: bool = False) -> Plan:
         direction, vhost = self._direction, self._options.vhost
@@ -292,7 +311,7 @@ class Migration:
             queue = QueueProgress(key, source, destination, imported.obstacle(key))
             if queue.obstacle and not plan.obstacle(key):
                 self._display.warn(f"{queue.name} is not moved: {queue.obstacle}")
-            queue.was_left_running = (key.vhost, self._shovels.name_of(key)) in running
+            queue.was_left_running = self._shovels.identity(key) in running
             self._mover.add(queue)
 
     def _move(self) -> None:
@@ -352,7 +371,7 @@ class Migration:
     def _must_watch_closely(self) -> bool:
         """Return whether a queue would drop messages if it got its shovel late."""
         return any(
-            queue.is_urgent or (queue.source.consumers and queue.source.needs_consumer)
+            queue.source.needs_consumer and (queue.is_switched or queue.source.consumers)
             for queue in self._mover.queues.values()
             if not (queue.has_shovel or queue.obstacle)
         )
@@ -375,7 +394,11 @@ class Migration:
             self._add_queues(plan, queues.keys() - known.keys())
         self._check_routes(queues, routes)
         self._mover.update_source(queues)
-        destination = self._handover.without_early_consumers(self._direction.destination_queues())
+        self._list_destination()
+
+    def _list_destination(self) -> None:
+        listed = self._direction.with_unlisted_consumers(self._direction.destination_queues())
+        destination = self._handover.without_early_consumers(listed)
         now = monotonic()
         self._mover.update_destination(self._pollers.as_consumers(destination, now), now)
 
@@ -401,13 +424,9 @@ class Migration:
         for key, count in losses.items():
             self._record.put(ROUTE_LOSSES, key, self._record.get(ROUTE_LOSSES, key, 0) + count)
 
-    def _stop_shovels(self) -> None:
-        while not self._mover.stop_all(monotonic()):
-            sleep(POLL_S)
-
     def _clean_up(self) -> None:
         try:
-            self._stop_shovels()
+            self._mover.stop_all()
             self._direction.clean_up()
         except BrokerError:
             self._display.warn("the shovels may still be running: run this command again")

@@ -133,7 +133,8 @@ class Intake:
         """Return whether it is time for the periodic check of the source."""
         position = self._driver.stream_position
         is_busy = self.backlog or self._window.forwarded != self._forwarded_at_check
-        if (position is not None and position.is_verifying) or self.lacks_room():
+        is_verifying = position is not None and position.is_verifying
+        if is_verifying or self.lacks_room() or self._driver.is_yielding():
             is_busy = True
         interval_s = BUSY_CHECK_INTERVAL_S if is_busy else CHECK_INTERVAL_S
         if self._withheld_since is not None or self._awaits_old_consumer():

@@ -195,6 +195,10 @@ class LinkDriver:
         """Return whether to consume now. The engine consumes or cancels accordingly."""
         return True
 
+    def is_yielding(self) -> bool:
+        """Return whether the link waits for the source's other consumers to leave."""
+        return False
+
     def update_source(self) -> Script[None] | None:
         """Return a script that adapts the source to changed local bindings, if one is needed."""
         return None

@@ -185,7 +185,10 @@ class ShovelDriver(LinkDriver):
         )
 
     def wants_messages(self) -> bool:
-        return not self._migration.is_yielding
+        return not self.is_yielding()
+
+    def is_yielding(self) -> bool:
+        return self._migration.is_yielding
 
     def _bind(self) -> Script[None]:
         end = self._settings.source

@@ -54,7 +54,8 @@ class Publishers(_Clients):
         headers = {"task": "record", "id": str(number), "urgent": number % 2 == 0}
         properties = pika.BasicProperties("application/json", "utf-8", headers, delivery_mode=2)
         body = json.dumps([[number], {}, {}])
-        for site, exchange, keys in self._deployment.estate.publishers:
+        for site, exchange, keys, expiration in self._deployment.estate.publishers:
+            properties.expiration = expiration
             self._channel(site).basic_publish(exchange, keys[number % len(keys)], body, properties)
 
 

@@ -62,12 +62,17 @@ class Deployment:
             if "uri" in link.value
             else ("shovels", "name", "state")
         )
-        rows = check(api.ask("GET", path(listing, self._vhost(link.site))))
+        response = api.ask("GET", path(listing, self._vhost(link.site)))
+        # RabbitMQ can fail to list a link that is starting.
+        rows = [] if response.status == 500 else check(response)
         return any((row[name], row[state]) == (link.name, "running") for row in rows)
 
-    def delete(self) -> None:
-        for link in self.estate.links:
+    def delete_links(self, links: list[Link]) -> None:
+        for link in links:
             self._server(link.site).api.ask("DELETE", self._path(link))
+
+    def delete(self) -> None:
+        self.delete_links(self.estate.links)
         for site in self._sites:
             self._server(site).api.ask("DELETE", path("vhosts", self._vhost(site)))
 

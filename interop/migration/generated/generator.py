@@ -54,6 +54,8 @@ _CONSUMED_OPTIONS: Final[list[Table]] = [
     {"single-active-consumer": True},
 ]
 _TIGHT_OPTIONS: Final[list[Table]] = [{"message-ttl": 3000}]
+#: The messages of a route carry this TTL, unless they have to wait for a late consumer.
+_EXPIRATION: Final = "9000"
 _ONLY_ARGUMENTS: Final = {"max-priority", "single-active-consumer"}
 #: A link repeats the messages that were in flight when it stopped.
 _DUPLICATES_PER_LINK: Final = 4
@@ -71,6 +73,8 @@ def generate(seed: int) -> Estate:
         builder = _Builder(estate, random)
         for _ in range(random.randint(2, 4)):
             builder.add_route()
+        if random.random() < 0.6:
+            builder.add_inflow()
     return estate
 
 
@@ -121,10 +125,33 @@ class _Builder:
         if point.noun == "queue":
             point = point._replace(keys=(point.name,))
         exchange = point.name if point.noun == "exchange" else ""
-        self._estate.publishers.append(Publisher(site, exchange, point.keys))
+        publisher, earlier = Publisher(site, exchange, point.keys), len(self._estate.consumers)
         for _ in range(self._random.randint(site == REMOTE, 3)):
             point = self._step(point)
         self._end(point)
+        if all(each.kind != model.LATE for each in self._estate.consumers[earlier:]):
+            publisher = publisher._replace(expiration=_EXPIRATION)
+        self._estate.publishers.append(publisher)
+
+    def add_inflow(self) -> None:
+        """Add a link that feeds the source with expiring messages until the last run.
+
+        Random routes from the remote site mostly need stopped clients, and this one never does.
+        """
+        point = _Point({}).to(self._queue(REMOTE, "classic"), "")
+        self._estate.publishers.append(Publisher(REMOTE, "", (point.name,), _EXPIRATION))
+        component = self._random.choice((SHOVEL, UPSTREAM))
+        target = point.to(self._queue(HOME, "classic"), component, _DUPLICATES_PER_LINK)
+        if component == SHOVEL:
+            uris = {"src-uri": self._uri(REMOTE), "dest-uri": self._uri(HOME)}
+            self._link(HOME, SHOVEL, {**uris, "src-queue": point.name, "dest-queue": target.name})
+        else:
+            # An upstream that also federates an exchange runs in only one broker at a time.
+            value = {"uri": self._uri(REMOTE), "queue": point.name, "exchange": "amq.fanout"}
+            upstream = self._link(HOME, UPSTREAM, value)
+            for each in (target, _Point(self._exchange(HOME, "fanout"))):
+                self._policy(each)[UPSTREAM] = upstream
+        self._consume(model.STEADY, target)
 
     def _step(self, point: _Point) -> _Point:
         if point.type == "stream":
@@ -181,7 +208,12 @@ class _Builder:
         # Another broker's stream shovel starts over whenever its URI changes, even without a move.
         owners = [each for each in (point.site, site) if each != REMOTE or point.type != "stream"]
         owner = self._random.choice(owners)
-        target = point.to(self._exchange_or_queue(site), f"shovel@{owner}", _DUPLICATES_PER_LINK)
+        # Without statistics, such a shovel is switched live, and overlaps with its copy.
+        overlaps = owner == point.site == REMOTE and point.noun == "exchange"
+        duplicates = (
+            math.inf if overlaps and not self._estate.has_statistics else _DUPLICATES_PER_LINK
+        )
+        target = point.to(self._exchange_or_queue(site), f"shovel@{owner}", duplicates)
         value: Table = {
             "src-uri": self._uri(point.site),
             f"src-{point.noun}": point.name,

@@ -50,6 +50,8 @@ class Publisher(NamedTuple):
     site: str
     exchange: str
     keys: tuple[str, ...]
+    #: The TTL that each message carries, in milliseconds.
+    expiration: str | None = None
 
 
 class Consumer(NamedTuple):

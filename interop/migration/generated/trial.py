@@ -30,6 +30,8 @@ _ROUND_S: Final = 0.5
 _HISTORY_ROUNDS: Final = 18
 #: The time for which consumers are connected to both brokers.
 _OVERLAP_S: Final = 3
+#: The operator's pause before the last run. It exceeds the TTLs of consumed messages.
+_BETWEEN_RUNS_S: Final = 12
 #: The time for which the deliveries must stay equal. It exceeds the TTLs on any route together.
 _QUIET_S: Final = 2.5
 _DELIVERY_S: Final = 30
@@ -116,21 +118,19 @@ class Trial:
         self._publish_to(target)
         self._pause(1)
         writers = [each for each in self._remote_links if each not in readers]
-        self._switch_writers(command, writers, target)
+        self._switch_writers(writers, target)
         self._pause(1)
         self._interrupt(command)
+        self._pause(_BETWEEN_RUNS_S)
         self._finish(*options)
 
-    def _switch_writers(self, command: Program, links: list[Link], target: Server[Any]) -> None:
-        """Change the shovels by which the remote site publishes to the migrated broker."""
-        is_warned = command.find_log("stop its publishers while you switch it")
-        if must_pause := is_warned and any("src-exchange" in each.value for each in links):
-            self._stop_publishers()
-            self._pause(1)
-        self._moved.put_links(links, target)
-        if must_pause:
-            self._await_changed_links(links)
-            self._publish_to(target)
+    def _switch_writers(self, links: list[Link], target: Server[Any]) -> None:
+        """Replace the shovels by which the remote site publishes to the migrated broker."""
+        copies = [each._replace(name=f"{each.name}+") for each in links]
+        self._moved.put_links(copies, target)
+        self._await_changed_links(copies)
+        self._moved.delete_links(links)
+        self._remote_links = [each for each in self._remote_links if each not in links] + copies
 
     def _switch_offline(self, target: Server[Any], *options: str) -> None:
         self._stop_publishers()

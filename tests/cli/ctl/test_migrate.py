@@ -334,28 +334,77 @@ def test_follow_leaves_a_queue_at_the_source_until_its_consumers_switch(
     assert [rows[name]["left"] for name in ("delay", "bounded", "polled")] == [3, 3, 3]
 
 
-def test_a_bounded_queue_keeps_its_shovel_between_follow_and_the_last_run(
+def follow_until_switched(running, source, monkeypatch, channel, *options):
+    """Interrupt `--follow` once the queue `q` is covered for a new consumer on `channel`."""
+
+    def warn(_, text):
+        if text.startswith("covered: "):
+            raise KeyboardInterrupt
+        if text.startswith("ready: ") and not channel.consumer_tags:
+            channel.basic_consume("q", lambda *_: None)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(run.ProgressDisplay, "warn", warn)
+        result, _ = migrate(running, source, "--follow", *options)
+    assert "shovels keep moving queue 'q'" in result.stderr, result.output
+
+
+@pytest.mark.parametrize("has_statistics", [True, False])
+@pytest.mark.parametrize("options", [[], ["--rollback"]])
+def test_a_switched_queue_keeps_its_shovel_between_follow_and_the_last_run(
+    running, source, monkeypatch, options, has_statistics
+):
+    if not has_statistics:
+        monkeypatch.setattr(directions.RabbitMQ, "_optional_rows", lambda *_: None)
+    old, new = (running, source) if options else (source, running)
+    with connect(old) as there, connect(new) as here:
+        for name in ("q", "unconsumed"):
+            fill(there.channel(), name, 0)
+        follow_until_switched(running, source, monkeypatch, here.channel(), *options)
+        assert parameters(running) == ["rollback: q" if options else "migrate: q"]
+        publish(old, "", "q", "late")
+        wait_for_length(old, "q", 0)
+        result, rows = migrate(running, source, *options)
+    assert (result.exit_code, rows["q"]["messages"], parameters(running)) == (0, 1, [])
+
+
+def test_a_switched_queue_is_moved_until_the_links_that_feed_it_have_moved(
     running, source, channel, monkeypatch
 ):
-    for name in ("bounded", "unconsumed"):
-        fill(channel, name, 0, arguments={"x-max-length": 10})
-    fill(channel, "plain", 0)
+    def take_over(links, link):
+        publish(source, "", "in", "late")
+        wait_for_length(running, "q", 1)
+        original(links, link)
+
+    add_shovel(source, {"src-queue": "in", "dest-queue": "q"})
+    original = changes.Links.take_over
+    monkeypatch.setattr(changes.Links, "take_over", take_over)
     with connect(running) as connection:
-        here = connection.channel()
+        follow_until_switched(running, source, monkeypatch, connection.channel())
+        assert migrate(running, source)[0].exit_code == 0
+        assert "migrate: q" in parameters(running)
+        result, _ = migrate(running, source, "--move-links")
+    assert (result.exit_code, parameters(running)) == (0, ["theirs"]), result.output
 
-        def switch_consumers():
-            for name in ("bounded", "plain"):
-                here.basic_consume(name, lambda *_: None)
-            raise KeyboardInterrupt
 
-        on_poll(monkeypatch, switch_consumers)
-        result, _ = migrate(running, source, "--follow")
-        assert "shovels keep moving queue 'bounded'" in result.output
-        assert parameters(running) == ["migrate: bounded"]
-        channel.basic_publish("", "bounded", b"late")
-        wait_until(lambda: source.queues()["bounded"] == 0, "the message is moved")
-        result, rows = migrate(running, source)
-    assert (result.exit_code, rows["bounded"]["messages"], parameters(running)) == (0, 1, [])
+def test_a_rollback_removes_the_shovels_of_an_abandoned_cutover(
+    running, source, channel, monkeypatch
+):
+    fill(channel, "q")
+    with connect(running) as connection:
+        follow_until_switched(running, source, monkeypatch, connection.channel())
+    result, _ = migrate(running, source, "--rollback")
+    assert (result.exit_code, parameters(running), parameters(source)) == (0, [], [])
+    assert sorted(bodies(source, "q")) == ["0", "1", "2"]
+
+
+def test_follow_is_refused_if_its_user_may_not_open_enough_connections(running, source, channel):
+    for name in "abc":
+        fill(channel, name, 0)
+        channel.basic_consume(name, lambda *_: None)
+    invoke(source, "set_user_limits", "guest", '{"max-connections": 2}')
+    result, _ = migrate(running, source, "--follow")
+    assert (result.exit_code, "connection limit of at least 3" in result.stderr) == (65, True)
 
 
 def test_a_loss_fails_every_run_until_it_is_accepted(running, source, channel):
@@ -644,11 +693,51 @@ def test_a_switched_consumer_gets_federated_messages(running, source, channel, m
     assert migrate(running, source, "--follow")[0].exit_code == 0
 
 
-def test_empty_bounded_queues_get_shovels_for_consumers_and_pollers(
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_the_copies_of_links_take_no_messages_before_a_consumer_switches(
+    running, source, tmp_path, monkeypatch, is_remote
+):
+    def act():
+        sent.append(str(len(sent)))
+        publish(origin, "", "other", sent[-1])
+        wait_until(lambda: source.queues()["out"] + running.queues()["out"] == len(sent), "arrival")
+        if len(sent) == 20:
+            raise KeyboardInterrupt
+
+    with broker(data_dir=str(tmp_path / "site")) as site, connect(source) as connection:
+        origin, sent = site if is_remote else source, []
+        add_shovel(source, {"src-queue": "q"})
+        connection.channel().basic_consume("out", lambda *_: None)
+        value = json.dumps({"uri": site.url if is_remote else "amqp://", "queue": "other"})
+        invoke(source, "set_parameter", "federation-upstream", "site", value)
+        invoke(source, "set_policy", "q", "^q$", '{"federation-upstream": "site"}')
+        wait_until(lambda: "other" in origin.queues(), "the link declares its queue")
+        on_poll(monkeypatch, act)
+        _, rows = migrate(running, source, "--follow")
+    assert (rows["out"]["left"], rows["out"]["messages"]) == (20, 0)
+
+
+def test_an_expiry_is_a_loss_if_publishers_switch_before_consumers(
     running, source, channel, monkeypatch
 ):
+    def act():
+        with connect(running) as connection:
+            here = connection.channel()
+            here.confirm_delivery()
+            here.basic_publish("", "q", b"m", pika.BasicProperties(expiration="1"))
+        wait_for_length(running, "q", 0)
+        raise KeyboardInterrupt
+
+    fill(channel, "q", 0)
+    channel.basic_consume("q", lambda *_: None)
+    on_poll(monkeypatch, act)
+    result, rows = migrate(running, source, "--follow")
+    assert (result.exit_code, rows["q"]["lost"]) == (70, 1)
+
+
+def test_empty_queues_get_shovels_for_consumers_and_pollers(running, source, channel, monkeypatch):
     for name in ("consumed", "polled", "unread"):
-        fill(channel, name, 0, arguments={"x-max-length": 10})
+        fill(channel, name, 0)
     with connect(running) as connection:
         here, states = connection.channel(), []
 

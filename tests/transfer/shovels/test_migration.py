@@ -33,6 +33,16 @@ def test_a_yielding_shovel_consumes_only_while_the_queue_has_no_other_consumer(s
     assert sites.here.get_bodies("out") == numbers(3)
 
 
+def test_a_yielding_shovel_takes_over_an_idle_queue_within_two_seconds(sites):
+    sites.pull(src_yield=True)
+    rival = sites.channel("far")
+    rival.consume("in")
+    sites.advance(13)
+    rival.close()
+    sites.advance(2)
+    assert consumer_count(sites.far) == 1
+
+
 def test_dest_via_exchange_keeps_the_routing_key_and_is_deleted_with_the_destination_queue(sites):
     sites.push(dest_via_exchange="via", dest_queue="in")
     sites.here.bind("in", "amq.direct", "k")

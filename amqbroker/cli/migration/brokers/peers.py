@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import socket
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import closing, suppress
+from dataclasses import replace
+from functools import partial
 from time import monotonic
 from typing import Final, final
 from urllib.parse import SplitResult, quote
 
 from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
 from amqbroker.cli.migration.objects.link_values import address_of, remote_uris, value_of
-from amqbroker.cli.migration.objects.queues import Item, QueueKey
+from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues
 from amqbroker.errors import PRECONDITION_FAILED
 from amqbroker.server.sockets.outgoing import ConnectError, read_uri_files
 from amqbroker.transfer.relay.connection import LinkConnection
@@ -21,6 +25,7 @@ from amqbroker.transfer.relay.window import Window
 from amqbroker.wire import methods as m
 
 TIMEOUT_S: Final = 10.0
+COUNT_INTERVAL_S: Final = 1.0
 _READ_BYTES: Final = 65536
 # The arguments that a stream can have. A refusal names only the first one that differs.
 _STREAM_ARGUMENTS: Final = ("max-age", "max-length-bytes", "stream-", "initial-", "queue-leader-")
@@ -44,7 +49,7 @@ class Peers:
                 connection.fail(f"the address leads to another broker, '{name}'")
             yield from ()
 
-        return _ask(url._replace(path=f"/{quote(vhost, safe='')}"), check_name)
+        return _ask(_in_vhost(url, vhost), check_name)
 
     def aliases(self, links: list[Item], known: set[tuple[str, int]]) -> set[tuple[str, int]]:
         """Return the other addresses by which links are proven to reach RabbitMQ."""
@@ -61,6 +66,45 @@ class Peers:
             uri, name = connection.uri, (yield m.QueueDeclare(exclusive=True)).queue
             self._is_alias[uri.host, uri.port] = self._rabbitmq.has_queue(QueueKey(uri.vhost, name))
             yield m.QueueDelete(queue=name)
+
+
+@final
+class ConsumerCounts:
+    """Counts RabbitMQ's consumers with passive declarations, if its statistics are disabled."""
+
+    def __init__(self, url: SplitResult) -> None:
+        self._url = url
+        self._counts: dict[QueueKey, int] = {}
+        self._refresh_at = 0.0
+
+    def add_to(self, queues: Queues) -> Queues:
+        """Return the queues with their consumers. A queue that does not reply keeps its count."""
+        if monotonic() >= self._refresh_at:
+            names: defaultdict[str, list[str]] = defaultdict(list)
+            for key, queue in queues.items():
+                # A declaration would keep a queue from expiring.
+                if not (
+                    queue.are_consumers_known or queue.is_temporary or queue.has_any("expires")
+                ):
+                    names[key.vhost].append(key.name)
+            for vhost, found in names.items():
+                _ask(_in_vhost(self._url, vhost), partial(self._count, found))
+            self._refresh_at = monotonic() + COUNT_INTERVAL_S
+        return queues | {
+            key: replace(queues[key], consumers=count)
+            for key, count in self._counts.items()
+            if key in queues and not queues[key].are_consumers_known
+        }
+
+    def stop(self) -> None:
+        """Keep the current counts, and log in no more."""
+        self._refresh_at = math.inf
+
+    def _count(self, names: list[str], connection: LinkConnection) -> Script[None]:
+        for name in names:
+            with suppress(RefusedError):
+                reply = yield m.QueueDeclare(queue=name, passive=True)
+                self._counts[QueueKey(connection.uri.vhost, name)] = reply.consumer_count
 
 
 def may_read_remote_stream(shovel: Item) -> bool:
@@ -85,6 +129,10 @@ def may_read_remote_stream(shovel: Item) -> bool:
         if name and not verdicts:
             _ask(url, declare)
     return any(verdicts)
+
+
+def _in_vhost(url: SplitResult, vhost: str) -> SplitResult:
+    return url._replace(path=f"/{quote(vhost, safe='')}")
 
 
 def _ask(url: SplitResult, question: _Question) -> str:
@@ -119,7 +167,9 @@ def _converse(transport: socket.socket, connection: LinkConnection) -> None:
     """Exchange frames until the connection awaits no reply."""
     deadline = monotonic() + TIMEOUT_S
     while True:
-        transport.sendall(b"".join(connection.take_output()))
+        if output := connection.take_output():
+            transport.sendall(b"".join(output))
+            deadline = monotonic() + TIMEOUT_S
         if connection.is_idle or connection.is_closed:
             return
         if monotonic() > deadline:

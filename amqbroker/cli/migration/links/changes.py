@@ -11,7 +11,7 @@ bridge has caught up. The messages of those few seconds arrive twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Container, Iterator, Set
 from contextlib import contextmanager
 from time import monotonic, sleep
 from typing import Final, final
@@ -27,6 +27,7 @@ from amqbroker.cli.migration.objects.link_values import (
     UPSTREAM,
     describe,
     links_in,
+    local_vhosts,
     stream_start,
     value_of,
     with_local_ends,
@@ -54,6 +55,17 @@ def federates_exchange(link: Item) -> bool:
 def federates_own_exchange(link: Item) -> bool:
     """Return whether an upstream connects exchanges of the same broker."""
     return not _is_remote(value_of(link)) and federates_exchange(link)
+
+
+def upstream_queues(link: Item, federated: Container[QueueKey | None]) -> list[QueueKey]:
+    """Return the queues of its own broker that an upstream reads for the `federated` queues."""
+    rows = _federation_links(link, "queue") if link["component"] == UPSTREAM else []
+    return [
+        QueueKey(vhost, row["details"]["upstream_queue"])
+        for row in rows
+        if QueueKey(link["vhost"], row["details"]["queue"]) in federated
+        for vhost in local_vhosts(link)
+    ]
 
 
 def needs_protection(link: Item) -> bool:
@@ -331,10 +343,14 @@ def _statuses(link: Item) -> list[Item]:
 
 
 def _exchange_links(link: Item) -> list[Item]:
+    return _federation_links(link, "exchange")
+
+
+def _federation_links(link: Item, kind: str) -> list[Item]:
     return [
         row
         for row in local.rows("list_links", vhost=link["vhost"], kind="federation")
-        if row["details"].get("upstream") == link["name"] and row["details"]["type"] == "exchange"
+        if row["details"].get("upstream") == link["name"] and row["details"]["type"] == kind
     ]
 
 

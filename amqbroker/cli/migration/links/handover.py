@@ -4,7 +4,6 @@
     an exchange of its broker   with the first run   never
     a stream of its broker      with the first run   never
     a queue of its broker       with --follow        with --move-links
-    only for federated queues   with --follow        with --move-links
     anything else               with --move-links    with --move-links
 
 A link of the first two kinds is *doubled*: each broker forwards the messages that are published to
@@ -25,9 +24,9 @@ from amqbroker.cli.migration.brokers import local
 from amqbroker.cli.migration.brokers.record import Record
 from amqbroker.cli.migration.links.changes import (
     Links,
-    federates_exchange,
     federates_own_exchange,
     needs_protection,
+    upstream_queues,
 )
 from amqbroker.cli.migration.messages.queue_progress import QueueProgress
 from amqbroker.cli.migration.objects import link_values
@@ -51,7 +50,7 @@ def link_warnings(links: list[Item], queues: Queues) -> list[str]:
             text = "gets the x-stream-offset 'next' at the destination, to skip its finished work"
         elif local_source(link, "exchange"):
             text = "runs in both brokers from the first run on"
-        elif local_source(link, "queue"):
+        elif _starts_early(link):
             text = "starts at the destination with --follow or --move-links"
         else:
             text = "stays at the source until --move-links moves it"
@@ -60,9 +59,9 @@ def link_warnings(links: list[Item], queues: Queues) -> list[str]:
 
 
 def _starts_early(link: Item) -> bool:
-    """Return whether a link's copy takes no message that the source's consumers wait for."""
+    """Return whether a link reads queues of its own broker, to which publishers will switch."""
     if link["component"] == UPSTREAM:
-        return not federates_exchange(link)
+        return not link_values.remote_uris(link)
     return local_source(link, "queue") is not None
 
 
@@ -71,6 +70,8 @@ class Handover:
     """The links of one run. The methods raise `BrokerError`."""
 
     def __init__(self, links: Links, record: Record, report: Report, is_rollback: bool) -> None:
+        # Whether links that are not doubled still run at the source.
+        self.has_unmoved_links = False
         self._links = links
         self._record = record
         self._report = report
@@ -94,15 +95,19 @@ class Handover:
         if moves:
             self._move(found, others)
             return
+        self.has_unmoved_links = bool(others)
         self._report.doubts += [
             f"{describe(link)} still runs at the source: use --move-links" for link in others
         ]
         if follow:
             started = self._try_each(self._start, filter(_starts_early, others))
-            self._early_consumers.update(local_source(link, "queue") for link in started)
+            shovelled = [local_source(link, "queue") for link in started]
+            self._early_consumers.update(shovelled)
+            for link in started:
+                self._early_consumers.update(upstream_queues(link, shovelled))
 
     def without_early_consumers(self, destination: Queues) -> Queues:
-        """Discount the shovels that also run at the source, since no consumer has switched.
+        """Discount the links that also run at the source, since no consumer has switched.
 
         Otherwise they would attract messages, and pass them on to queues without consumers.
         """
@@ -160,6 +165,7 @@ class Handover:
         else:
             links.finish_take_overs(found)
             moved = self._try_each(links.take_over, running)
+        self.has_unmoved_links = any(link not in moved for link in running)
         if addresses := ", ".join(link_values.remote_addresses(moved)):
             self._report.doubts.append(
                 f"that none of the moved links' addresses leads to the source: {addresses}"

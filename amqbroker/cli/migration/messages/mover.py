@@ -3,15 +3,19 @@
 Every queue with ready messages needs a shovel. While other queues are waiting, a shovel that has
 caught up yields its slot to the queue that has waited longest. Queues are visited repeatedly,
 because consumers requeue messages and dead-lettering moves them between the queues of the source.
-A queue that would drop messages while it waits has a *standing* shovel instead, which needs no
-slot.
+
+Once a queue's consumers have switched, its messages must not wait at the source: any of them can
+have an `expiration`, which no broker reports. Such a queue has a *standing* shovel, which needs no
+slot, and keeps running between `--follow` and the next run.
 """
 
 from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Set
+from itertools import islice
+from time import monotonic, sleep
 from typing import Final, NamedTuple, final
 
 from amqbroker.cli.client import EXIT_USAGE, BrokerError
@@ -29,7 +33,7 @@ from amqbroker.cli.migration.brokers.record import (
 )
 from amqbroker.cli.migration.messages.proof import Account
 from amqbroker.cli.migration.messages.queue_progress import QueueProgress
-from amqbroker.cli.migration.messages.shovels import Shovels
+from amqbroker.cli.migration.messages.shovels import STANDING_SHOVELS_MAX, Shovels
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState
 
 # The time between two shovels for a queue, if the first has failed.
@@ -38,6 +42,9 @@ RETRY_S: Final = 2.0
 REPORT_S: Final = 1.0
 # A paused shovel waits for its confirms without a limit, so it is deleted after this long.
 STOP_TIMEOUT_S: Final = 30.0
+STOP_POLL_S: Final = 0.05
+# Standing shovels restart in batches of this size, so that each queue is unread only briefly.
+RESTART_BATCH_SIZE: Final = 25
 # The text in the error with which either broker refuses a connection because of a limit.
 CONNECTION_LIMIT_TEXT: Final = "connection limit"
 _LIMIT_REACHED: Final = (
@@ -64,6 +71,8 @@ class Mover:
         self._options = options
         self._offsets = ROLLBACK_OFFSETS if shovels.is_rollback else OFFSETS
         self._has_checked_source = shovels.is_rollback
+        # The queues whose standing shovels the previous run has left.
+        self.inherited: dict[QueueKey, QueueProgress] = {}
 
     def add(self, queue: QueueProgress) -> None:
         """Include a queue in the migration."""
@@ -75,6 +84,8 @@ class Mover:
         queue.end.is_required = not self._options.follow
         queue.interruptions = record.get(INTERRUPTIONS, key, 0)
         queue.count_source()
+        if queue.was_left_running and queue.is_switched:
+            self.inherited[key] = queue
         if not queue.source.is_stream:
             return
         if queue.destination is None or queue.destination.is_empty_stream:
@@ -109,6 +120,24 @@ class Mover:
             record.put(LOSSES, key, dict(account.losses))
             record.put(INTERRUPTIONS, key, 0 if queue.is_complete else queue.interruptions)
         record.save()
+        standing = self.standing()
+        for key, queue in self.queues.items():
+            queue.needs_standing_shovel = key in standing
+
+    def standing(self) -> dict[QueueKey, QueueProgress]:
+        """Return the queues that need standing shovels, those with the tightest limits first."""
+        found = [
+            queue
+            for key, queue in self.queues.items()
+            if queue.is_switched
+            and (self._options.follow or queue.source.needs_consumer or key in self.inherited)
+        ]
+        found.sort(key=lambda queue: queue.source.headroom)
+        return {queue.key: queue for queue in found[:STANDING_SHOVELS_MAX]}
+
+    def with_shovels(self) -> list[QueueKey]:
+        """Return the queues that have a shovel."""
+        return [key for key, queue in self.queues.items() if queue.has_shovel]
 
     def check_again(self) -> None:
         """Mark all queues for another check, because the source may have restarted."""
@@ -131,46 +160,66 @@ class Mover:
     def poll(self, now: float) -> None:
         """Read the status of the shovels, and replace those that have caught up."""
         self._observe(now)
-        # A stream with publishers may never catch up, so streams have separate shovel slots.
-        queues = []
+        queues, unread = [], []
         lacks_connections = self._lacks_connections()
         for queue in self._movable():
             if not queue.needs_standing_shovel:
                 queues.append(queue)
             elif self._is_waiting(queue, now) and (queue.has_work or not lacks_connections):
-                self._start(queue, now, yields=False)
+                unread.append(queue)
+        self._start_all(unread, yields=False)
+        # A stream with publishers may never catch up, so streams have separate shovel slots.
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
 
-    def stop_all(self, now: float) -> bool:
-        """Stop all shovels, also those of other runs. Call this until it returns True."""
-        statuses = self._shovels.statuses()
-        if not statuses:
-            for queue in self.queues.values():
-                queue.has_shovel = False
-        for queue in self.queues.values():
-            if status := statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None):
-                queue.has_shovel = True
-                queue.note_failure(status)
-                self._stop(queue, now)
-                self._continue_stopping(queue, status, now)
-        for vhost, name in statuses:
+    def stop_all(self, spared: Collection[QueueKey] = ()) -> None:
+        """Stop all shovels except those of the `spared` queues, also the shovels of other runs."""
+        own = {self._shovels.identity(key) for key in self.queues}
+        self._remove_others(self._shovels.statuses().keys() - own)
+        self._stop_and_wait([queue for key, queue in self.queues.items() if key not in spared])
+
+    def restart(self, queues: Iterable[QueueProgress], *, yields: bool) -> None:
+        """Replace the shovels of these queues, and take the final counts of the old ones."""
+        remaining = iter(queues)
+        while batch := list(islice(remaining, RESTART_BATCH_SIZE)):
+            self._stop_and_wait(batch)
+            movable = [each for each in batch if not (each.is_at_delivery_limit or each.is_deleted)]
+            self._start_all(movable, yields=yields)
+
+    def _remove_others(self, shovels: Set[tuple[str, str]]) -> None:
+        """Delete shovels, such as those of the other direction, once they have finished."""
+        for vhost, name in shovels:
+            self._shovels.pause(vhost, name)
+        deadline = monotonic() + STOP_TIMEOUT_S
+        while shovels and monotonic() < deadline:
+            if all(
+                _is_quiet(row) for key, row in self._shovels.statuses().items() if key in shovels
+            ):
+                break
+            sleep(STOP_POLL_S)
+        for vhost, name in shovels:
             self._shovels.delete(vhost, name)
-        return not any(queue.has_shovel for queue in self.queues.values())
 
-    def guard(self, queues: Iterable[QueueProgress], now: float) -> list[QueueKey]:
-        """Give the urgent queues shovels for a time without polls, and return those queues.
+    def _stop_and_wait(self, queues: list[QueueProgress]) -> None:
+        while True:
+            statuses, now = self._shovels.statuses(), monotonic()
+            for queue in queues:
+                status = statuses.get(self._shovels.identity(queue.key))
+                queue.has_shovel = status is not None
+                if status is not None:
+                    queue.note_failure(status)
+                    self._stop(queue, now)
+                    self._continue_stopping(queue, status, now)
+            if not any(queue.has_shovel for queue in queues):
+                return
+            sleep(STOP_POLL_S)
 
-        Call this after `stop_all`. The shovels yield, in case the consumers return to the source.
-        """
-        urgent = [queue for queue in queues if queue.is_urgent and not queue.is_at_delivery_limit]
-        urgent.sort(key=lambda queue: (not queue.source.messages, -queue.busy_at))
-        others = [queue for queue in urgent if not queue.needs_standing_shovel]
-        urgent = [queue for queue in urgent if queue.needs_standing_shovel]
-        urgent += others[: self._options.shovels_max]
-        for queue in urgent:
-            self._start(queue, now, yields=True)
-        return [queue.key for queue in urgent]
+    def _start_all(self, queues: list[QueueProgress], *, yields: bool) -> None:
+        # The record is rewritten as a whole, so the first start saves the entries of all.
+        for queue in queues:
+            self._record.put(LEDGERS, queue.key, queue.account.ledger)
+        for queue in queues:
+            self._start(queue, monotonic(), yields=yields or self._must_yield(queue))
 
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
@@ -210,7 +259,7 @@ class Mover:
         statuses = self._shovels.statuses()
         is_connected = any(status["state"] == "running" for status in statuses.values())
         for queue in self.queues.values():
-            status = statuses.pop((queue.key.vhost, self._shovels.name_of(queue.key)), None)
+            status = statuses.pop(self._shovels.identity(queue.key), None)
             queue.has_shovel = status is not None
             if status is None:
                 queue.stopped_at = None
@@ -272,7 +321,10 @@ class Mover:
         is_here = not self._shovels.is_rollback
         if is_here and (queue.destination or queue.source).has_any("message-deduplication"):
             keys["dest-accept-known-ids"] = True
-        queue.yields, queue.is_connected = yields, False
+        if queue.needs_standing_shovel and queue.source.is_federated:
+            # Federation fetches nothing for a consumer with a negative priority.
+            keys["src-consumer-args"] = {"x-priority": 0}
+        queue.yields, queue.is_connected, queue.stopped_at = yields, False, None
         queue.forwarded, queue.moved_at_start = 0, queue.moved
         queue.is_idle, queue.started_at, queue.busy_at = False, now, now
         self._shovels.start(key, queue.source, queue.yields, keys)
@@ -280,13 +332,13 @@ class Mover:
 
     def _stop(self, queue: QueueProgress, now: float) -> None:
         if queue.stopped_at is None:
-            self._shovels.pause(queue.key.vhost, self._shovels.name_of(queue.key))
+            self._shovels.pause(*self._shovels.identity(queue.key))
             queue.stopped_at = now
 
     def _continue_stopping(self, queue: QueueProgress, status: Item, now: float) -> None:
         """Delete a shovel once it has reported its final counts."""
         assert queue.stopped_at is not None
-        is_quiet = status["state"] == "paused" and not status["reason"]
+        is_quiet = _is_quiet(status)
         is_final = is_quiet and bool(status["node"])
         # No node reports a shovel that had not started, or whose node has restarted since.
         if not is_final and now - queue.stopped_at < (REPORT_S if is_quiet else STOP_TIMEOUT_S):
@@ -302,5 +354,9 @@ class Mover:
             self._record.put(self._offsets, queue.key, queue.offset)
             self._record.put(CHECKSUMS[self._offsets], queue.key, queue.checksum)
         self._record.save()
-        self._shovels.delete(queue.key.vhost, self._shovels.name_of(queue.key))
+        self._shovels.delete(*self._shovels.identity(queue.key))
         queue.has_shovel, queue.pending, queue.stopped_at = False, 0, None
+
+
+def _is_quiet(status: Item) -> bool:
+    return status["state"] == "paused" and not status["reason"]

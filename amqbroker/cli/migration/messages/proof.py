@@ -183,7 +183,9 @@ class Account:
                 count = total - before[part].get(reason, 0)
                 if count > 0 and reason not in _INTENDED:
                     self._unjudged.append((now, reason, count))
-        if self._moved or self._was_left_running:
+        # Links and switched publishers can fill a queue whose consumers are still at the source.
+        is_bypassed = source.may_be_read and not (destination.consumers or source.is_stream)
+        if self._moved or self._was_left_running or (self._entered > 0 and is_bypassed):
             for _, reason, count in self._unjudged:
                 self._judge(reason, count, source, destination, now)
             self._unjudged = []

@@ -15,8 +15,6 @@ from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState
 IDLE_S: Final = 2.0
 # The age at which a failing shovel is stopped, so that a waiting queue can use its slot.
 FAILURE_PATIENCE_S: Final = 10.0
-# A queue with more headroom than this can wait for its turn.
-STANDING_HEADROOM_MAX: Final = 1000
 # The text in the status of a shovel whose destination queue is full.
 _REJECTED: Final = "the destination rejects messages"
 
@@ -37,8 +35,10 @@ class QueueProgress:
     has_shovel: bool = False
     # Whether the shovel was running at the last poll.
     is_connected: bool = False
-    # Whether a killed run has left a shovel, which may have been interrupted since.
+    # Whether the previous run has left a shovel, which may have been interrupted since.
     was_left_running: bool = False
+    # Whether the queue keeps a shovel even while it is empty, without using a slot.
+    needs_standing_shovel: bool = False
     # The time at which the shovel was told to stop, or None.
     stopped_at: float | None = None
     # Whether the shovel yields to other consumers, and whether the source has such consumers.
@@ -99,19 +99,13 @@ class QueueProgress:
         return not self.end.is_required or not (self.moved or self.source.stream_length)
 
     @property
-    def is_urgent(self) -> bool:
-        """Whether the source would drop messages for which the destination's consumers wait."""
-        if self.destination is None or self.obstacle or not self.source.needs_consumer:
+    def is_switched(self) -> bool:
+        """Whether clients of the destination wait for the messages that arrive at the source."""
+        copy = self.destination
+        if copy is None or self.obstacle or self.is_deleted or self.source.is_stream:
             return False
         # It takes two looks to notice a client that polls.
-        return self.destination.consumers > 0 or (
-            self.was_left_running and self.destination.gets > 0
-        )
-
-    @property
-    def needs_standing_shovel(self) -> bool:
-        """Whether the queue keeps a shovel even while it is empty, without using a slot."""
-        return self.is_urgent and self.source.headroom <= STANDING_HEADROOM_MAX
+        return copy.consumers > 0 or (self.was_left_running and copy.may_be_read)
 
     @property
     def lacks_history(self) -> bool:

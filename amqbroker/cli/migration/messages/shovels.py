@@ -18,6 +18,8 @@ PROBE_PREFIX: Final = "migrate probe: "
 PREFIXES: Final = (SHOVEL_PREFIX, ROLLBACK_PREFIX, PROBE_PREFIX)
 # A crash repeats the messages in flight, and a shovel whose source rests has this many.
 PREFETCH_COUNT: Final = 250
+# Each standing shovel (mover.py) has its own connection to RabbitMQ.
+STANDING_SHOVELS_MAX: Final = 1000
 # A probe's messages go to a stream, because a policy could make a queue dead-letter them.
 _PROBE_STREAM_ARGUMENTS: Final = {
     "x-queue-type": "stream",
@@ -59,6 +61,10 @@ class Shovels:
     def name_of(self, queue: QueueKey) -> str:
         """Return the name of the shovel that moves a queue."""
         return (ROLLBACK_PREFIX if self.is_rollback else SHOVEL_PREFIX) + _short_name(queue)
+
+    def identity(self, queue: QueueKey) -> tuple[str, str]:
+        """Return the key of a queue's shovel in `statuses`."""
+        return queue.vhost, self.name_of(queue)
 
     def statuses(self) -> dict[tuple[str, str], Item]:
         """Return the shovels of both directions and the probes, by virtual host and name."""

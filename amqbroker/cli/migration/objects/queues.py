@@ -60,6 +60,10 @@ class QueueState:
         return self.type == "stream"
 
     @property
+    def is_federated(self) -> bool:
+        return any(option.startswith("federation-") for option in self.policy)
+
+    @property
     def is_empty_stream(self) -> bool:
         return self.stream_length == 0
 

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
 
 from amqbroker.cli.common import format_count
 from amqbroker.cli.migration.objects.link_values import running_links
-from amqbroker.cli.migration.objects.policies import PolicyTable
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState, key_of
 from amqbroker.cli.migration.objects.routes import Route, shovel_queues
 from amqbroker.exchanges.registry import CONSISTENT_HASH, MODULUS_HASH
 
 DELAYED_TYPE: Final = "x-delayed-message"
 _QUEUE_TYPES: Final = ("classic", "quorum", "stream")
-_ANY_UPSTREAM: Final = "*"
 _TRIMMED: Final = (
     "message retention will differ in {}: RabbitMQ exceeds max-length-bytes by up to a segment "
     "(500 MB by default), and amqbroker does not. Raise the limit first to keep all messages"
@@ -109,26 +107,6 @@ class Plan:
         is_reserved = key.name.startswith("amq.") and not queue.delayed_exchange
         return queue.type in _QUEUE_TYPES and not is_reserved
 
-    def late_federated_queues(self) -> list[QueueKey]:
-        """Return the consumed queues whose upstream may also federate an exchange.
-
-        Such an upstream runs in only one broker at a time.
-        """
-        policies = PolicyTable(self.definitions.get("policies", []), [])
-        exchanges = {*map(key_of, self.definitions["exchanges"])}
-        exchanges |= {route.exchange for route in self.routes if route.exchange.name}
-        used = {(key.vhost, _upstream(policies.exchange_definition(key))) for key in exchanges}
-        return [
-            key
-            for key, queue in self.source_queues.items()
-            if queue.may_have_consumers
-            and (own := _upstream(queue.policy))
-            and any(
-                vhost == key.vhost and other and (own == other or _ANY_UPSTREAM in (own, other))
-                for vhost, other in used
-            )
-        ]
-
     def warnings(self) -> list[str]:
         """Return the consequences that an operator should know before messages are moved."""
         queues = self.source_queues
@@ -161,7 +139,6 @@ class Plan:
             for key in movable
             if self.follow and (queues[key].can_drop or not queues[key].are_consumers_known)
         ]
-        federated = self.late_federated_queues()
         retrying = [key for key in movable if queues[key].waiting_retries]
         throttled = [
             key for key in movable if queues[key].has_any("delivery-rate", "group-delivery-rate")
@@ -177,7 +154,6 @@ class Plan:
             (streams, "stored offsets become invalid, because offsets and ages change in"),
             (expiring, "the message TTL starts again in"),
             (consumed, rivalry),
-            (federated, "switched consumers get no federated messages before --move-links in"),
             (retrying, "messages that wait for a retry are moved only after retry_now in"),
             (throttled, "a delivery rate limit also applies to the migration in"),
             (dropping, "--follow moves nothing until the destination has a consumer in"),
@@ -259,12 +235,6 @@ class Plan:
         }
         limits = {option: destination.limit(option) for option in totals}
         return any(limit is not None and totals[key] > limit for key, limit in limits.items())
-
-
-def _upstream(policy: Mapping[str, object]) -> str:
-    """Return the name of a policy's upstream, or "" if it has none."""
-    is_set = "federation-upstream-set" in policy
-    return _ANY_UPSTREAM if is_set else str(policy.get("federation-upstream", ""))
 
 
 def _size_bound(queue: QueueState) -> float:

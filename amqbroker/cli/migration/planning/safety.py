@@ -7,14 +7,16 @@ setting is unsupported, and an object whose safety depends on missing data is no
 
 from __future__ import annotations
 
+import math
 import shlex
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from amqbroker.cli.migration.brokers.clients import ShovelConnection
 from amqbroker.cli.migration.links.changes import needs_protection
-from amqbroker.cli.migration.messages.shovels import PREFIXES
+from amqbroker.cli.migration.messages.shovels import PREFIXES, STANDING_SHOVELS_MAX
 from amqbroker.cli.migration.objects import link_values
 from amqbroker.cli.migration.objects.definitions import has_unusable_hash, inexact_bindings
 from amqbroker.cli.migration.objects.link_values import (
@@ -31,7 +33,9 @@ from amqbroker.cli.migration.planning.comparison import diverted
 from amqbroker.cli.migration.planning.inflow import overflowing_queues
 from amqbroker.cli.migration.planning.plan import Plan
 from amqbroker.cluster.replication.node_loads import CELERY_DELAY_PREFIX
+from amqbroker.management.access.vhosts import MAX_CONNECTIONS
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
@@ -48,8 +52,8 @@ NO_ACCESS: Final = "no access"
 
 _STEPS: Final = (
     "these objects can be migrated with the clients stopped:",
-    "1. Stop the publishers, including those in other brokers that feed these objects.",
-    "2. Wait until the consumers and links of these objects have caught up. Stop the consumers.",
+    "1. Stop the publishers, including those in other brokers that feed the source.",
+    "2. Wait until the consumers and links have caught up. Stop the consumers.",
     "3. Run this command with --move-links --clients-stopped, and without --follow.",
     "4. If it exits with 0, switch the links of other brokers to the destination. Start the "
     "consumers there, and then the publishers.",
@@ -110,6 +114,8 @@ class Survey:
     # The parameters of all of RabbitMQ's virtual hosts.
     rabbitmq_parameters: Sequence[Item] = ()
     connected_shovels: Set[ShovelConnection] = frozenset()
+    # The number of connections to the source, by virtual host.
+    client_counts: Mapping[str, int] = field(default_factory=dict)
 
     def risks(self) -> list[Risk]:
         """Return all objects that are not live."""
@@ -124,6 +130,7 @@ class Survey:
             *self._diversions(),
             *self._bindings(),
             *self._logins(),
+            *self._connections(),
         ]
 
     def _logins(self) -> Iterator[Risk]:
@@ -131,15 +138,38 @@ class Survey:
             text = f"cannot log in to RabbitMQ over AMQP: {problem}; check --amqp and the user"
             yield Risk("vhost", QueueKey("", vhost), NO_ACCESS, text)
 
+    def _connections(self) -> Iterator[Risk]:
+        """Yield the virtual hosts in which a consumed queue would get no standing shovel."""
+        plan = self.plan
+        needed = Counter(
+            key.vhost
+            for key, queue in plan.source_queues.items()
+            if _may_be_read(key, queue) and not (queue.is_temporary or queue.is_stream)
+        )
+        total = needed.total()
+        user = next((each for each in plan.definitions["users"] if each["name"] == plan.user), {})
+        vhost_limits = {
+            item["vhost"]: value_of(item)
+            for item in plan.definitions["parameters"]
+            if item.get("component") == VHOST_LIMITS
+        }
+        for vhost, count in sorted(needed.items()):
+            in_vhost = count + self.client_counts.get(vhost, 0)
+            if total > STANDING_SHOVELS_MAX:
+                remedy = f"a run may have {STANDING_SHOVELS_MAX:,}, not {total:,}; try --vhost"
+            elif total > _connection_limit(user.get("limits")):
+                remedy = f"user '{plan.user}' needs a connection limit of at least {total}"
+            elif in_vhost > _connection_limit(vhost_limits.get(vhost)):
+                remedy = f"the virtual host needs a connection limit of at least {in_vhost}"
+            else:
+                continue
+            text = f"--follow opens a connection for each consumed queue, and {remedy}"
+            yield Risk("vhost", QueueKey("", vhost), WITH_FOLLOW, text)
+
     def _queues(self) -> Iterator[Risk]:
         plan = self.plan
         links = running_links(plan.definitions)
         subscribers = subscriber_queues(plan.source_queues, plan.routes, links)
-        queues = plan.source_queues.values()
-        is_urgent = any(
-            q.needs_consumer and q.may_have_consumers and not q.is_temporary for q in queues
-        )
-        late = plan.late_federated_queues() if is_urgent else []
         overflowing = overflowing_queues(plan)
         for key, queue in sorted(plan.source_queues.items()):
             unseen = "" if queue.is_read else "; without statistics, it may have consumers"
@@ -167,20 +197,8 @@ class Survey:
                     "it goes unread between two runs"
                 )
                 yield Risk("queue", key, WITH_FOLLOW, text + unseen)
-            elif key in late:
-                text = (
-                    "it shares its upstream with an exchange, and the restart that moves the "
-                    "upstream would leave queues with a TTL or a length limit unread"
-                )
-                yield Risk("queue", key, WITH_FOLLOW, text)
             elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
                 text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
-                yield Risk("queue", key, WITH_FOLLOW, text)
-            elif queue.needs_consumer and queue.is_read and not self.has_statistics:
-                text = (
-                    "it drops messages once its consumers leave, and without statistics, RabbitMQ "
-                    "does not report their arrival"
-                )
                 yield Risk("queue", key, WITH_FOLLOW, text)
             elif queue.gets and not self.has_statistics:
                 text = "it is polled, and without statistics, RabbitMQ does not report polling"
@@ -375,6 +393,11 @@ class Survey:
 def _may_be_read(key: QueueKey, queue: QueueState) -> bool:
     """Without statistics, only Celery's delay queues are known to have no readers."""
     return queue.is_read if key.name.startswith(CELERY_DELAY_PREFIX) else queue.may_be_read
+
+
+def _connection_limit(limits: object) -> float:
+    limit = limits.get(MAX_CONNECTIONS) if isinstance(limits, dict) else None
+    return limit if isinstance(limit, int) and limit >= 0 else math.inf
 
 
 def _routing(exchange: Item) -> tuple[object, object]:

@@ -10,6 +10,8 @@ from amqbroker.cli.migration.planning.safety import Survey, refusal
 
 EXCLUSIVE = QueueState(is_exclusive=True)
 EXPIRING = QueueState(consumers=1, policy={"message-ttl": 5000})
+CONSUMED = QueueState(consumers=1)
+LIMIT = {"vhost": "/", "component": "vhost-limits", "value": {"max-connections": 2}}
 TIGHT = {"message-ttl": 0}
 BOUNDED = QueueState(consumers=1, policy={"max-length": 1000})
 REJECTING = QueueState(consumers=1, policy=BOUNDED.policy | {"overflow": "reject-publish"})
@@ -65,6 +67,9 @@ def refused_runs(
     "estate",
     [
         {"queues": {"q": EXPIRING}},
+        {"queues": {"q": EXPIRING}, "is_rollback": True, "has_statistics": False},
+        {"queues": {f"q{n}": CONSUMED if n else QueueState() for n in range(1001)}},
+        {"queues": {"q": CONSUMED}, "parameters": [LIMIT], "client_counts": {"/": 1}},
         {"queues": {"q": QueueState(policy=TIGHT)}},
         {"queues": {"celery_delayed_0": UNSEEN_DELAY}},
         {"queues": {"q": BOUNDED}, "shovel": FROM_QUEUE},
@@ -103,7 +108,8 @@ def test_a_safe_run_is_not_refused(estate):
         {"queues": {"q": QueueState(consumers=1, policy=TIGHT)}},
         {"queues": {"q": QueueState(are_consumers_known=False, policy=TIGHT)}},
         {"queues": {"q": QueueState(gets=1, arguments={"x-max-length": 1})}},
-        {"queues": {"q": EXPIRING}, "is_rollback": True, "has_statistics": False},
+        {"queues": {f"q{n}": CONSUMED for n in range(1001)}},
+        {"queues": {"q": CONSUMED}, "parameters": [LIMIT], "client_counts": {"/": 2}},
         {"queues": {"q": QueueState(gets=1)}, "is_rollback": True, "has_statistics": False},
         {"queues": {"q": UNSEEN_DELAY}},
         {"queues": {"out": BOUNDED}, "shovel": FROM_QUEUE | REMOTE},
@@ -171,21 +177,6 @@ def test_an_offline_object_needs_stopped_clients(estate):
 )
 def test_an_unsupported_object_refuses_every_run(estate):
     assert refused_runs(**estate) == [True, True, True]
-
-
-@pytest.mark.parametrize(
-    ("definition", "other", "is_refused"),
-    [
-        ({"federation-upstream": "site"}, EXPIRING, True),
-        ({"federation-upstream-set": "all"}, EXPIRING, True),
-        ({"federation-upstream": "elsewhere"}, EXPIRING, False),
-        ({"federation-upstream": "site"}, QueueState(), False),
-    ],
-)
-def test_follow_is_refused_if_it_needs_a_restart_that_loses_messages(definition, other, is_refused):
-    queues = {"q": QueueState(consumers=1, policy={"federation-upstream": "site"}), "other": other}
-    policy = {"vhost": "/", "pattern": "^e$", "definition": definition}
-    assert refused_runs(queues, exchanges=[DIRECT], policies=[policy]) == [is_refused, False, False]
 
 
 @pytest.mark.parametrize(
