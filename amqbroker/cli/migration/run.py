@@ -21,7 +21,7 @@ from amqbroker.cli.migration.brokers.record import HOLDINGS, LEDGERS, LOSSES, RO
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
 from amqbroker.cli.migration.links.changes import Links
 from amqbroker.cli.migration.links.handover import Handover, link_warnings
-from amqbroker.cli.migration.messages.mover import Mover, MoverOptions
+from amqbroker.cli.migration.messages.mover import RESTART_BATCH_SIZE, Mover, MoverOptions
 from amqbroker.cli.migration.messages.pollers import Pollers
 from amqbroker.cli.migration.messages.queue_progress import QueueProgress
 from amqbroker.cli.migration.messages.shovels import PROBE_PREFIX, Shovels
@@ -153,7 +153,9 @@ class Migration:
                     print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
                 self._move()
             if options.follow or (mover.inherited and self._handover.has_unmoved_links):
-                leaves_shovels = self._leave_standing_shovels()
+                leaves_shovels = bool(mover.standing())
+                self._leave_standing_shovels()
+                leaves_shovels = bool(mover.with_shovels())
         finally:
             # After SIGHUP, the terminal is gone.
             with suppress(OSError):
@@ -179,8 +181,8 @@ class Migration:
         self._settings = {each: v for each, v in self._settings.items() if each.is_policy}
         self._settings |= {each: v for each, v in current.items() if not each.is_policy}
 
-    def _leave_standing_shovels(self) -> bool:
-        """Take the source's final counts, and return whether shovels keep running.
+    def _leave_standing_shovels(self) -> None:
+        """Take the source's final counts, and restart the shovels that outlive the run.
 
         Those shovels yield, in case the consumers return to the source.
         """
@@ -189,8 +191,10 @@ class Migration:
         self._list_queues()
         standing = mover.standing()
         mover.stop_all(spared=standing)
+        if len(standing) > RESTART_BATCH_SIZE:
+            with suppress(OSError):
+                self._display.warn(f"restarting {len(standing):,} shovels; do not interrupt this")
         mover.restart(standing.values(), yields=True)
-        return bool(mover.with_shovels())
 
     def _survey(self, plan: Plan) -> Survey:
         vhost = self._options.vhost
