@@ -301,7 +301,10 @@ def move(run):
     plan = [(m, home) for m, home in homes.items() if home and m not in held][: count or None]
     looked_at = meant.index(plan[-1][0]) + 1 if count and len(plan) == count else len(meant)
     destination = target.name if target else ""
-    answer = _run_move(run, queue, len(plan), destination=destination, where=where, count=count)
+    # Only its leader knows which unique jobs a target has.
+    offered = len(plan) + sum(homes[message].leader != queue.leader for message in held)
+    moving = min(offered, count or offered)
+    answer = _run_move(run, queue, moving, destination=destination, where=where, count=count)
     expected = {"messages": len(plan), "skipped": sum(not homes[m] for m in meant[:looked_at])}
     run.follow(partial(_follow_move, queue, plan, answer, expected))
 

@@ -455,7 +455,9 @@ class Segment:
         self.unread_bytes = 0
 
     def invalidate(self) -> None:
-        """Invalidate all messages in the segment."""
+        """Drop all durable and unread messages. Clients may still hold transient ones."""
+        self.next_read_index = self.last + 1
+        self.offset = self.size
         self.count = 0
         self.body_bytes = 0
         self.settled = Ranges()

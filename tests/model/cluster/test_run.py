@@ -25,7 +25,7 @@ def test_a_cluster_matches_the_reference_model(seed):
     assert not outcome.finding, str(outcome)
 
 
-@pytest.mark.parametrize("seed", [*range(4), 5248, 9071, 9091])
+@pytest.mark.parametrize("seed", [*range(4), 5248, 9071, 9091, 900021, 900201])
 def test_planned_operations_match_the_reference_model(seed):
     outcome = play(seed, maintenance=True)
     assert not outcome.finding, str(outcome)
