@@ -118,8 +118,10 @@ def equal_lag(seed):
     """Slow down all disks alike, and now and then pause all nodes, as a busy host does."""
     cluster = loaded_cluster(seed, client_nodes="abc")
     cluster.play(0.3)
+    sync_s = 0.0
     for _ in range(4):
-        sync_s = any_length(cluster.random, 0.002, 0.5)
+        # After a sudden recovery, the node with the last slow sync would really lag alone.
+        sync_s = max(any_length(cluster.random, 0.002, 0.5), sync_s / 2)
         cluster.set_syncs("abc", sync_s, 5 * sync_s)
         cluster.play(2.0 + 10 * sync_s)
         cluster.freeze("abc", any_length(cluster.random, 0.01, 0.4))

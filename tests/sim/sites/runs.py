@@ -59,9 +59,17 @@ class Run:
         self.check_silence()
         scenario.check()
         self.ledger.check_order()
+        self._await_reinstatements()
         for site in sites.both:
             at_rest.check_placements(site)
             at_rest.check_copies(site)
+
+    def _await_reinstatements(self):
+        """Wait for a node that was demoted while the other site was still recovering."""
+        end = self.sites.now + PATIENCE_S
+        while any(site.has_slow_disk() for site in self.sites.both):
+            assert self.sites.now < end, "a node stays demoted without faults"
+            self.sites.rest(5.0)
 
     def _soon(self, fault):
         yield from self.sites.wait(self.random.random() * (self.scenario.faults_at_once - 1) / 2)
