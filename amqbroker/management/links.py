@@ -140,6 +140,7 @@ def _row(status: LinkStatus, node: str) -> Row:
         "details": {
             **spec.details,
             **({"offset_checksum": status.offset_checksum} if status.offset_checksum else {}),
+            **({"yielding": True} if status.is_yielding else {}),
             **({"refused": True} if status.is_refused else {}),
         },
     }

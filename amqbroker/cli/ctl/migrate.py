@@ -79,7 +79,8 @@ def migrate(url: str, amqp: str | None, cacert: Path | None, dry_run: bool, **op
     verify, and exits with 70 if messages are left behind or were lost.
     """
     from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ, split_url
-    from amqbroker.cli.migration.run import Migration, Options
+    from amqbroker.cli.migration.options import Options
+    from amqbroker.cli.migration.run import Migration
 
     api_url = split_url(url, ("http", "https"), "URL")
     amqp_url = None if amqp is None else split_url(amqp, ("amqp", "amqps"), "--amqp")

@@ -3,38 +3,42 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
 from collections.abc import Iterable, Set
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from time import monotonic, sleep
 from typing import Final, final
 from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
 from amqbroker.cli.common import fail
-from amqbroker.cli.migration.brokers.clients import ShovelConnection, is_local_end
 from amqbroker.cli.migration.brokers.exclusion import claim
-from amqbroker.cli.migration.brokers.peers import may_read_remote_stream
 from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.brokers.record import HOLDINGS, LEDGERS, LOSSES, ROUTE_LOSSES, Record
+from amqbroker.cli.migration.brokers.record import (
+    HOLDINGS,
+    LEDGERS,
+    LOSSES,
+    ROUTE_LOSSES,
+    Record,
+)
 from amqbroker.cli.migration.directions import Cutover, Direction, Rollback
 from amqbroker.cli.migration.links.changes import Links
 from amqbroker.cli.migration.links.handover import Handover, link_warnings
 from amqbroker.cli.migration.messages.mover import RESTART_BATCH_SIZE, Mover, MoverOptions
 from amqbroker.cli.migration.messages.pollers import Pollers
 from amqbroker.cli.migration.messages.queue_progress import QueueProgress
-from amqbroker.cli.migration.messages.shovels import PROBE_PREFIX, Shovels
-from amqbroker.cli.migration.objects.definitions import select_definitions, with_actual_queues
-from amqbroker.cli.migration.objects.link_values import from_stream_end, running_links
-from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, key_of
-from amqbroker.cli.migration.objects.routes import Route, RouteWatch, routes_of
+from amqbroker.cli.migration.messages.shovels import Shovels
+from amqbroker.cli.migration.objects.link_values import running_links
+from amqbroker.cli.migration.objects.queues import QueueKey, Queues
+from amqbroker.cli.migration.objects.routes import Route, RouteWatch
+from amqbroker.cli.migration.options import Options
 from amqbroker.cli.migration.planning.comparison import surplus_warnings
 from amqbroker.cli.migration.planning.plan import Plan, name_some
 from amqbroker.cli.migration.planning.safety import LIVE, Risk, Survey, offline_steps, refusal
 from amqbroker.cli.migration.progress import ProgressDisplay
 from amqbroker.cli.migration.report import Report
-from amqbroker.cli.migration.settings import Setting, Settings, differing, settings_of, with_only
+from amqbroker.cli.migration.settings import Setting, Settings, differing, with_only
+from amqbroker.cli.migration.surveyor import Surveyor
 from amqbroker.cli.output import escape_controls, is_quiet, print_rows, print_warnings
 
 POLL_S: Final = 0.25
@@ -44,7 +48,7 @@ LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
 _LEFT_RUNNING: Final = (
     "shovels keep moving {} until the next run, so that no message expires at the source. To "
-    "abandon the migration, run it in the other direction"
+    "abandon the migration, start the consumers at the source, and then run it in reverse"
 )
 _UNSEEN_SHOVELS: Final = (
     "without statistics, the shovels of other brokers cannot be seen. To switch one, add a copy "
@@ -53,22 +57,6 @@ _UNSEEN_SHOVELS: Final = (
 _NO_STATISTICS: Final = (
     "whether RabbitMQ has consumers, and the lengths of its streams: its statistics are disabled"
 )
-
-
-@dataclass(frozen=True, kw_only=True)
-class Options:
-    """The options of `amqbroker ctl migrate` that control a run."""
-
-    vhost: str
-    force: bool
-    follow: bool
-    clients_stopped: bool
-    rollback: bool
-    move_links: bool
-    accept_losses: bool
-    parallel: int
-    settle_s: float
-    give_up_s: float
 
 
 @final
@@ -93,13 +81,14 @@ class Migration:
         self._pollers = Pollers()
         self._settings: Settings = {}
         self._risks: set[Risk] = set()
-        self._connected_shovels: set[ShovelConnection] = set()
+        self._surveyor = Surveyor(rabbitmq, self._direction, self._shovels, self._record, options)
 
     def show_plan(self) -> None:
         """Validate the import, and print each queue and every other object that is not live."""
-        self._connected_shovels = self._direction.source_shovels()
-        plan = replace(self._make_plan(), is_verbose=True)
-        survey = self._ask_peers(self._survey(plan), checks_logins=True)
+        self._record.load()
+        self._surveyor.find_connected_shovels()
+        plan = replace(self._surveyor.make_plan(), is_verbose=True)
+        survey = self._surveyor.ask_peers(self._surveyor.survey(plan), checks_logins=True)
         self._import(survey, dry_run=True)
         risks = survey.risks()
         print_warnings([f"{risk.safety}: {risk}" for risk in risks] + offline_steps(risks))
@@ -116,11 +105,11 @@ class Migration:
                 raise BrokerError("bad-argument", EXIT_USAGE, text)
             record.load()
             self._links.remove_old_bridges()
-            self._settings = self._source_settings()
+            self._settings = self._surveyor.source_settings()
             if options.follow:
-                self._connected_shovels = self._direction.source_shovels()
-            survey = self._survey(self._make_plan(is_first_look=True))
-            survey = self._ask_peers(survey, checks_logins=options.follow)
+                self._surveyor.find_connected_shovels()
+            survey = self._surveyor.survey(self._surveyor.make_plan(is_first_look=True))
+            survey = self._surveyor.ask_peers(survey, checks_logins=options.follow)
             self._refuse_if_unsafe(survey.risks())
             if options.accept_losses:
                 for table in (LOSSES, ROUTE_LOSSES):
@@ -145,17 +134,19 @@ class Migration:
             if mover.inherited:
                 # The ledgers have to be read before the new shovels start counting.
                 self._list_destination()
-                mover.restart(mover.inherited.values(), yields=False)
+                mover.restart(mover.inherited.values())
+            has_settled = self._move_until_interrupted()
             leaves_shovels = False
-            # Ctrl-C ends only this step normally: the report would not show unfinished links.
-            with suppress(KeyboardInterrupt):
-                if options.follow and (streams := self._streams_without_history()):
-                    print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
-                self._move()
-            if options.follow or (mover.inherited and self._handover.has_unmoved_links):
+            is_fed = self._handover.has_unmoved_links or not has_settled
+            if options.follow or (mover.inherited and is_fed):
                 leaves_shovels = bool(mover.standing())
                 self._leave_standing_shovels()
                 leaves_shovels = bool(mover.with_shovels())
+        except BrokerError as error:
+            # With a wrong address, a shovel could read from its own destination.
+            is_needed = leaves_shovels or (options.follow and bool(mover.standing()))
+            leaves_shovels = is_needed and error.exit_code != EXIT_USAGE
+            raise
         finally:
             # After SIGHUP, the terminal is gone.
             with suppress(OSError):
@@ -169,6 +160,17 @@ class Migration:
         else:
             self._list_queues()
 
+    def _move_until_interrupted(self) -> bool:
+        """Ctrl-C ends only this step normally: the report would not show unfinished links."""
+        try:
+            if self._options.follow and (streams := self._streams_without_history()):
+                print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
+            return self._move()
+        except KeyboardInterrupt:
+            if not self._options.follow:
+                self._report.failures.append("interrupted before the source had stayed empty")
+            return False
+
     def _hand_over_links(self, plan: Plan) -> None:
         options = self._options
         self._check_routes(plan.source_queues, plan.routes)
@@ -177,113 +179,28 @@ class Migration:
             links, plan.source_queues, moves=options.move_links, follow=options.follow
         )
         # The handover has changed the source's links.
-        current = self._source_settings()
+        current = self._surveyor.source_settings()
         self._settings = {each: v for each, v in self._settings.items() if each.is_policy}
         self._settings |= {each: v for each, v in current.items() if not each.is_policy}
 
     def _leave_standing_shovels(self) -> None:
-        """Take the source's final counts, and restart the shovels that outlive the run.
-
-        Those shovels yield, in case the consumers return to the source.
-        """
+        """Take the source's final counts, and restart the shovels that outlive the run."""
         mover = self._mover
         mover.stop_all(spared=mover.standing())
         self._list_queues()
-        standing = mover.standing()
-        mover.stop_all(spared=standing)
-        if len(standing) > RESTART_BATCH_SIZE:
+        if (count := len(mover.standing())) > RESTART_BATCH_SIZE:
             with suppress(OSError):
-                self._display.warn(f"restarting {len(standing):,} shovels; do not interrupt this")
-        mover.restart(standing.values(), yields=True)
-
-    def _survey(self, plan: Plan) -> Survey:
-        vhost = self._options.vhost
-        destination = select_definitions(self._direction.destination_definitions(), vhost)
-        return Survey(
-            plan=plan,
-            is_rollback=self._options.rollback,
-            vhost=vhost,
-            destination_definitions=with_actual_queues(destination, {}),
-            rabbitmq_shovels=self._rabbitmq.shovels(),
-            has_statistics=self._rabbitmq.has_statistics(),
-            delayed_counts=self._delayed_in_rabbitmq(),
-            connected_shovels=self._connected_shovels,
-            client_counts=Counter(row["vhost"] for row in self._source_clients()),
-            rabbitmq_parameters=self._rabbitmq.parameters(),
-            rabbitmq_objects=self._rabbitmq.objects(),
-        )
-
-    def _ask_peers(self, survey: Survey, *, checks_logins: bool) -> Survey:
-        """Add the facts that need AMQP connections."""
-        plan = survey.plan
-        vhosts = {key.vhost for key in plan.source_queues if checks_logins and plan.may_read(key)}
-        problems = {vhost: self._direction.login_problem(vhost) for vhost in vhosts}
-        shovels = list(filter(may_read_remote_stream, running_links(plan.definitions)))
-        for shovel in shovels:
-            # Without an offset, the copy would skip messages whenever it subscribes again.
-            shovel.update(from_stream_end(shovel))
-        return replace(
-            survey,
-            login_problems={vhost: text for vhost, text in problems.items() if text},
-            remote_stream_shovels=set(map(key_of, shovels)),
-        )
+                self._display.warn(f"restarting {count:,} shovels")
+        mover.leave()
 
     def _refuse_if_unsafe(self, risks: list[Risk]) -> None:
         options = self._options
         self._risks = set(risks)
         if risks and not options.force:
-            has_clients = not options.clients_stopped and bool(self._source_clients())
+            has_clients = not options.clients_stopped and bool(self._surveyor.source_clients())
             if lines := refusal(risks, follow=options.follow, has_clients=has_clients):
                 fail(EXIT_DATA, *map(escape_controls, lines))
         print_warnings([f"{risk.safety}: {risk}" for risk in risks])
-
-    def _source_clients(self) -> list[Item]:
-        return [
-            row
-            for row in self._direction.source_connections()
-            if self._options.vhost in ("", row.get("vhost")) and not is_local_end(row)
-        ]
-
-    def _make_plan(self, *, is_first_look: bool = False) -> Plan:
-        direction, vhost = self._direction, self._options.vhost
-        destination_queues = direction.destination_queues(is_first_look=is_first_look)
-        # These are listed first, so that the definitions include all of them.
-        queues, routes = self._source_queues(), self._source_routes()
-        document = direction.definitions(vhost)
-        definitions = select_definitions(document, vhost)
-        if vhost and not definitions["vhosts"]:
-            source = "this broker" if self._options.rollback else self._rabbitmq
-            raise BrokerError("bad-argument", EXIT_USAGE, f"{source} has no virtual host '{vhost}'")
-        users = {user.get("name") for user in document["users"]}
-        return Plan(
-            definitions=with_actual_queues(definitions, queues),
-            source_queues=queues,
-            destination_queues=destination_queues,
-            # The permissions of a user from an external back end are unknown.
-            user=direction.reader if direction.reader in users else "",
-            missing_types=direction.missing_exchange_types(definitions),
-            routes=routes,
-            other_links=[
-                link for link in running_links(document) if vhost not in ("", link.get("vhost"))
-            ],
-            force=self._options.force,
-            follow=self._options.follow,
-            clients_stopped=self._options.clients_stopped,
-        )
-
-    def _source_queues(self) -> Queues:
-        return {
-            key: queue
-            for key, queue in self._direction.source_queues().items()
-            if self._options.vhost in ("", key.vhost) and not key.name.startswith(PROBE_PREFIX)
-        }
-
-    def _source_settings(self) -> Settings:
-        return settings_of(self._direction.source_settings(), self._options.vhost)
-
-    def _source_routes(self) -> set[Route]:
-        routes = routes_of(self._direction.source_bindings())
-        return {route for route in routes if self._options.vhost in ("", route.exchange.vhost)}
 
     def _import(self, survey: Survey, *, dry_run: bool) -> None:
         plan = survey.plan
@@ -301,10 +218,6 @@ class Migration:
             ]
         )
 
-    def _delayed_in_rabbitmq(self) -> dict[QueueKey, int | None]:
-        counts = {} if self._options.rollback else self._rabbitmq.delayed_counts()
-        return {key: n for key, n in counts.items() if self._options.vhost in ("", key.vhost)}
-
     def _add_queues(self, plan: Plan, keys: Iterable[QueueKey]) -> None:
         """Include queues that have just been imported."""
         running = self._shovels.statuses()
@@ -315,14 +228,13 @@ class Migration:
             queue = QueueProgress(key, source, destination, imported.obstacle(key))
             if queue.obstacle and not plan.obstacle(key):
                 self._display.warn(f"{queue.name} is not moved: {queue.obstacle}")
-            queue.was_left_running = self._shovels.identity(key) in running
-            self._mover.add(queue)
+            self._mover.add(queue, running.get(self._shovels.identity(key)))
 
-    def _move(self) -> None:
-        """Poll until the source has stayed empty, or until nothing has moved for too long."""
+    def _move(self) -> bool:
+        """Poll until the source has stayed empty. Return False if nothing moves for too long."""
         mover, options = self._mover, self._options
         counts = (0, mover.remaining())
-        changed_at = incomplete_at = monotonic()
+        started_at = changed_at = incomplete_at = monotonic()
         while True:
             has_polled = self._try_to_poll()
             now, previous = monotonic(), counts
@@ -337,10 +249,19 @@ class Migration:
                 self._announce()
             if not options.follow:
                 if is_complete and now - incomplete_at >= options.settle_s:
-                    return
+                    return True
+                if (
+                    is_complete
+                    and counts[0] > sum(previous)
+                    and now - started_at > options.settle_s
+                ):
+                    busiest = max(mover.queues.values(), key=lambda queue: queue.moved)
+                    self._display.warn(
+                        f"messages keep arriving at the source, most in {busiest.name}"
+                    )
                 if not is_complete and now - changed_at >= options.give_up_s:
                     self._display.warn(f"no message has moved for {options.give_up_s:g} s")
-                    return
+                    return False
             sleep(POLL_S)
 
     def _streams_without_history(self) -> list[QueueKey]:
@@ -382,17 +303,17 @@ class Migration:
 
     def _list_queues(self) -> None:
         """Update the counts, and import what applications have declared meanwhile."""
-        queues, routes = self._source_queues(), self._source_routes()
+        queues, routes = self._surveyor.source_queues(), self._surveyor.source_routes()
         known = self._mover.queues
         # Applications declare temporary queues all the time, and those are never moved.
         has_new = any(key not in known and not queue.is_temporary for key, queue in queues.items())
-        settings = self._source_settings()
+        settings = self._surveyor.source_settings()
         changed = differing(self._settings, settings)
         if has_new or changed or self._routes.added(queues, routes):
-            plan = self._make_plan()
+            plan = self._surveyor.make_plan()
             policies = {each for each in changed if each.is_policy and each in settings}
             self._direction.import_topology(with_only(plan.definitions, policies))
-            self._report_changes(self._survey(plan).risks(), policies, changed - policies)
+            self._report_changes(self._surveyor.survey(plan).risks(), policies, changed - policies)
             self._settings = settings
             queues, routes = plan.source_queues, set(plan.routes)
             self._add_queues(plan, queues.keys() - known.keys())
@@ -444,7 +365,7 @@ class Migration:
             record.put(LEDGERS, key, None)
             record.put(HOLDINGS, key, queue.account.holding)
         record.save()
-        report.add_delayed(self._delayed_in_rabbitmq())
+        report.add_delayed(self._surveyor.delayed_in_rabbitmq())
         report.add_routes(self._routes.gaps, dict(record.items(ROUTE_LOSSES, vhost)))
         report.print(self._mover.queues, dict(record.items(LOSSES, vhost)))
 

@@ -241,6 +241,7 @@ class Link:
             waiting_s=self._broker.now - self._progress_at if window.pending else 0.0,
             offset=None if position is None else position.offset,
             offset_checksum="" if position is None else position.checksum,
+            is_yielding=self.driver.is_yielding(),
             is_refused=self._is_refused or window.unreadable is not None,
         )
 

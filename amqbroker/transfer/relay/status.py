@@ -45,6 +45,8 @@ class LinkStatus(Struct, frozen=True, kw_only=True):
     offset: int | None = None
     # Identifies the stream to which `offset` belongs (stream_position.py).
     offset_checksum: str = ""
+    # Whether a shovel with `src-yield` leaves its source to other consumers.
+    is_yielding: bool = False
     # Whether the link has stopped at a message that it cannot forward.
     is_refused: bool = False
 

@@ -62,9 +62,7 @@ class Deployment:
             if "uri" in link.value
             else ("shovels", "name", "state")
         )
-        response = api.ask("GET", path(listing, self._vhost(link.site)))
-        # RabbitMQ can fail to list a link that is starting.
-        rows = [] if response.status == 500 else check(response)
+        rows = check(api.ask("GET", path(listing, self._vhost(link.site))))
         return any((row[name], row[state]) == (link.name, "running") for row in rows)
 
     def delete_links(self, links: list[Link]) -> None:

@@ -102,6 +102,11 @@ class _Point(NamedTuple):
     def noun(self) -> str:
         return "exchange" if "type" in self.item else "queue"
 
+    @property
+    def can_be_upstream(self) -> bool:
+        """RabbitMQ cannot federate from a name that is not Latin-1."""
+        return max(self.name) <= "\xff"
+
     def to(self, item: Table, means: str, duplicates: float = 0) -> _Point:
         """Return the next point of the route."""
         route = f"{self.route} -{means}-> {_Point(item).type}@{item['vhost']}"
@@ -140,7 +145,7 @@ class _Builder:
         """
         point = _Point({}).to(self._queue(REMOTE, "classic"), "")
         self._estate.publishers.append(Publisher(REMOTE, "", (point.name,), _EXPIRATION))
-        component = self._random.choice((SHOVEL, UPSTREAM))
+        component = self._random.choice((SHOVEL, UPSTREAM)) if point.can_be_upstream else SHOVEL
         target = point.to(self._queue(HOME, "classic"), component, _DUPLICATES_PER_LINK)
         if component == SHOVEL:
             uris = {"src-uri": self._uri(REMOTE), "dest-uri": self._uri(HOME)}
@@ -158,8 +163,7 @@ class _Builder:
             return self._shovel(point)
         steps = [self._shovel]
         # Federation drops a message that returns to a site, so a route is federated only once.
-        # RabbitMQ cannot federate from a name that is not Latin-1.
-        if "federation" not in point.route and max(point.name) <= "\xff":
+        if "federation" not in point.route and point.can_be_upstream:
             steps.append(self._federate)
         if point.site != REMOTE and point.noun == "queue":
             steps += [self._shovel, self._expire, self._reject]

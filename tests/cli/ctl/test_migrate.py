@@ -393,9 +393,74 @@ def test_a_rollback_removes_the_shovels_of_an_abandoned_cutover(
     fill(channel, "q")
     with connect(running) as connection:
         follow_until_switched(running, source, monkeypatch, connection.channel())
+        result, _ = migrate(running, source, "--rollback", "--follow")
+        assert (result.exit_code, parameters(running)) == (65, ["migrate: q"])
     result, _ = migrate(running, source, "--rollback")
     assert (result.exit_code, parameters(running), parameters(source)) == (0, [], [])
     assert sorted(bodies(source, "q")) == ["0", "1", "2"]
+
+
+def test_without_statistics_a_cutover_can_be_abandoned_once_its_shovel_yields(
+    running, source, channel, monkeypatch
+):
+    monkeypatch.setattr(directions.RabbitMQ, "_optional_rows", lambda *_: None)
+    fill(channel, "q", 0)
+    channel.basic_consume("q", lambda *_: None)
+    with connect(running) as connection:
+        follow_until_switched(running, source, monkeypatch, connection.channel())
+        wait_until(
+            lambda: migrate(running, source, "--rollback", "--dry-run")[1]["q"]["safety"] == "live",
+            "the shovel yields",
+        )
+
+
+def test_a_queue_stays_with_consumers_that_restart(running, source, channel, monkeypatch):
+    def steps():
+        with connect(running) as connection:
+            connection.channel().basic_consume("new", lambda *_: None)
+            while not parameters(running):
+                yield
+        channel.basic_cancel(tag)
+        channel.basic_publish("", "old", b"m")
+        # This queue is moved only after the command has seen the other changes.
+        fill(channel, "marker")
+        while running.queues().get("marker") != 3:
+            yield
+        raise KeyboardInterrupt
+
+    for name in ("old", "new"):
+        fill(channel, name, 0)
+    tag = channel.basic_consume("old", lambda *_: None)
+    on_poll(monkeypatch, steps().__next__)
+    _, rows = migrate(running, source, "--follow")
+    assert (rows["old"]["left"], parameters(running)) == (1, ["migrate: new"])
+
+
+def test_the_shovel_of_a_quorum_queue_reconnects_between_two_runs(running, source, monkeypatch):
+    with connect(source) as connection:
+        arguments = {"x-queue-type": "quorum", "x-delivery-limit": 20}
+        fill(connection.channel(), "q", 0, arguments=arguments)
+    with connect(running) as connection:
+        follow_until_switched(running, source, monkeypatch, connection.channel())
+    wait_until(lambda: link_states(running, "shovel_status") == ["running"], "the shovel runs")
+    assert invoke(source, "close_all_connections", "maintenance").exit_code == 0
+    publish(source, "", "q", "late")
+    wait_until(lambda: running.queues() == {"q": 1}, "the message is moved")
+
+
+def test_an_interrupted_last_run_fails_and_leaves_working_shovels(
+    running, source, channel, monkeypatch
+):
+    fill(channel, "q", 0)
+    with connect(running) as connection:
+        follow_until_switched(running, source, monkeypatch, connection.channel())
+    invoke(running, "clear_parameter", "shovel", "migrate: q")
+    with connect(running) as connection:
+        connection.channel().basic_consume("q", lambda *_: None)
+        on_poll(monkeypatch, lambda: signal.raise_signal(signal.SIGTERM))
+        result, _ = migrate(running, source, "--settle=60")
+    assert (result.exit_code, parameters(running)) == (70, ["migrate: q"])
+    assert "its shovel stopped after the last run" in result.stderr
 
 
 def test_follow_is_refused_if_its_user_may_not_open_enough_connections(running, source, channel):

@@ -32,6 +32,8 @@ LEDGERS: Final = "ledgers"
 HOLDINGS: Final = "holdings"
 # The number of times that a shovel may have returned the same messages to a queue.
 INTERRUPTIONS: Final = "interruptions"
+# The name of each queue's standing shovel, while consumers depend on it.
+STANDING: Final = "standing"
 # The links that `--move-links` has begun to move, by `COMPONENT NAME`.
 MOVING_LINKS: Final = "moving_links"
 # The value of an upstream's parameter, while a bridge replaces it.

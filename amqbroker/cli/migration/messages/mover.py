@@ -12,8 +12,10 @@ slot, and keeps running between `--follow` and the next run.
 from __future__ import annotations
 
 import secrets
+import signal
 from collections import Counter
-from collections.abc import Collection, Iterable, Set
+from collections.abc import Collection, Iterable, Iterator, Set
+from contextlib import contextmanager
 from itertools import islice
 from time import monotonic, sleep
 from typing import Final, NamedTuple, final
@@ -29,6 +31,7 @@ from amqbroker.cli.migration.brokers.record import (
     MARKS,
     OFFSETS,
     ROLLBACK_OFFSETS,
+    STANDING,
     Record,
 )
 from amqbroker.cli.migration.messages.proof import Account
@@ -71,21 +74,27 @@ class Mover:
         self._options = options
         self._offsets = ROLLBACK_OFFSETS if shovels.is_rollback else OFFSETS
         self._has_checked_source = shovels.is_rollback
+        self._is_leaving = False
         # The queues whose standing shovels the previous run has left.
         self.inherited: dict[QueueKey, QueueProgress] = {}
 
-    def add(self, queue: QueueProgress) -> None:
-        """Include a queue in the migration."""
+    def add(self, queue: QueueProgress, status: Item | None) -> None:
+        """Include a queue, with the status of the shovel that the previous run has left."""
         key, record = queue.key, self._record
         self.queues[key] = queue
         # A ledger that a killed cutover has left describes the source of a rollback.
         ledger = None if self._shovels.is_rollback else record.get(LEDGERS, key)
         queue.account = Account(record.get(LOSSES, key, {}), ledger, record.get(HOLDINGS, key))
+        queue.was_left_running = status is not None
         queue.end.is_required = not self._options.follow
         queue.interruptions = record.get(INTERRUPTIONS, key, 0)
         queue.count_source()
-        if queue.was_left_running and queue.is_switched:
-            self.inherited[key] = queue
+        if record.get(STANDING, key) == self._shovels.name_of(key):
+            queue.had_new_consumers = queue.was_left_running
+            queue.account.was_unread = status is None or status["state"] in ("paused", "terminated")
+            if queue.is_switched:
+                self.inherited[key] = queue
+                queue.has_shovel = queue.was_left_running
         if not queue.source.is_stream:
             return
         if queue.destination is None or queue.destination.is_empty_stream:
@@ -109,7 +118,7 @@ class Mover:
         """Record the current state of the destination, and judge its drops."""
         record = self._record
         for key, queue in self.queues.items():
-            queue.destination = destination_queues.get(key)
+            queue.note_destination(destination_queues.get(key))
             account = queue.account
             if account.update(queue.moved, queue.source, queue.destination, now):
                 queue.count_interruption(has_happened=queue.has_shovel or queue.was_left_running)
@@ -119,10 +128,12 @@ class Mover:
                 record.put(LEDGERS, key, account.ledger if queue.has_shovel else None)
             record.put(LOSSES, key, dict(account.losses))
             record.put(INTERRUPTIONS, key, 0 if queue.is_complete else queue.interruptions)
-        record.save()
         standing = self.standing()
         for key, queue in self.queues.items():
             queue.needs_standing_shovel = key in standing
+            is_covered = key in standing and queue.has_shovel
+            record.put(STANDING, key, is_covered and self._shovels.name_of(key))
+        record.save()
 
     def standing(self) -> dict[QueueKey, QueueProgress]:
         """Return the queues that need standing shovels, those with the tightest limits first."""
@@ -167,7 +178,7 @@ class Mover:
                 queues.append(queue)
             elif self._is_waiting(queue, now) and (queue.has_work or not lacks_connections):
                 unread.append(queue)
-        self._start_all(unread, yields=False)
+        self._start_all(unread)
         # A stream with publishers may never catch up, so streams have separate shovel slots.
         self._assign_shovels([queue for queue in queues if not queue.source.is_stream], now)
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
@@ -178,13 +189,22 @@ class Mover:
         self._remove_others(self._shovels.statuses().keys() - own)
         self._stop_and_wait([queue for key, queue in self.queues.items() if key not in spared])
 
-    def restart(self, queues: Iterable[QueueProgress], *, yields: bool) -> None:
+    def restart(self, queues: Iterable[QueueProgress]) -> None:
         """Replace the shovels of these queues, and take the final counts of the old ones."""
         remaining = iter(queues)
         while batch := list(islice(remaining, RESTART_BATCH_SIZE)):
-            self._stop_and_wait(batch)
-            movable = [each for each in batch if not (each.is_at_delivery_limit or each.is_deleted)]
-            self._start_all(movable, yields=yields)
+            with _signals_deferred():
+                self._stop_and_wait(batch)
+                self._start_all(
+                    [each for each in batch if not (each.is_at_delivery_limit or each.is_deleted)]
+                )
+
+    def leave(self) -> None:
+        """Keep only the standing shovels. They yield, in case consumers return to the source."""
+        self._is_leaving = True
+        standing = self.standing()
+        self.stop_all(spared=standing)
+        self.restart(standing.values())
 
     def _remove_others(self, shovels: Set[tuple[str, str]]) -> None:
         """Delete shovels, such as those of the other direction, once they have finished."""
@@ -214,12 +234,13 @@ class Mover:
                 return
             sleep(STOP_POLL_S)
 
-    def _start_all(self, queues: list[QueueProgress], *, yields: bool) -> None:
+    def _start_all(self, queues: list[QueueProgress]) -> None:
         # The record is rewritten as a whole, so the first start saves the entries of all.
         for queue in queues:
             self._record.put(LEDGERS, queue.key, queue.account.ledger)
+            self._record.put(STANDING, queue.key, self._shovels.name_of(queue.key))
         for queue in queues:
-            self._start(queue, monotonic(), yields=yields or self._must_yield(queue))
+            self._start(queue, monotonic())
 
     def _movable(self) -> list[QueueProgress]:
         return [queue for queue in self.queues.values() if not queue.obstacle]
@@ -240,12 +261,15 @@ class Mover:
                 self._stop(replaceable.pop(), now)
             else:
                 break
-            self._start(queue, now, yields=self._must_yield(queue))
+            self._start(queue, now)
 
     def _is_waiting(self, queue: QueueProgress, now: float) -> bool:
         # A consumer may yet attach at the source, or be waiting there for the dead letters.
-        is_needed_there = queue.source.may_be_read or queue.source.can_drop
-        queue.is_left_alone = self._must_yield(queue) and is_needed_there
+        is_needed_there = (
+            queue.had_old_consumers or queue.source.may_be_read or queue.source.can_drop
+        )
+        has_stayed = self._must_yield(queue) and not queue.is_switched
+        queue.is_left_alone = has_stayed and is_needed_there
         if queue.needs_shovel and queue.is_at_delivery_limit and not self._options.force:
             queue.obstacle = _LIMIT_REACHED
         is_due = not queue.error or now - queue.started_at >= RETRY_S
@@ -307,7 +331,7 @@ class Mover:
     def _lacks_connections(self) -> bool:
         return any(CONNECTION_LIMIT_TEXT in queue.error for queue in self._movable())
 
-    def _start(self, queue: QueueProgress, now: float, *, yields: bool) -> None:
+    def _start(self, queue: QueueProgress, now: float) -> None:
         key, record = queue.key, self._record
         record.put(LEDGERS, key, queue.account.ledger)
         record.save()
@@ -324,7 +348,11 @@ class Mover:
         if queue.needs_standing_shovel and queue.source.is_federated:
             # Federation fetches nothing for a consumer with a negative priority.
             keys["src-consumer-args"] = {"x-priority": 0}
-        queue.yields, queue.is_connected, queue.stopped_at = yields, False, None
+        if self._is_leaving:
+            # Nobody would restart it, so it reconnects like the consumers for which it stands in.
+            keys["reconnect-delay"] = 1
+        queue.yields = self._is_leaving or self._must_yield(queue)
+        queue.is_connected, queue.stopped_at = False, None
         queue.forwarded, queue.moved_at_start = 0, queue.moved
         queue.is_idle, queue.started_at, queue.busy_at = False, now, now
         self._shovels.start(key, queue.source, queue.yields, keys)
@@ -360,3 +388,12 @@ class Mover:
 
 def _is_quiet(status: Item) -> bool:
     return status["state"] == "paused" and not status["reason"]
+
+
+@contextmanager
+def _signals_deferred() -> Iterator[None]:
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)

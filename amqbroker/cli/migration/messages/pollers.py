@@ -26,7 +26,7 @@ class Pollers:
                 self._polled_at[key] = now
         self._gets = {key: queue.gets for key, queue in queues.items()}
         return queues | {
-            key: replace(queues[key], consumers=queues[key].consumers or 1)
+            key: replace(queues[key], consumers=1, is_only_polled=True)
             for key, time in self._polled_at.items()
-            if key in queues and now - time < PRESENCE_S
+            if key in queues and not queues[key].consumers and now - time < PRESENCE_S
         }

@@ -33,6 +33,7 @@ _INTENDED: Final = ("acknowledged", "moved", "rejected", "delivery_limit", "purg
 _MEANINGS: Final = {reason.name: reason.meaning for reason in REASONS}
 _DEAD_LETTERED: Final = "dead-lettered here that a consumer at the source might have got"
 _GONE: Final = "fewer since the last run and a restart: consumed, or lost if not persistent"
+_GAP: Final = "its shovel stopped after the last run, so messages may have expired at the source"
 _TRIMMED: Final = "removed by the stream's retention here, which the source may still have"
 _UNREAD: Final = "dropped here that an unseen reader at the source might have got"
 _UNROUTED: Final = "dead-lettered here without a route, which the source may have had"
@@ -55,6 +56,8 @@ class Account:
         self.is_count_exact = True
         # Whether a shovel has failed or a broker was unreachable.
         self.was_interrupted = False
+        # Whether the standing shovel of the previous run was found not running.
+        self.was_unread = False
         self._was_left_running = judged_ledger is not None
         self._seen = self._moved = self._entered = 0
         # The drops that may or may not be losses, by their description in the report.
@@ -115,7 +118,7 @@ class Account:
         """Balance the books, add to `losses`, and return what could not be verified."""
         has_ledger = self.ledger is not None
         arrived = self._entered if has_ledger and not self.is_count_exact else self._moved
-        doubts = []
+        doubts = [_GAP] if self.was_unread else []
         missing = 0 if source.messages is None else self._seen - arrived - source.messages
         if missing > 0 and not source.delayed_exchange:
             if explanation := self._explain_shortfall(source):
@@ -154,7 +157,10 @@ class Account:
         missing = (first.messages or 0) + self._moved - last.messages
         if missing <= 0:
             return []
-        expires_alike = last.has_any("message-ttl") and not last.is_stricter_than(source, *_LIMITS)
+        # Earlier expiries are the only sign that messages have their own `expiration`.
+        has_expiries = source.ledger is not None and source.ledger["removed"].get("expired")
+        expires = has_expiries or last.has_any("message-ttl")
+        expires_alike = expires and not last.is_stricter_than(source, *_LIMITS)
         if self._destination_had_consumers or expires_alike:
             return ["RabbitMQ confirmed every message, but does not report if it dropped any later"]
         if not (first.has_exact_counts and last.has_exact_counts):

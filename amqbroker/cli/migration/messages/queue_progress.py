@@ -39,6 +39,9 @@ class QueueProgress:
     was_left_running: bool = False
     # Whether the queue keeps a shovel even while it is empty, without using a slot.
     needs_standing_shovel: bool = False
+    # Whether the source's consumers, or the destination's, are expected back after a restart.
+    had_old_consumers: bool = False
+    had_new_consumers: bool = False
     # The time at which the shovel was told to stop, or None.
     stopped_at: float | None = None
     # Whether the shovel yields to other consumers, and whether the source has such consumers.
@@ -104,8 +107,7 @@ class QueueProgress:
         copy = self.destination
         if copy is None or self.obstacle or self.is_deleted or self.source.is_stream:
             return False
-        # It takes two looks to notice a client that polls.
-        return copy.consumers > 0 or (self.was_left_running and copy.may_be_read)
+        return copy.consumers > 0 or self.had_new_consumers
 
     @property
     def lacks_history(self) -> bool:
@@ -164,6 +166,8 @@ class QueueProgress:
         if self.is_left_alone:
             if source.is_read:
                 return "it has consumers only at the source"
+            if self.had_old_consumers:
+                return "its consumers have left the source, and none has reached the destination"
             if source.may_be_read:
                 return "without statistics, --follow leaves a queue until it has a new consumer"
             return "--follow leaves a queue that can drop messages until it has a new consumer"
@@ -186,12 +190,22 @@ class QueueProgress:
     def count_source(self) -> None:
         """Account for a new state of the source."""
         source = self.source
+        self.had_old_consumers |= source.consumers > 0
         if source.messages is not None:
             self.known_length = source.messages
             if source.has_exact_counts and not (self.has_shovel or self.was_left_running):
                 self.account.see(self.moved + source.messages)
         if source.ready:
             self.is_at_end = False
+
+    def note_destination(self, destination: QueueState | None) -> None:
+        """Account for a new state of the destination."""
+        self.destination = destination
+        if destination is not None and destination.consumers:
+            # A shovel cannot yield to pollers, so they are not expected back.
+            self.had_new_consumers = not destination.is_only_polled
+        elif self.source.consumers:
+            self.had_new_consumers = False
 
     def count_interruption(self, has_happened: bool) -> None:
         """Note that the shovel has returned its messages, if that costs them an attempt."""
@@ -234,6 +248,8 @@ class QueueProgress:
         """Account for the status of the queue's shovel."""
         count = self.count_forwarded(status["forwarded"])
         self.pending = status["pending"]
+        if status["details"].get("yielding"):
+            self.had_old_consumers, self.had_new_consumers = True, False
         is_running = self.is_connected = status["state"] == "running"
         is_healthy = is_running or status["state"] == "starting"
         self.error = "" if is_healthy else status["reason"] or f"the shovel is {status['state']}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Final, final
 from urllib.parse import SplitResult, quote
@@ -72,6 +73,17 @@ class Shovels:
             (row["vhost"], row["name"]): row
             for row in local.rows("list_links", kind="shovel")
             if row["name"].startswith(PREFIXES) and self._vhost in ("", row["vhost"])
+        }
+
+    def reverse_fed(self, standing: Mapping[QueueKey, str]) -> set[QueueKey]:
+        """Return the queues that are only read by a `standing` shovel of the other direction."""
+        statuses = self.statuses()
+        return {
+            key
+            for key, name in standing.items()
+            if name != self.name_of(key)
+            and (key.vhost, name) in statuses
+            and not statuses[key.vhost, name]["details"].get("yielding")
         }
 
     def start(self, key: QueueKey, source: QueueState, yields: bool, keys: Item) -> None:

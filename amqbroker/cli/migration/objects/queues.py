@@ -46,6 +46,8 @@ class QueueState:
     are_consumers_known: bool = True
     # The number of `basic.get` requests so far.
     gets: int = 0
+    # Whether `consumers` only stands for recent `basic.get` requests.
+    is_only_polled: bool = False
     arguments: Mapping[str, object] = field(default_factory=dict)
     policy: Mapping[str, object] = field(default_factory=dict)
     # The number of interrupted deliveries that a message survives; None if they cost nothing.

@@ -114,6 +114,8 @@ class Survey:
     # The parameters of all of RabbitMQ's virtual hosts.
     rabbitmq_parameters: Sequence[Item] = ()
     connected_shovels: Set[ShovelConnection] = frozenset()
+    # The queues that an unfinished migration in the other direction still moves to the source.
+    reverse_fed: Set[QueueKey] = frozenset()
     # The number of connections to the source, by virtual host.
     client_counts: Mapping[str, int] = field(default_factory=dict)
 
@@ -147,7 +149,9 @@ class Survey:
             if _may_be_read(key, queue) and not (queue.is_temporary or queue.is_stream)
         )
         total = needed.total()
-        user = next((each for each in plan.definitions["users"] if each["name"] == plan.user), {})
+        user: Item = next(
+            (each for each in plan.definitions["users"] if each["name"] == plan.user), {}
+        )
         vhost_limits = {
             item["vhost"]: value_of(item)
             for item in plan.definitions["parameters"]
@@ -173,6 +177,7 @@ class Survey:
         overflowing = overflowing_queues(plan)
         for key, queue in sorted(plan.source_queues.items()):
             unseen = "" if queue.is_read else "; without statistics, it may have consumers"
+            copy = plan.destination_queues.get(key, queue)
             if key in subscribers:
                 text = "it is temporary, so it misses the messages published to the other broker"
                 yield Risk("queue", key, WITH_CLIENTS, text)
@@ -187,6 +192,12 @@ class Survey:
             elif not plan.may_read(key):
                 words = shlex.join(["-p", key.vhost, plan.user, ".*", ".*", ".*"])
                 text = f"{plan.obstacle(key)}; run: rabbitmqctl set_permissions {words}"
+                yield Risk("queue", key, NO_ACCESS, text)
+            elif key in self.reverse_fed and queue.consumers and not copy.is_read:
+                text = (
+                    "its consumers depend on the unfinished migration in the other direction; "
+                    "finish that, or start consumers at the destination and wait 10 seconds"
+                )
                 yield Risk("queue", key, NO_ACCESS, text)
             elif queue.headroom < 1 and _may_be_read(key, queue):
                 text = "its TTL or length limit is too low for it to go unread for a few seconds"

@@ -10,7 +10,7 @@ def progress(queue_type, count):
 
 def status(**fields):
     counts = {"forwarded": 0, "pending": 0, "backlog": 0, "offset": None}
-    return {"state": "running", "reason": "", **counts} | fields
+    return {"state": "running", "details": {}, "reason": "", **counts} | fields
 
 
 def test_only_a_shovel_can_show_that_a_quorum_queue_is_empty():
