@@ -40,6 +40,12 @@ class ProgressDisplay:
             self.clear()
             self._write(f"amqbroker: {_safe(text)}\n")
 
+    def retract(self, text: str) -> bool:
+        """Allow a warning to be printed again, and return whether it had been printed."""
+        was_reported = text in self._reported
+        self._reported.discard(text)
+        return was_reported
+
     def show(self, queues: Iterable[QueueProgress], moved: int, remaining: int, now: float) -> None:
         """Update the display."""
         active = [queue for queue in queues if queue.has_shovel]

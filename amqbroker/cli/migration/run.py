@@ -46,6 +46,7 @@ POLL_S: Final = 0.25
 # times as long as a listing took, up to a maximum.
 LISTING_PAUSE_FACTOR: Final = 5
 LISTING_PAUSE_MAX_S: Final = 10.0
+_READY: Final = "ready: start all consumers at the destination, then switch the publishers"
 _LEFT_RUNNING: Final = (
     "shovels keep moving {} until the next run, so that no message expires at the source. To "
     "abandon the migration, start the consumers at the source, and then run it in reverse"
@@ -231,7 +232,7 @@ class Migration:
             self._mover.add(queue, running.get(self._shovels.identity(key)))
 
     def _move(self) -> bool:
-        """Poll until the source has stayed empty. Return False if nothing moves for too long."""
+        """Poll until the source has stayed empty. Return False if the run gives up."""
         mover, options = self._mover, self._options
         counts = (0, mover.remaining())
         started_at = changed_at = incomplete_at = monotonic()
@@ -250,6 +251,9 @@ class Migration:
             if not options.follow:
                 if is_complete and now - incomplete_at >= options.settle_s:
                     return True
+                if is_complete and self._report.failures and now - started_at >= options.settle_s:
+                    # A link that could not be moved may never let the source stay empty.
+                    return False
                 if (
                     is_complete
                     and counts[0] > sum(previous)
@@ -270,11 +274,16 @@ class Migration:
     def _announce(self) -> None:
         """Tell the operator which clients may switch or stop. The display prints each line once."""
         if not self._streams_without_history():
-            self._display.warn("ready: switch the consumers, and then the publishers")
+            self._display.warn(_READY)
         for key, queue in self._mover.queues.items():
-            is_read = queue.has_shovel and queue.is_connected and not queue.yields
+            is_read = queue.has_shovel and queue.is_connected
+            covered = f"covered: the source's consumers of {key} may stop"
             if is_read and queue.needs_standing_shovel:
-                self._display.warn(f"covered: the source's consumers of {key} may stop")
+                self._display.warn(covered)
+            elif not queue.needs_standing_shovel and self._display.retract(covered):
+                text = f"{key} has lost its shovel, and needs its consumers at the source again"
+                self._display.warn(text)
+                self._report.doubts.append(text)
 
     def _try_to_poll(self) -> bool:
         """Poll both brokers, and return whether they responded. Either one may be restarting."""

@@ -11,6 +11,7 @@ import pika
 import pytest
 
 from amqbroker.cli.migration import directions, run
+from amqbroker.cli.migration.brokers import local
 from amqbroker.cli.migration.links import changes
 from amqbroker.cli.migration.messages import mover, queue_progress
 from amqbroker.testing import broker
@@ -434,6 +435,33 @@ def test_a_queue_stays_with_consumers_that_restart(running, source, channel, mon
     on_poll(monkeypatch, steps().__next__)
     _, rows = migrate(running, source, "--follow")
     assert (rows["old"]["left"], parameters(running)) == (1, ["migrate: new"])
+
+
+def test_old_consumers_get_the_messages_while_the_new_ones_have_a_backlog(
+    running, source, channel, monkeypatch
+):
+    def is_yielding():
+        return any(row["details"].get("yielding") for row in local.rows("list_links"))
+
+    def steps(here):
+        here.basic_qos(prefetch_count=1)
+        here.basic_consume("q", lambda *_: None)
+        while not is_yielding():
+            yield
+        channel.basic_publish("", "q", b"late")
+        yield
+        assert (source.queues(), running.queues()) == ({"q": 2}, {"q": 2})
+        here.queue_purge("q")
+        while source.queues() != {"q": 1}:
+            yield
+        raise KeyboardInterrupt
+
+    fill(channel, "q")
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_consume("q", lambda *_: None)
+    with connect(running) as connection:
+        on_poll(monkeypatch, steps(connection.channel()).__next__)
+        assert migrate(running, source, "--follow")[1]["q"]["moved"] == 3
 
 
 def test_the_shovel_of_a_quorum_queue_reconnects_between_two_runs(running, source, monkeypatch):

@@ -112,13 +112,15 @@ class Mover:
             queue.is_deleted = key not in source_queues and not deleted.delayed_exchange
             if before.ledger and before.ledger["since"] != (queue.source.ledger or {}).get("since"):
                 queue.account.is_count_exact = False
+            if queue.source.gets > before.gets:
+                queue.had_new_consumers = False
             queue.count_source()
 
     def update_destination(self, destination_queues: Queues, now: float) -> None:
         """Record the current state of the destination, and judge its drops."""
         record = self._record
         for key, queue in self.queues.items():
-            queue.note_destination(destination_queues.get(key))
+            queue.note_destination(destination_queues.get(key), now)
             account = queue.account
             if account.update(queue.moved, queue.source, queue.destination, now):
                 queue.count_interruption(has_happened=queue.has_shovel or queue.was_left_running)
@@ -277,7 +279,12 @@ class Mover:
 
     def _must_yield(self, queue: QueueProgress) -> bool:
         is_consumed = queue.destination is not None and queue.destination.consumers > 0
-        return self._options.follow and not (is_consumed or queue.source.is_stream)
+        needs_relief = queue.is_overloaded and queue.source.may_have_consumers
+        return (
+            self._options.follow
+            and not queue.source.is_stream
+            and (needs_relief or not is_consumed)
+        )
 
     def _observe(self, now: float) -> None:
         statuses = self._shovels.statuses()
@@ -316,7 +323,12 @@ class Mover:
             return True
         if queue.is_at_delivery_limit and not self._options.force:
             return True
-        is_outdated = queue.yields != self._must_yield(queue)
+        if self._must_yield(queue):
+            is_outdated = not queue.yields
+        else:
+            # Without other consumers, only federation tells a yielding shovel from another.
+            has_effect = bool(status["details"].get("yielding")) or queue.source.is_federated
+            is_outdated = queue.yields and has_effect
         return queue.has_passed_end or queue.is_left_alone or is_outdated
 
     def _stop_obstructing_shovels(self, now: float) -> None:

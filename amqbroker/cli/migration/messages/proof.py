@@ -35,7 +35,7 @@ _DEAD_LETTERED: Final = "dead-lettered here that a consumer at the source might 
 _GONE: Final = "fewer since the last run and a restart: consumed, or lost if not persistent"
 _GAP: Final = "its shovel stopped after the last run, so messages may have expired at the source"
 _TRIMMED: Final = "removed by the stream's retention here, which the source may still have"
-_UNREAD: Final = "dropped here that an unseen reader at the source might have got"
+_UNREAD: Final = "dropped here that a reader at the source might have got"
 _UNROUTED: Final = "dead-lettered here without a route, which the source may have had"
 
 
@@ -66,6 +66,8 @@ class Account:
         self._first: QueueState | None = None
         self._last: QueueState | None = None
         self._is_contested = self._source_had_consumers = self._destination_had_consumers = False
+        # Whether both brokers have had consumers at the same time.
+        self._was_shared = False
         self._excused: list[tuple[float, str, int]] = []
         # Recent drops that were observed while `_moved` was 0. The shovel's counter lags behind
         # the ledger, because it counts only confirmed messages.
@@ -103,6 +105,7 @@ class Account:
             return False
         self._first = self._first or destination
         self._destination_had_consumers |= destination.may_have_consumers
+        self._was_shared |= source.consumers > 0 and destination.consumers > 0
         self._is_contested |= source.consumers > 0 and not destination.consumers
         has_restarted = self._read_ledger(source, destination, now)
         if self._is_contested:
@@ -125,7 +128,7 @@ class Account:
                 count = format_count(missing, "message")
                 doubts.append(f"{count} left the source without being counted here; {explanation}")
             else:
-                cause = "in neither broker after an interruption; a crash loses transient messages"
+                cause = "in neither broker after an interruption: expired, or transient in a crash"
                 self.losses[cause] += missing
         if has_ledger and self.is_count_exact and not self.losses and self._entered < self._moved:
             self.losses["confirmed, but not added to the queue"] += self._moved - self._entered
@@ -224,10 +227,13 @@ class Account:
         assert self._first is not None
         # Two backlogs together, or a burst ahead of consumers, exceed a limit that neither did.
         is_crowded = bool(self._first.messages) or self._destination_had_consumers
+        # A shovel can take more from the old consumers than the new ones get through.
+        is_diverted = self._moved and source.consumers and destination.consumers
         if (
             reason == "damage"
             or destination.is_stricter_than(source, *_LIMITS)
             or (reason == "overflow" and is_moving and is_crowded)
+            or (reason in ("expired", "overflow") and is_diverted)
         ):
             self._lose(reason, count)
         else:
@@ -235,7 +241,7 @@ class Account:
             self._excused.append((now, reason, count))
             if reason == "no_dead_letter_target":
                 self._doubtful[_UNROUTED] += count
-            elif source.gets or not source.are_consumers_known:
+            elif source.gets or self._was_shared or not source.are_consumers_known:
                 self._doubtful[_UNREAD] += count
 
     def _lose(self, reason: str, count: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -15,6 +16,8 @@ from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState
 IDLE_S: Final = 2.0
 # The age at which a failing shovel is stopped, so that a waiting queue can use its slot.
 FAILURE_PATIENCE_S: Final = 10.0
+# After this long with a backlog at the destination, the source's consumers get the messages.
+OVERLOAD_S: Final = 1.0
 # The text in the status of a shovel whose destination queue is full.
 _REJECTED: Final = "the destination rejects messages"
 
@@ -42,6 +45,9 @@ class QueueProgress:
     # Whether the source's consumers, or the destination's, are expected back after a restart.
     had_old_consumers: bool = False
     had_new_consumers: bool = False
+    # Since when the destination has had ready messages, and whether that is OVERLOAD_S ago.
+    backlog_since: float = math.inf
+    is_overloaded: bool = False
     # The time at which the shovel was told to stop, or None.
     stopped_at: float | None = None
     # Whether the shovel yields to other consumers, and whether the source has such consumers.
@@ -198,12 +204,17 @@ class QueueProgress:
         if source.ready:
             self.is_at_end = False
 
-    def note_destination(self, destination: QueueState | None) -> None:
+    def note_destination(self, destination: QueueState | None, now: float) -> None:
         """Account for a new state of the destination."""
         self.destination = destination
+        has_backlog = destination is not None and destination.ready
+        self.backlog_since = min(self.backlog_since, now) if has_backlog else math.inf
+        self.is_overloaded = now - self.backlog_since >= OVERLOAD_S
         if destination is not None and destination.consumers:
-            # A shovel cannot yield to pollers, so they are not expected back.
-            self.had_new_consumers = not destination.is_only_polled
+            # A shovel cannot yield to pollers, so only statistics can reveal their return.
+            self.had_new_consumers = (
+                self.source.are_consumers_known or not destination.is_only_polled
+            )
         elif self.source.consumers:
             self.had_new_consumers = False
 

@@ -208,8 +208,8 @@ class Survey:
                     "it goes unread between two runs"
                 )
                 yield Risk("queue", key, WITH_FOLLOW, text + unseen)
-            elif queue.needs_consumer and (obstacle := plan.obstacle(key)):
-                text = f"it drops messages once its consumers leave, and is not moved: {obstacle}"
+            elif (queue.needs_consumer or queue.is_read) and (obstacle := plan.obstacle(key)):
+                text = f"its switched consumers would miss messages, as it is not moved: {obstacle}"
                 yield Risk("queue", key, WITH_FOLLOW, text)
             elif queue.gets and not self.has_statistics:
                 text = "it is polled, and without statistics, RabbitMQ does not report polling"

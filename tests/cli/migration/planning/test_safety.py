@@ -112,6 +112,7 @@ def test_a_safe_run_is_not_refused(estate):
         {"queues": {"q": CONSUMED}, "parameters": [LIMIT], "client_counts": {"/": 2}},
         {"queues": {"q": QueueState(gets=1)}, "is_rollback": True, "has_statistics": False},
         {"queues": {"q": UNSEEN_DELAY}},
+        {"queues": {"q": QueueState("quorum", consumers=1, delivery_limit=0)}},
         {"queues": {"out": BOUNDED}, "shovel": FROM_QUEUE | REMOTE},
         {"queues": {"q": BOUNDED}, "bound_to": "e", "policies": [FEDERATED]},
         {"queues": {"q": REJECTING, "retry": RETRY}, "bound_to": "e"},
