@@ -49,7 +49,7 @@ LISTING_PAUSE_MAX_S: Final = 10.0
 _READY: Final = "ready: start all consumers at the destination, then switch the publishers"
 _LEFT_RUNNING: Final = (
     "shovels keep moving {} until the next run, so that no message expires at the source. To "
-    "abandon the migration, start the consumers at the source, and then run it in reverse"
+    "abandon the migration, switch the clients back, and run it in reverse without --follow"
 )
 _UNSEEN_SHOVELS: Final = (
     "without statistics, the shovels of other brokers cannot be seen. To switch one, add a copy "

@@ -94,7 +94,9 @@ class Surveyor:
             delayed_counts=self.delayed_in_rabbitmq(),
             connected_shovels=self._connected_shovels,
             client_counts=clients,
-            reverse_fed=self._shovels.reverse_fed(dict(self._record.items(STANDING, vhost))),
+            reversed_vhosts=self._shovels.reversed_vhosts(
+                dict(self._record.items(STANDING, vhost))
+            ),
             rabbitmq_parameters=self._rabbitmq.parameters(),
             rabbitmq_objects=self._rabbitmq.objects(),
         )

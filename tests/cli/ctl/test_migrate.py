@@ -401,20 +401,6 @@ def test_a_rollback_removes_the_shovels_of_an_abandoned_cutover(
     assert sorted(bodies(source, "q")) == ["0", "1", "2"]
 
 
-def test_without_statistics_a_cutover_can_be_abandoned_once_its_shovel_yields(
-    running, source, channel, monkeypatch
-):
-    monkeypatch.setattr(directions.RabbitMQ, "_optional_rows", lambda *_: None)
-    fill(channel, "q", 0)
-    channel.basic_consume("q", lambda *_: None)
-    with connect(running) as connection:
-        follow_until_switched(running, source, monkeypatch, connection.channel())
-        wait_until(
-            lambda: migrate(running, source, "--rollback", "--dry-run")[1]["q"]["safety"] == "live",
-            "the shovel yields",
-        )
-
-
 def test_a_queue_stays_with_consumers_that_restart(running, source, channel, monkeypatch):
     def steps():
         with connect(running) as connection:

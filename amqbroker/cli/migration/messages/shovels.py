@@ -75,15 +75,13 @@ class Shovels:
             if row["name"].startswith(PREFIXES) and self._vhost in ("", row["vhost"])
         }
 
-    def reverse_fed(self, standing: Mapping[QueueKey, str]) -> set[QueueKey]:
-        """Return the queues that are only read by a `standing` shovel of the other direction."""
+    def reversed_vhosts(self, standing: Mapping[QueueKey, str]) -> set[str]:
+        """Return the virtual hosts that have `standing` shovels of the other direction."""
         statuses = self.statuses()
         return {
-            key
+            key.vhost
             for key, name in standing.items()
-            if name != self.name_of(key)
-            and (key.vhost, name) in statuses
-            and not statuses[key.vhost, name]["details"].get("yielding")
+            if name != self.name_of(key) and (key.vhost, name) in statuses
         }
 
     def start(self, key: QueueKey, source: QueueState, yields: bool, keys: Item) -> None:

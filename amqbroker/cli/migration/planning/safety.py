@@ -114,8 +114,8 @@ class Survey:
     # The parameters of all of RabbitMQ's virtual hosts.
     rabbitmq_parameters: Sequence[Item] = ()
     connected_shovels: Set[ShovelConnection] = frozenset()
-    # The queues that an unfinished migration in the other direction still moves to the source.
-    reverse_fed: Set[QueueKey] = frozenset()
+    # The virtual hosts with an unfinished migration in the other direction.
+    reversed_vhosts: Set[str] = frozenset()
     # The number of connections to the source, by virtual host.
     client_counts: Mapping[str, int] = field(default_factory=dict)
 
@@ -133,11 +133,21 @@ class Survey:
             *self._bindings(),
             *self._logins(),
             *self._connections(),
+            *self._reversals(),
         ]
 
     def _logins(self) -> Iterator[Risk]:
         for vhost, problem in sorted(self.login_problems.items()):
             text = f"cannot log in to RabbitMQ over AMQP: {problem}; check --amqp and the user"
+            yield Risk("vhost", QueueKey("", vhost), NO_ACCESS, text)
+
+    def _reversals(self) -> Iterator[Risk]:
+        for vhost in sorted(self.reversed_vhosts):
+            text = (
+                "--follow would stop the shovels of an unfinished migration in the other "
+                "direction. Finish that first. To abandon it, start the consumers at the "
+                "destination, switch the publishers back, and use --move-links instead"
+            )
             yield Risk("vhost", QueueKey("", vhost), NO_ACCESS, text)
 
     def _connections(self) -> Iterator[Risk]:
@@ -177,7 +187,6 @@ class Survey:
         overflowing = overflowing_queues(plan)
         for key, queue in sorted(plan.source_queues.items()):
             unseen = "" if queue.is_read else "; without statistics, it may have consumers"
-            copy = plan.destination_queues.get(key, queue)
             if key in subscribers:
                 text = "it is temporary, so it misses the messages published to the other broker"
                 yield Risk("queue", key, WITH_CLIENTS, text)
@@ -192,12 +201,6 @@ class Survey:
             elif not plan.may_read(key):
                 words = shlex.join(["-p", key.vhost, plan.user, ".*", ".*", ".*"])
                 text = f"{plan.obstacle(key)}; run: rabbitmqctl set_permissions {words}"
-                yield Risk("queue", key, NO_ACCESS, text)
-            elif key in self.reverse_fed and queue.consumers and not copy.is_read:
-                text = (
-                    "its consumers depend on the unfinished migration in the other direction; "
-                    "finish that, or start consumers at the destination and wait 10 seconds"
-                )
                 yield Risk("queue", key, NO_ACCESS, text)
             elif queue.headroom < 1 and _may_be_read(key, queue):
                 text = "its TTL or length limit is too low for it to go unread for a few seconds"

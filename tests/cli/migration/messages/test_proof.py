@@ -145,3 +145,14 @@ def test_an_interruption_of_the_source_may_cause_duplicates():
 def test_an_expiry_is_unverified_if_the_sources_readers_are_unknown():
     after = here(3, held=1, removed={"expired": 2})
     assert outcome(3, 3, QueueState(are_consumers_known=False), here(), after) == (0, 1)
+
+
+@pytest.mark.parametrize(("old_consumers", "lost"), [(1, 2), (0, 0)])
+def test_an_expiry_despite_new_consumers_is_a_loss_while_old_ones_run(old_consumers, lost):
+    after = here(3, held=1, removed={"expired": 2}, consumers=1)
+    assert outcome(3, 3, QueueState(consumers=old_consumers), here(consumers=1), after) == (lost, 0)
+
+
+@pytest.mark.parametrize(("removed", "expected"), [({}, (2, 0)), ({"expired": 1}, (0, 1))])
+def test_a_shortfall_in_rabbitmq_is_unverified_if_the_source_has_had_expiries(removed, expected):
+    assert outcome(3, 3, here(removed=removed), QueueState(), QueueState(messages=1)) == expected
