@@ -171,7 +171,7 @@ migration: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python $(QUIET) -m interop.migration $(ARGS)
 
 estates: $(DEV)/.interop $(REFERENCE)/.ready
-	$(DEV)/bin/python $(QUIET) -m interop.migration.generated $(or $(ARGS),4 17 31)
+	$(DEV)/bin/python $(QUIET) -m interop.migration.generated $(or $(ARGS),9 17 25)
 
 logins: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)

@@ -196,10 +196,7 @@ class Mover:
         remaining = iter(queues)
         while batch := list(islice(remaining, RESTART_BATCH_SIZE)):
             with _signals_deferred():
-                self._stop_and_wait(batch)
-                self._start_all(
-                    [each for each in batch if not (each.is_at_delivery_limit or each.is_deleted)]
-                )
+                self._stop_and_wait(batch, restarts=True)
 
     def leave(self) -> None:
         """Keep only the standing shovels. They yield, in case consumers return to the source."""
@@ -222,8 +219,8 @@ class Mover:
         for vhost, name in shovels:
             self._shovels.delete(vhost, name)
 
-    def _stop_and_wait(self, queues: list[QueueProgress]) -> None:
-        while True:
+    def _stop_and_wait(self, queues: list[QueueProgress], *, restarts: bool = False) -> None:
+        while queues:
             statuses, now = self._shovels.statuses(), monotonic()
             for queue in queues:
                 status = statuses.get(self._shovels.identity(queue.key))
@@ -232,9 +229,13 @@ class Mover:
                     queue.note_failure(status)
                     self._stop(queue, now)
                     self._continue_stopping(queue, status, now)
-            if not any(queue.has_shovel for queue in queues):
-                return
-            sleep(STOP_POLL_S)
+            stopped = [each for each in queues if not (each.has_shovel or each.is_deleted)]
+            queues = [each for each in queues if each.has_shovel]
+            if restarts:
+                # A shovel that is slow to stop must not leave the other queues unread.
+                self._start_all([each for each in stopped if not each.is_at_delivery_limit])
+            if queues:
+                sleep(STOP_POLL_S)
 
     def _start_all(self, queues: list[QueueProgress]) -> None:
         # The record is rewritten as a whole, so the first start saves the entries of all.

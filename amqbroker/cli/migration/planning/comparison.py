@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from amqbroker.cli.migration.messages.shovels import ROLLBACK_PREFIX
 from amqbroker.cli.migration.objects.definitions import without_inexact_bindings
+from amqbroker.cli.migration.objects.link_values import links_in
 from amqbroker.cli.migration.objects.policies import PolicyTable
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, key_of
 from amqbroker.cli.migration.objects.routes import routes_of
@@ -23,7 +24,12 @@ def surplus_warnings(source: Item, destination: Item) -> list[str]:
         for route in sorted(routes)
         if not route.exchange.name.startswith(ROLLBACK_PREFIX)
     ]
-    return [f"only the destination has {name}: delete it there if it is obsolete" for name in names]
+    links = {str(setting_of(link)) for link in links_in(destination)}
+    return [
+        f"only the destination has {name}: delete it there if it is obsolete"
+        + (", but not if a run has moved it" if name in links else "")
+        for name in names
+    ]
 
 
 def diverted(source: Item, destination: Item) -> Iterator[tuple[str, QueueKey, str]]:
