@@ -51,6 +51,11 @@ _LEFT_RUNNING: Final = (
     "shovels keep moving {} until the next run, so that no message expires at the source. To "
     "abandon the migration, switch the clients back, and run it in reverse without --follow"
 )
+_STILL_FED: Final = "messages keep arriving at the source, most in {}"
+_UNSEEN_CLIENTS: Final = (
+    "not verified: that no client uses direct reply-to, or an expiration below 5 seconds; such "
+    "clients must be stopped for the migration"
+)
 _UNSEEN_SHOVELS: Final = (
     "without statistics, the shovels of other brokers cannot be seen. To switch one, add a copy "
     "with the new URI, and delete the original once it has caught up; editing it can lose messages"
@@ -93,6 +98,7 @@ class Migration:
         self._import(survey, dry_run=True)
         risks = survey.risks()
         print_warnings([f"{risk.safety}: {risk}" for risk in risks] + offline_steps(risks))
+        print_warnings([_UNSEEN_CLIENTS])
         _print_plan(plan, risks)
 
     def run(self) -> None:
@@ -251,18 +257,13 @@ class Migration:
             if not options.follow:
                 if is_complete and now - incomplete_at >= options.settle_s:
                     return True
-                if is_complete and self._report.failures and now - started_at >= options.settle_s:
-                    # A link that could not be moved may never let the source stay empty.
-                    return False
-                if (
-                    is_complete
-                    and counts[0] > sum(previous)
-                    and now - started_at > options.settle_s
-                ):
-                    busiest = max(mover.queues.values(), key=lambda queue: queue.moved)
-                    self._display.warn(
-                        f"messages keep arriving at the source, most in {busiest.name}"
-                    )
+                if is_complete and now - started_at >= options.settle_s:
+                    if self._report.failures:
+                        # A link that could not be moved may never let the source stay empty.
+                        return False
+                    if counts[0] > sum(previous):
+                        busiest = max(mover.queues.values(), key=lambda queue: queue.moved)
+                        self._display.warn(_STILL_FED.format(busiest.name))
                 if not is_complete and now - changed_at >= options.give_up_s:
                     self._display.warn(f"no message has moved for {options.give_up_s:g} s")
                     return False
