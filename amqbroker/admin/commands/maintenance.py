@@ -36,6 +36,7 @@ CLOSE_REASON: Final = "Node was put into maintenance mode"
 # Handing queue leadership over to other nodes is given up after this long without progress.
 HANDOVER_TIMEOUT_S: Final = 30.0
 HANDOVER_POLL_S: Final = 0.1
+ELECTION_TIMEOUT_S: Final = 10.0
 # The time that a stopping node spends on handovers, which outlasts the removal of a frozen peer.
 STOP_HANDOVERS_S_MAX: Final = 10.0
 # After this long without progress, a stopping node checks whether any peer could take over.
@@ -237,12 +238,25 @@ async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: 
                 await admin.commands.run("rebalance", {"only_draining": True})
         while gateway.is_draining and leaders.has_in_sync_mirrors():
             if not has_progressed:
-                await admin.commands.run("rebalance", {"only_draining": True})
+                await _request_handovers(admin)
             await anyio.sleep(HANDOVER_POLL_S)
             has_progressed = len(leaders.queues) < fewest
             if has_progressed:
                 fewest = len(leaders.queues)
                 scope.deadline = anyio.current_time() + timeout_s
+
+
+async def _request_handovers(admin: NodeCommands) -> None:
+    """Ask the controller to move this node's queues, even if it is being replaced right now."""
+    deadline = anyio.current_time() + ELECTION_TIMEOUT_S
+    while True:
+        try:
+            await admin.commands.run("rebalance", {"only_draining": True})
+            return
+        except ManagementError as error:
+            if not error.retryable or anyio.current_time() >= deadline:
+                raise
+        await anyio.sleep(HANDOVER_POLL_S)
 
 
 def set_draining(runner: Runner, admin: NodeCommands, *, is_draining: bool) -> None:

@@ -285,6 +285,16 @@ def test_a_new_node_and_a_drain_wait_until_a_stopped_node_is_replaced(cluster):
     run(added, "check_ready")
 
 
+def test_a_drain_waits_for_the_next_controller(cluster):
+    cluster.start_all("abc")
+    killed = cluster.controller()
+    drained, other = (node for name, node in cluster.nodes.items() if name != killed)
+    drained.channel().declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    cluster.nodes[killed].stop(signal.SIGKILL)
+    run(drained, "drain")
+    assert other.channel().queue_exists("q")
+
+
 def test_the_last_replica_fails_a_drain_unless_the_whole_cluster_is_stopping(cluster):
     first, second, third = cluster.start_all("abc")
     run(first, "set_policy", "pinned", "pinned", '{"ha-mode": "nodes", "ha-params": ["a", "b"]}')
