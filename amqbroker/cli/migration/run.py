@@ -130,7 +130,7 @@ class Migration:
     def _migrate(self, survey: Survey) -> None:
         options, plan, mover = self._options, survey.plan, self._mover
         self._routes = RouteWatch(plan.routes, running_links(plan.definitions))
-        # Links feed the source until they are moved, so a failure up to then stops no old shovel.
+        # Links feed the source until they are moved, so an early failure keeps the old shovels.
         leaves_shovels = bool(self._shovels.statuses())
         try:
             self._import(survey, dry_run=False)
@@ -168,7 +168,10 @@ class Migration:
             self._list_queues()
 
     def _move_until_interrupted(self) -> bool:
-        """Ctrl-C ends only this step normally: the report would not show unfinished links."""
+        """Move messages, and return whether the source has stayed empty.
+
+        Only this step catches Ctrl-C, because the report would not show unfinished links.
+        """
         try:
             if self._options.follow and (streams := self._streams_without_history()):
                 print_warnings([f"switch no client yet: copying {name_some(streams)} first"])
@@ -191,7 +194,7 @@ class Migration:
         self._settings |= {each: v for each, v in current.items() if not each.is_policy}
 
     def _leave_standing_shovels(self) -> None:
-        """Take the source's final counts, and restart the shovels that outlive the run."""
+        """Read the source's final counts, and restart the shovels that outlive the run."""
         mover = self._mover
         mover.stop_all(spared=mover.standing())
         self._list_queues()
@@ -259,7 +262,7 @@ class Migration:
                     return True
                 if is_complete and now - started_at >= options.settle_s:
                     if self._report.failures:
-                        # A link that could not be moved may never let the source stay empty.
+                        # A link that could not be moved may feed the source indefinitely.
                         return False
                     if counts[0] > sum(previous):
                         busiest = max(mover.queues.values(), key=lambda queue: queue.moved)

@@ -28,7 +28,7 @@ from amqbroker.cli.migration.settings import Settings, settings_of
 
 @final
 class Surveyor:
-    """Reads from the brokers, and changes nothing. Its methods raise `BrokerError`."""
+    """A read-only view of both brokers. Its methods raise `BrokerError`."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Surveyor:
         """Read the queues and definitions of both brokers."""
         direction, vhost = self._direction, self._options.vhost
         destination_queues = direction.destination_queues(is_first_look=is_first_look)
-        # These are listed first, so that the definitions include all of them.
+        # Export the definitions last, so that they include every listed queue and binding.
         queues, routes = self.source_queues(), self.source_routes()
         document = direction.definitions(vhost)
         definitions = select_definitions(document, vhost)
@@ -142,6 +142,6 @@ class Surveyor:
         return {route for route in routes if self._options.vhost in ("", route.exchange.vhost)}
 
     def delayed_in_rabbitmq(self) -> dict[QueueKey, int | None]:
-        """Return the number of messages in each delayed exchange that a cutover has to wait for."""
+        """Return the number of messages in RabbitMQ's delayed exchanges, except in a rollback."""
         counts = {} if self._options.rollback else self._rabbitmq.delayed_counts()
         return {key: n for key, n in counts.items() if self._options.vhost in ("", key.vhost)}

@@ -11,10 +11,10 @@ from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import Final, final
-from urllib.parse import SplitResult, quote
+from urllib.parse import SplitResult
 
 from amqbroker.cli.migration.brokers.rabbitmq import RabbitMQ
-from amqbroker.cli.migration.objects.link_values import address_of, remote_uris, value_of
+from amqbroker.cli.migration.objects.link_values import address_of, in_vhost, remote_uris, value_of
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues
 from amqbroker.errors import PRECONDITION_FAILED
 from amqbroker.server.sockets.outgoing import ConnectError, read_uri_files
@@ -49,7 +49,7 @@ class Peers:
                 connection.fail(f"the address leads to another broker, '{name}'")
             yield from ()
 
-        return _ask(_in_vhost(url, vhost), check_name)
+        return _ask(in_vhost(url, vhost), check_name)
 
     def aliases(self, links: list[Item], known: set[tuple[str, int]]) -> set[tuple[str, int]]:
         """Return the other addresses by which links are proven to reach RabbitMQ."""
@@ -88,7 +88,7 @@ class ConsumerCounts:
                 ):
                     names[key.vhost].append(key.name)
             for vhost, found in names.items():
-                _ask(_in_vhost(self._url, vhost), partial(self._count, found))
+                _ask(in_vhost(self._url, vhost), partial(self._count, found))
             self._refresh_at = monotonic() + COUNT_INTERVAL_S
         return queues | {
             key: replace(queues[key], consumers=count)
@@ -97,7 +97,7 @@ class ConsumerCounts:
         }
 
     def stop(self) -> None:
-        """Keep the current counts, and log in no more."""
+        """Stop refreshing the counts."""
         self._refresh_at = math.inf
 
     def _count(self, names: list[str], connection: LinkConnection) -> Script[None]:
@@ -129,10 +129,6 @@ def may_read_remote_stream(shovel: Item) -> bool:
         if name and not verdicts:
             _ask(url, declare)
     return any(verdicts)
-
-
-def _in_vhost(url: SplitResult, vhost: str) -> SplitResult:
-    return url._replace(path=f"/{quote(vhost, safe='')}")
 
 
 def _ask(url: SplitResult, question: _Question) -> str:

@@ -26,6 +26,7 @@ from amqbroker.cli.migration.messages.shovels import PROBE_PREFIX, local_uri
 from amqbroker.cli.migration.objects.link_values import (
     UPSTREAM,
     describe,
+    in_vhost,
     links_in,
     local_vhosts,
     stream_start,
@@ -58,7 +59,7 @@ def federates_own_exchange(link: Item) -> bool:
 
 
 def upstream_queues(link: Item, federated: Container[QueueKey | None]) -> list[QueueKey]:
-    """Return the queues of its own broker that an upstream reads for the `federated` queues."""
+    """Return the local upstream queues of the `federated` queues."""
     rows = _federation_links(link, "queue") if link["component"] == UPSTREAM else []
     return [
         QueueKey(vhost, row["details"]["upstream_queue"])
@@ -392,4 +393,4 @@ def _upstream_queue(details: Item, cluster: str, vhost: str, uri: str) -> str:
 def _with_vhost(uri: str, vhost: str) -> str:
     """Return an upstream's URI for a shovel, to which a missing path would mean `/`."""
     parts = urlsplit(uri)
-    return uri if parts.path else parts._replace(path=f"/{quote(vhost, safe='')}").geturl()
+    return uri if parts.path else in_vhost(parts, vhost).geturl()

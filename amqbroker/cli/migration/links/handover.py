@@ -70,7 +70,7 @@ class Handover:
     """The links of one run. The methods raise `BrokerError`."""
 
     def __init__(self, links: Links, record: Record, report: Report, is_rollback: bool) -> None:
-        # Whether links that are not doubled still run at the source.
+        # Whether any link still has to be moved to the destination.
         self.has_unmoved_links = False
         self._links = links
         self._record = record

@@ -186,13 +186,13 @@ class Mover:
         self._assign_shovels([queue for queue in queues if queue.source.is_stream], now)
 
     def stop_all(self, spared: Collection[QueueKey] = ()) -> None:
-        """Stop all shovels except those of the `spared` queues, also the shovels of other runs."""
+        """Stop the shovels of all runs, except those of the `spared` queues."""
         own = {self._shovels.identity(key) for key in self.queues}
         self._remove_others(self._shovels.statuses().keys() - own)
         self._stop_and_wait([queue for key, queue in self.queues.items() if key not in spared])
 
     def restart(self, queues: Iterable[QueueProgress]) -> None:
-        """Replace the shovels of these queues, and take the final counts of the old ones."""
+        """Replace the shovels of these queues, and record the final counts of the old ones."""
         remaining = iter(queues)
         while batch := list(islice(remaining, RESTART_BATCH_SIZE)):
             with _signals_deferred():
@@ -206,7 +206,7 @@ class Mover:
         self.restart(standing.values())
 
     def _remove_others(self, shovels: Set[tuple[str, str]]) -> None:
-        """Delete shovels, such as those of the other direction, once they have finished."""
+        """Drain and delete shovels that do not belong to this run."""
         for vhost, name in shovels:
             self._shovels.pause(vhost, name)
         deadline = monotonic() + STOP_TIMEOUT_S
@@ -327,7 +327,7 @@ class Mover:
         if self._must_yield(queue):
             is_outdated = not queue.yields
         else:
-            # Without other consumers, only federation tells a yielding shovel from another.
+            # Yielding matters only if the queue has other consumers or is federated.
             has_effect = bool(status["details"].get("yielding")) or queue.source.is_federated
             is_outdated = queue.yields and has_effect
         return queue.has_passed_end or queue.is_left_alone or is_outdated
@@ -362,7 +362,7 @@ class Mover:
             # Federation fetches nothing for a consumer with a negative priority.
             keys["src-consumer-args"] = {"x-priority": 0}
         if self._is_leaving:
-            # Nobody would restart it, so it reconnects like the consumers for which it stands in.
+            # Between two runs, the shovel has to reconnect by itself.
             keys["reconnect-delay"] = 1
         queue.yields = self._is_leaving or self._must_yield(queue)
         queue.is_connected, queue.stopped_at = False, None

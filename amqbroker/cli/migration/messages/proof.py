@@ -227,7 +227,7 @@ class Account:
         assert self._first is not None
         # Two backlogs together, or a burst ahead of consumers, exceed a limit that neither did.
         is_crowded = bool(self._first.messages) or self._destination_had_consumers
-        # A shovel can take more from the old consumers than the new ones get through.
+        # A shovel can divert more messages than the new consumers can process.
         is_diverted = self._moved and source.consumers and destination.consumers
         if (
             reason == "damage"

@@ -45,7 +45,7 @@ class QueueProgress:
     # Whether the source's consumers, or the destination's, are expected back after a restart.
     had_old_consumers: bool = False
     had_new_consumers: bool = False
-    # Since when the destination has had ready messages, and whether that is OVERLOAD_S ago.
+    # The start of the destination's backlog, and whether it has lasted for OVERLOAD_S.
     backlog_since: float = math.inf
     is_overloaded: bool = False
     # The time at which the shovel was told to stop, or None.

@@ -10,6 +10,7 @@ from urllib.parse import SplitResult, quote
 from amqbroker.cli.client import request
 from amqbroker.cli.migration.brokers import local
 from amqbroker.cli.migration.brokers.clients import CONSUMER_TAG
+from amqbroker.cli.migration.objects.link_values import in_vhost
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, QueueState
 
 SHOVEL_PREFIX: Final = "migrate: "
@@ -132,7 +133,7 @@ class Shovels:
     def _uri(self, vhost: str, is_local: bool) -> str:
         if is_local:
             return local_uri(vhost)
-        return self._rabbitmq_url._replace(path=f"/{quote(vhost, safe='')}").geturl()
+        return in_vhost(self._rabbitmq_url, vhost).geturl()
 
     def _set(self, queue: QueueKey, name: str, settings: Item) -> None:
         value = {

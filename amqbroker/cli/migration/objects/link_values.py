@@ -73,6 +73,11 @@ def address_of(uri: SplitResult) -> tuple[str, int]:
     return uri.hostname or "", uri.port or _DEFAULT_PORTS.get(uri.scheme, 0)
 
 
+def in_vhost(uri: SplitResult, vhost: str) -> SplitResult:
+    """Return an AMQP URI with another virtual host."""
+    return uri._replace(path=f"/{quote(vhost, safe='')}")
+
+
 def with_local_ends(link: Item, addresses: Set[tuple[str, int]], vhost: str) -> Item:
     """Remove the host from the URIs by which a link reaches its own broker.
 

@@ -46,7 +46,7 @@ class QueueState:
     are_consumers_known: bool = True
     # The number of `basic.get` requests so far.
     gets: int = 0
-    # Whether `consumers` only stands for recent `basic.get` requests.
+    # Whether `consumers` is inferred from recent `basic.get` requests.
     is_only_polled: bool = False
     arguments: Mapping[str, object] = field(default_factory=dict)
     policy: Mapping[str, object] = field(default_factory=dict)
@@ -63,7 +63,7 @@ class QueueState:
 
     @property
     def is_federated(self) -> bool:
-        return any(option.startswith("federation-") for option in self.policy)
+        return enables_federation(self.policy)
 
     @property
     def is_empty_stream(self) -> bool:
@@ -156,6 +156,11 @@ class QueueState:
 
 
 Queues = dict[QueueKey, QueueState]
+
+
+def enables_federation(options: Mapping[str, object]) -> bool:
+    """Return whether the options of a queue or an exchange name an upstream."""
+    return any(option.startswith("federation-") for option in options)
 
 
 def key_of(item: Item) -> QueueKey:

@@ -13,7 +13,7 @@ from typing import Final
 
 from amqbroker.cli.migration.objects.link_values import local_vhosts, running_links, value_of
 from amqbroker.cli.migration.objects.policies import PolicyTable
-from amqbroker.cli.migration.objects.queues import QueueKey, key_of
+from amqbroker.cli.migration.objects.queues import QueueKey, enables_federation, key_of
 from amqbroker.cli.migration.planning.plan import DELAYED_TYPE, Plan
 
 _QUEUE: Final = "queue"
@@ -39,7 +39,7 @@ def overflowing_queues(plan: Plan) -> set[QueueKey]:
         options = {**policies.exchange_definition(key), **(item.get("arguments") or {})}
         if _ALTERNATE in options:
             edges[_EXCHANGE, key].add(_exchange(key.vhost, options[_ALTERNATE]))
-        if any(option.startswith("federation-") for option in options):
+        if enables_federation(options):
             linked.add((_EXCHANGE, key))
         if item.get("type") == DELAYED_TYPE:
             internal.add((_EXCHANGE, key))
