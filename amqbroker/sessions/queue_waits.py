@@ -3,7 +3,8 @@
 A client that publishes and then sends basic.get expects to receive its message, but a queue
 delivers only committed messages (queues/replication/watermark.py). A command that takes, counts or
 redirects messages therefore waits until the messages published before it are committed. It also
-waits for consumers whose request for prefetch credit is in flight (remote/prefetch_credit.py).
+waits for consumers whose request for prefetch credit is in flight (remote/prefetch_credit.py), and
+for the disk reads that a length limit needs to drop its excess.
 
 Likewise, a client that has closed a channel expects the channel's deliveries to be back in their
 queue. Requeueing them can take several turns (teardown.py), so a command that counts, fetches or
@@ -12,18 +13,23 @@ deletes messages also waits for the channels that were closed before it.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from typing import TYPE_CHECKING, Final, final
 
 from pamqp.base import Frame
 
 from amqbroker.core.topology.cleanup import all_have_left
 from amqbroker.queues.consumers import WaitingGet
+from amqbroker.queues.limits.length_limits import has_excess_on_disk
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire.commands import Method
 
 if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
+
+# After this time a command awaits no further read for a length limit, which may need thousands.
+DROP_WAIT_S: Final = 1.0
 
 
 def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
@@ -33,7 +39,8 @@ def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
     so that a steady flow of publishes cannot starve it. Administrative commands are never deferred.
     """
     is_pending = queue.watermark is not None and queue.watermark.is_pending()
-    if not (is_pending or queue.consumers.undecided) or not _may_defer(channel, frame):
+    must_wait = is_pending or bool(queue.consumers.undecided) or has_excess_on_disk(queue)
+    if not must_wait or not _may_defer(channel, frame):
         return False
     DeferredCommand(channel, queue, frame).await_commit()
     return True
@@ -63,6 +70,7 @@ class DeferredCommand(WaitingGet):
         self._queue = queue
         self._frame = frame
         self._undecided = list(queue.consumers.undecided or {})
+        self._awaits_drops_until = queue.context.now + DROP_WAIT_S
         self._wait = Wait(is_for_messages=True)
         channel.suspend(self._wait, Method(channel.number, frame))
 
@@ -77,6 +85,9 @@ class DeferredCommand(WaitingGet):
             watermark.wait(self)
         elif self._undecided and self._queue.consumers.undecided:
             self._queue.consumers.waiting_gets.append(self)
+        elif has_excess_on_disk(self._queue):
+            self._queue.consumers.waiting_gets.append(self)
+            self._queue.wake()
         else:
             self.complete()
 
@@ -87,10 +98,24 @@ class DeferredCommand(WaitingGet):
         self._undecided = [each for each in self._undecided if each in undecided]
         return not self._undecided
 
-    def abandon(self) -> None:
-        self.complete()
+    def _awaits_drops(self) -> bool:
+        queue = self._queue
+        if queue.role == REMOTE_LEADER or queue.deleted or not has_excess_on_disk(queue):
+            return False
+        if queue.context.now > self._awaits_drops_until or not queue.catch_up():
+            return False
+        backlog = queue.first_line().backlog
+        is_readable = backlog is not None and not backlog.is_tampered()
+        return is_readable and queue.ensure_pruner().needs_head_read
 
     def complete(self) -> None:
+        """Execute the command, unless the queue is reading messages in order to drop them."""
+        if self._awaits_drops():
+            self._queue.consumers.waiting_gets.append(self)
+        else:
+            self.abandon()
+
+    def abandon(self) -> None:
         """Execute the waiting command and any commands that were deferred after it."""
         channel = self._channel
         channel.repeated_frame = self._frame

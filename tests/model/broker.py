@@ -201,8 +201,7 @@ class Broker:
                 message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= clean and message.state == DEAD_LETTERING
                 message.offered = True
-                is_delayed = message.state == DELAYED and message.due_at > self.now
-                if not is_delayed and message.state != SCHEDULED:
+                if not self._stays_delayed(message) and message.state != SCHEDULED:
                     message.state, message.has_slot = WAITING, False
         for letter in waiting:
             source = letter.source
@@ -211,6 +210,14 @@ class Broker:
                 letter.message.state = DEAD_LETTERING
                 source.die(letter.message, letter.content.death[1])
         self.forget_returns(view)
+
+    def _stays_delayed(self, message):
+        """Return whether a retry delay outlasts a restart, or the message's TTL."""
+        if message.state != DELAYED:
+            return False
+        if message.due_at == message.expires_at <= self.now:
+            return not self.order.deviates()
+        return message.due_at > min(self.now, message.expires_at)
 
     @staticmethod
     def _mark_after_crash(queue, view, marks_max):

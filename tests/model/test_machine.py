@@ -61,7 +61,10 @@ EXPIRES_BEHIND_NEWLY_BLOCKED = 12722
 LETTERS_BEFORE_REQUEUE = 1670, 2417
 # An expired message is on disk, and pushes one of a higher priority out of a full queue.
 EXPIRED_ON_DISK = 403
+# A message expires during its retry delay, while the node is down.
+RETRY_EXPIRES_WHILE_DOWN = 7100037
 RARE_CASES = [
+    RETRY_EXPIRES_WHILE_DOWN,
     EXPIRED_ON_DISK,
     *LETTERS_BEFORE_REQUEUE,
     EXPIRES_BEHIND_NEWLY_BLOCKED,

@@ -248,7 +248,11 @@ class Forwarding(ReplicaCountListener):
         for node, buffer in self._buffers.items():
             self.set_too_few_replicas(node, queue.id, has_few=False)
             buffer.forget(queue.id)
-            self._needs_resend = self._needs_resend or buffer.has_unsent(queue.id)
+            if buffer.has_unsent(queue.id):
+                self._needs_resend = True
+                if node != self._nodes.own_id:
+                    # Later confirms and dead letters wait for the answer to these publishes.
+                    self.resend(node)
         for incoming in self._incoming_by_node.values():
             incoming.started_queues.pop(queue.id, None)
             incoming.refused_numbers.pop(queue.id, None)

@@ -12,7 +12,7 @@ It does not count them against a dead letter, because two full queues could wait
 After a restart, the size of a queue is an estimate until its partly settled segment has been read
 (store/segments/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the
 queue exceeds its limit, and if a requeue caused the excess it delivers nothing
-(`Pruner.surplus_count`).
+(`Pruner.surplus_count`). Clients' commands wait for that read (sessions/queue_waits.py).
 
 A dropped message stays on disk until the message that displaced it is written, so a crash cannot
 lose both.
@@ -232,6 +232,17 @@ def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
         if entry.redelivered:
             line.doubt(entry.index)
         queue.discard([entry], MAXLEN)
+
+
+def has_excess_on_disk(queue: Queue) -> bool:
+    """Return whether the queue is over its limits, and may have to read a message to drop it."""
+    rules = queue.rules
+    if rules.overflow != DROP_HEAD or not rules.has_length_limit() or queue.stream is not None:
+        return False
+    excess = _excess(_committed_count(queue), rules.max_length)
+    return excess + _excess(_committed_bytes(queue), rules.max_length_bytes) > 0 and any(
+        line.ready.is_paged for line in queue.lines()
+    )
 
 
 def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:

@@ -313,12 +313,14 @@ class PageLoader(Job):
             if backoff is not None and not is_ignoring:
                 # The clock may have been set back, or the backoff shortened.
                 remaining_ms = min(remaining_ms, backoff.longest_after_ms(row.deliveries))
-            entry = _take(line, row) if remaining_ms > 0 else None
+            # A message that has expired during its delay must not wait behind live ones.
+            is_delayed = remaining_ms > 0 or 0 < row.expires_at <= row.due_ms
+            entry = _take(line, row) if is_delayed else None
             if entry is not None:
                 entry.redelivered = True
                 if queue.groups is not None:
                     queue.groups.assign_slot(entry, row.group_key)
-                retries.restore(entry, now + float(remaining_ms) / 1000)
+                retries.restore(entry, now + float(max(remaining_ms, 0)) / 1000)
                 kept_count += 1 if remaining_ms == row.due_ms - wall_ms else 0
         retries.update_timer()
         return kept_count == len(rows)

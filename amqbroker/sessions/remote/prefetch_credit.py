@@ -174,7 +174,7 @@ class PrefetchCredit(TimerTarget):
         self._is_report_due = False
         if self._channel.credit is not self:
             return
-        waiting: i64 = len(self._channel.stalled_queues)
+        waiting = _waiting_count(self._channel)
         offered, self._offered_queues = self._offered_queues, None
         if waiting == 0:
             self._has_timed_out = False
@@ -197,6 +197,18 @@ class PrefetchCredit(TimerTarget):
         else:
             write_credit_report(channel.client.output, channel.number, spent, waiting, self._missed)
             channel.client.mark_output()
+
+
+def _waiting_count(channel: Channel) -> i64:
+    """Return the number of slots that the channel's waiting queues need for one turn each.
+
+    A no-ack consumer waits for a free slot, but leaves it to the next queue.
+    """
+    stalled = channel.stalled_queues
+    if len(stalled) <= 1:
+        return len(stalled)
+    spending = {int(each.queue.id) for each in channel.blocked_consumers if not each.no_ack}
+    return max(len(spending.intersection(stalled)), 1)
 
 
 def _must_read(queue: Queue) -> bool:

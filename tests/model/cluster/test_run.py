@@ -16,16 +16,23 @@ from tests.model.cluster.network import Network
 from tests.model.machine import play
 
 GUARANTEES = Path(__file__).parents[3] / "docs/GUARANTEES.md"
+# A consumer starts, or a client counts, while the excess over a length limit is read from disk.
+CONSUME_BEFORE_DROP, COUNT_BEFORE_DROP = 7100030, 920408
+# A dead letter's target is deleted, and its leader learns of that before the sender does.
+TARGET_DELETED_FIRST = 900290
+# A no-ack consumer must not earn its node an extra prefetch slot.
+NO_ACK_TURN = 920179
+RARE_PLANNED_CASES = [COUNT_BEFORE_DROP, TARGET_DELETED_FIRST, NO_ACK_TURN]
 
 
-@pytest.mark.parametrize("seed", [*range(12), 3329, 3393])
+@pytest.mark.parametrize("seed", [*range(12), 3329, 3393, CONSUME_BEFORE_DROP])
 @pytest.mark.essential
 def test_a_cluster_matches_the_reference_model(seed):
     outcome = play(seed, cluster=True)
     assert not outcome.finding, str(outcome)
 
 
-@pytest.mark.parametrize("seed", [*range(4), 5248, 9071, 9091, 900021, 900201])
+@pytest.mark.parametrize("seed", [*range(4), 5248, 9071, 9091, 900021, 900201, *RARE_PLANNED_CASES])
 def test_planned_operations_match_the_reference_model(seed):
     outcome = play(seed, maintenance=True)
     assert not outcome.finding, str(outcome)
