@@ -2,7 +2,8 @@
 
 import pytest
 
-from amqbroker.releases import release_for, release_of
+from amqbroker import __version__
+from amqbroker.releases import OLDEST_PEER_RELEASE, release_for, release_of
 
 
 @pytest.mark.parametrize(
@@ -15,3 +16,7 @@ def test_a_version_string_maps_to_an_ordered_release_number(version, release):
 def test_only_newer_features_require_a_minimum_release():
     assert release_for(["x-max-length", "message-ttl"]) == 0
     assert release_for(["x-max-length", "max-publish-rate"]) == 3
+
+
+def test_the_oldest_peer_is_the_previous_release():
+    assert release_of(__version__) == OLDEST_PEER_RELEASE + 1

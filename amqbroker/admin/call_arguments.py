@@ -1,21 +1,10 @@
-"""Splits the arguments of a forwarded command so that nodes of older releases accept it.
-
-A node rejects an unknown argument or column. The packet therefore has one JSON object per release,
-and the receiver merges the objects that it reads. Releases 0.2 and 0.3 ignore the objects of later
-releases. From 0.4 on, a node reads every object, so the sender omits those of later releases.
-For `list_queues` with the columns name (0.2), deduplicated (0.3) and messages_blocked (0.4):
-
-    0.2   {"columns": ["name"], "vhost": "", "name": null}
-    0.3   {"names": null, "columns": ["name", "deduplicated"]}
-    0.4   {"columns": ["name", "deduplicated", "messages_blocked"]}
-"""
+"""Adapts a forwarded command to the previous release, which rejects what it does not know."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from amqbroker.admin.registry import Arguments, ArgumentSpec, Command
-from amqbroker.releases import ALL_ARGUMENTS_RELEASE, ARGUMENT_RELEASES
 
 COLUMNS: Final = "columns"
 
@@ -32,43 +21,19 @@ def essential_parameters_in_use(command: Command, arguments: Arguments) -> list[
     ]
 
 
-def split_by_release(command: Command, arguments: Arguments, receiver: int) -> list[Arguments]:
-    """Return the arguments that release 0.2 knows, then one dict of additions per later release.
+def arguments_for_release(command: Command, arguments: Arguments, release: int) -> Arguments:
+    """Return the arguments without the parameters and columns that `release` lacks.
 
-    `receiver` is the release of the node that will run the command, or 0 if it is unknown.
+    An essential argument stays, so that a node that does not know it rejects the command.
     """
-    oldest = dict(arguments)
-    additions = {
-        release: _pop_added_in_release(command, oldest, release)
-        for release in ARGUMENT_RELEASES[::-1]
-    }
-    first = ARGUMENT_RELEASES[0]
-    essential = [spec.since.release for spec in essential_parameters_in_use(command, arguments)]
-    if first in essential:
-        # A 0.2 node would silently ignore the essential arguments. Hide a required argument from
-        # 0.2 nodes, so that they reject the command instead.
-        *_, required = (name for name, spec in command.parameters.items() if spec.is_required)
-        additions[first][required] = oldest.pop(required)
-    # An essential argument is always sent: a node that does not know it must reject the command.
-    last = max(ALL_ARGUMENTS_RELEASE, receiver, *essential)
-    return [oldest, *(additions[release] for release in ARGUMENT_RELEASES if release <= last)]
-
-
-def _pop_added_in_release(command: Command, arguments: Arguments, release: int) -> Arguments:
-    """Remove from `arguments` everything that `release` introduced, and return the removed
-    items.
-    """
-    added = {
-        name: arguments.pop(name)
+    essential = essential_parameters_in_use(command, arguments)
+    known = {
+        name: arguments[name]
         for name, spec in command.parameters.items()
-        if spec.since.release == release
+        if spec.since.release <= release or spec in essential
     }
-    columns = {} if command.listing is None else command.listing.columns
-    new_columns = {name for name, column in columns.items() if column.since == release}
-    if new_columns:
-        added[COLUMNS] = wanted = arguments[COLUMNS]
-        # If only new columns were requested, send ["name"]: an empty list means the default
-        # columns.
-        known = [name for name in wanted if name not in new_columns]
-        arguments[COLUMNS] = known or (wanted and ["name"])
-    return added
+    if command.listing is not None and known[COLUMNS]:
+        newer = {name for name, each in command.listing.columns.items() if each.since > release}
+        # An empty list would select the default columns.
+        known[COLUMNS] = [name for name in known[COLUMNS] if name not in newer] or ["name"]
+    return known

@@ -3,10 +3,8 @@
 A forwarded command is a CONTROL_REQUEST packet with a call id, the command's name and its arguments
 as JSON (call_arguments.py). The CONTROL_RESPONSE packet has the same id and the response as JSON.
 
-If the request has the flag ACCEPTS_PARTS, rows are sent in several packets, and each packet but the
-last ends with MORE_FOLLOWS. Each packet is produced in one time slice, so that a long list does
-not stall the clients of either node. Without the flag, the caller gets the whole list in one
-packet.
+Rows are sent in several packets, and each packet but the last ends with MORE_FOLLOWS. Each packet
+is produced in one time slice, so that a long list does not stall the clients of either node.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from itertools import chain
 from typing import Any, Final, final
 
 from amqbroker import __version__
-from amqbroker.admin.call_arguments import essential_parameters_in_use, split_by_release
+from amqbroker.admin.call_arguments import arguments_for_release, essential_parameters_in_use
 from amqbroker.admin.coverage import report_missing_nodes
 from amqbroker.admin.node_names import is_local_name
 from amqbroker.admin.older_controller import first_unknown_option
@@ -42,12 +40,11 @@ from amqbroker.management.errors import (
     BAD_ARGUMENT,
     NOT_FOUND,
     REFUSED,
-    TRY_AGAIN_SUFFIX,
     ManagementError,
     retryable_refusal,
 )
 from amqbroker.management.listings.listing import QUEUES
-from amqbroker.releases import FIRST_VERSION_CHECKED_RELEASE, release_of
+from amqbroker.releases import release_of
 from amqbroker.server.loop.runner import Runner
 
 # The timeout for a forwarded command. It is long enough for a large import; if the node dies, the
@@ -55,7 +52,7 @@ from amqbroker.server.loop.runner import Runner
 CALL_TIMEOUT_S: Final = 600.0
 # The width of the counter in a call id. The higher bits hold the calling node's incarnation.
 CALL_COUNTER_BITS: Final = 32
-# The request flag by which the caller accepts a response that is split into several packets.
+# The request flag without which release 0.6 would send all rows in one packet.
 ACCEPTS_PARTS: Final = 1
 # The response flag that marks a packet as not the last one of its response.
 MORE_FOLLOWS: Final = 1
@@ -169,8 +166,6 @@ class CommandDispatcher:
             for spec in essential_parameters_in_use(command, arguments)
         ]
         for feature, release in features:
-            if release < FIRST_VERSION_CHECKED_RELEASE:
-                continue
             found = self._gateway.nodes.election.neighbours.get(leader)
             if found is not None and found.version and release_of(found.version) < release:
                 text = (
@@ -261,11 +256,8 @@ class CommandDispatcher:
         packer.text(command.name)
         neighbour = self._gateway.nodes.election.neighbours.get(node)
         release = 0 if neighbour is None else release_of(neighbour.version)
-        oldest, *additions = split_by_release(command, arguments, release)
-        packer.blob(json.dumps(oldest).encode())
+        packer.blob(json.dumps(arguments_for_release(command, arguments, release)).encode())
         packer.number(ACCEPTS_PARTS)
-        for added in additions:
-            packer.blob(json.dumps(added).encode())
         try:
             if not self._gateway.send_control(node, protocol.CONTROL_REQUEST, packer.take()):
                 text = f"node {self._gateway.name_of(node)} is unreachable"
@@ -305,36 +297,31 @@ class CommandDispatcher:
         unpacker = Unpacker(call.body)
         call_id, name = unpacker.number(), unpacker.text()
         arguments = json.loads(unpacker.blob())
-        accepts_parts = unpacker.has_more() and unpacker.number() == ACCEPTS_PARTS
+        unpacker.number()  # ACCEPTS_PARTS
+        # Release 0.6 divides the arguments among several objects.
         while unpacker.has_more():
             arguments |= json.loads(unpacker.blob())
         try:
             response = await self._commands.run_locally(name, arguments)
             if isinstance(response, Rows):
-                rest = await self._send_rows(call.node, call_id, response, accepts_parts)
-                payload = f'{{"columns": {json.dumps(response.columns)}, "rows": [{rest}]}}'
+                await self._send_rows(call.node, call_id, response)
+                payload = json.dumps({"columns": response.columns, "rows": []})
             else:
                 payload = json.dumps({"result": response})
         except ManagementError as error:
             payload = json.dumps(_error_payload(error))
         self._send_response(call.node, call_id, payload)
 
-    async def _send_rows(self, node: str, call_id: int, listing: Rows, accepts_parts: bool) -> str:
-        """Produce a listing's rows, and send them in separate packets if `accepts_parts` is set.
-
-        Return the unsent rows for the final response, as comma-separated JSON arrays.
-        """
-        unsent: list[str] = []
+    async def _send_rows(self, node: str, call_id: int, listing: Rows) -> None:
+        """Produce a listing's rows, and send those of each time slice in a packet."""
         while True:
             async with self._listing_lock:
                 rows = next_rows(listing)
                 if not rows:
-                    return ", ".join(unsent)
-                unsent.append(json.dumps(rows)[1:-1])
-                if accepts_parts:
-                    self._send_response(node, call_id, f"[{unsent.pop()}]", MORE_FOLLOWS)
+                    return
+                self._send_response(node, call_id, json.dumps(rows), MORE_FOLLOWS)
                 await asyncio.sleep(0)
-            while accepts_parts and self._gateway.bytes_in_flight(node) > IN_FLIGHT_BYTES_MAX:
+            while self._gateway.bytes_in_flight(node) > IN_FLIGHT_BYTES_MAX:
                 await self._runner.wait_turn()
 
     def _send_response(self, node: str, call_id: int, payload: str, *flags: int) -> None:
@@ -385,10 +372,8 @@ def _error_payload(error: ManagementError) -> dict[str, object]:
 
 
 def _parse_error(payload: dict[str, Any]) -> ManagementError:
-    """Parse an error response. Nodes before 0.5 omit "retryable", and 0.2 nodes also "plain"."""
     code, text = payload["error"]
-    retryable = payload.get("retryable", code == REFUSED and text.endswith(TRY_AGAIN_SUFFIX))
-    return ManagementError(code, text, payload.get("plain", ""), retryable=retryable)
+    return ManagementError(code, text, payload["plain"], retryable=payload["retryable"])
 
 
 def _parse_row_parts(parts: list[bytes]) -> Iterator[list[object]]:

@@ -20,7 +20,6 @@ must never be accepted from a client.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final, final
 
 from mypy_extensions import mypyc_attr
@@ -37,7 +36,6 @@ from amqbroker.auth.users import (
     external_user,
     parse_qualified_name,
 )
-from amqbroker.releases import EXTERNAL_USERS_RELEASE
 
 INTERNAL_USERS_OFF: Final = "internal users cannot log in, because auth.internal_users is false"
 
@@ -125,8 +123,6 @@ class Authenticators:
         }
         # Password checks of AMQP clients that the I/O layer has not started yet.
         self.pending_checks = PendingChecks()
-        # In a cluster: describes a node that is older than the given release, or returns "".
-        self.find_older_node: Callable[[int], str] | None = None
 
     def add(self, source: str, backend: Authenticator) -> None:
         """Register a back end with the lowest precedence so far. Only tokens take precedence.
@@ -169,7 +165,7 @@ class Authenticators:
         """Return the user if these credentials were verified earlier, and None otherwise."""
         source = self.backend_name_for(credentials)
         user = self._backends[source].cached_user(credentials)
-        return None if self._cluster_refusal(source) else self._admit_user(source, user)
+        return self._admit_user(source, user)
 
     def create_check(self, credentials: Credentials, connection_id: int = 0) -> PasswordCheck:
         """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
@@ -199,7 +195,7 @@ class Authenticators:
         # a user was added or deleted while the check ran.
         verified = self._backends[check.source].complete(credentials, check)
         user = self._admit_user(check.source, verified)
-        refusal = self._cluster_refusal(check.source)
+        refusal = ""
         if verified is None:
             refusal = "the user was deleted"
         elif user is None:
@@ -226,13 +222,6 @@ class Authenticators:
         except ValueError:
             return None
         return self._admit_user(source, external_user(name, tags, grants))
-
-    def _cluster_refusal(self, source: str) -> str:
-        """Return why the cluster cannot serve the users of this back end, or ""."""
-        if source == INTERNAL or self.find_older_node is None:
-            return ""
-        older = self.find_older_node(EXTERNAL_USERS_RELEASE)
-        return f"external users cannot log in while {older}" if older else ""
 
     def backend_name_for(self, credentials: Credentials) -> str:
         """Return the name of the back end that is responsible for a login."""

@@ -36,7 +36,6 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.releases import HELD_OFFSETS_RELEASE, RESERVATIONS_RELEASE, STORED_STATE_RELEASE
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
@@ -66,9 +65,7 @@ class Claims:
         """Return whether the queue's leader lets clients reclaim their consumers and unsettled
         messages.
         """
-        if queue.placement is not None:
-            return True
-        return supports_claims(queue) and not self._nodes.why_too_old(RESERVATIONS_RELEASE)
+        return queue.placement is not None or supports_claims(queue)
 
     def send_claims(self, claims: list[Claim], handshaking: PeerLink | None = None) -> None:
         """Send claims to the current leaders of their queues. `handshaking` is the connection to
@@ -79,8 +76,6 @@ class Claims:
             self._drop_obsolete_settlements(claims)
         self._new_leader.add_local_claims([each for each in claims if each.queue.leader == own_id])
         counts: dict[str, int] = {}
-        # The release of a peer is not settled during its handshake.
-        knows_etas = handshaking is None and not nodes.find_older_node(STORED_STATE_RELEASE)
         for claim in claims:
             queue, channel = claim.queue, claim.channel
             if queue.leader == own_id:
@@ -94,10 +89,7 @@ class Claims:
             if count > 0 and count % nodes.pace.steps_per_turn == 0:
                 connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
-            with_offsets = nodes.release_of(queue.leader) >= HELD_OFFSETS_RELEASE
-            has_etas = knows_etas and queue.rules.counts_deliveries
-            packed = pack_claim(claim, term_of(queue), has_etas=has_etas, with_offsets=with_offsets)
-            nodes.send(queue.leader, protocol.CLAIM, packed)
+            nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
 
     def _drop_obsolete_settlements(self, claims: list[Claim]) -> None:
         """Drop the settlements of messages that have been requeued and delivered again."""
@@ -219,8 +211,7 @@ class Claims:
         placement = None if queue is None else queue.placement
         if placement is None or placement.leader != node or queue_id in self._ignored_settlements:
             return
-        # Earlier releases do not send the term.
-        if unpacker.has_more() and unpacker.number() < placement.term:
+        if unpacker.number() < placement.term:
             # The notice is stale: `node` leads the queue again in a later term, and all settlements
             # have been resent to it.
             return
@@ -281,9 +272,6 @@ class Claims:
             return
         settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:
-            is_offset = queue.stream is not None and settlement.consumer_name != ""
-            if is_offset and self._nodes.release_of(leader) < HELD_OFFSETS_RELEASE:
-                return
             settlement.term = term_of(queue)
             self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))
         self._unacked_settlements.setdefault(leader, deque()).append(settlement)

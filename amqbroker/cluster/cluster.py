@@ -31,7 +31,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.releases import APPEND_RUNS_RELEASE, TIME_REQUESTS_RELEASE, release_of
+from amqbroker.releases import OLDEST_PEER_RELEASE, release_name, release_of
 from amqbroker.store.journal.journal import Journal
 
 # The inter-node protocol version. Nodes with a different version are refused.
@@ -461,6 +461,9 @@ class Cluster:
         incarnation, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
         stored, applied = read_version(unpacker), read_version(unpacker)
         reason = self._refusal_reason(connection.id, cluster_id, name, address)
+        if not reason and release_of(version) < OLDEST_PEER_RELEASE:
+            self._refuse_older_release(connection, name, version)
+            return True
         reason = reason or self._release_refusal_reason(name, version)
         if reason:
             self._refuse(connection, reason)
@@ -487,9 +490,8 @@ class Cluster:
         while unpacker.has_more():
             neighbour.former_ids.append(unpacker.text())
         connection.handshake_done = True
-        connection.accepts_runs = release_of(version) >= APPEND_RUNS_RELEASE
         if connection.id == self.nodes.followed_controller:
-            self._adopt_time(name, version, wall_s)
+            self._adopt_time(name, wall_s)
             # The peer may have become the controller since our last HELLO. If it was the controller
             # from the start of the connection, a second HELLO would only fetch a second snapshot.
             if not is_new_connection or epoch != self.nodes.epoch:
@@ -517,6 +519,22 @@ class Cluster:
                     f"{address}: cluster.node must be unique"
                 )
         return ""
+
+    def _refuse_older_release(self, connection: PeerLink, name: str, version: str) -> None:
+        """Refuse a peer before OLDEST_PEER_RELEASE, or give up joining that peer's cluster."""
+        reason = (
+            f"node '{name}' runs version {version}, which cannot share a cluster with version "
+            f"{self.version}: install release {release_name(OLDEST_PEER_RELEASE)} on every older "
+            "node first, or stop all nodes and upgrade them together"
+        )
+        register = self.election.register
+        member = None if register is None else register.members.get(connection.id)
+        was_admitted = member is not None and release_of(member.version) < OLDEST_PEER_RELEASE
+        if was_admitted and not self.nodes.is_ready:
+            # This node was upgraded too far. REFUSED would stop a working member from reconnecting.
+            self.refusal_reason = reason
+        else:
+            self._refuse(connection, reason)
 
     def _release_refusal_reason(self, name: str, version: str) -> str:
         """Return the reason to refuse a peer whose release does not support all current
@@ -546,7 +564,7 @@ class Cluster:
             self._refusal_reasons[connection.id] = reason
             self._host.log(30, f"another node was refused: {reason}")
 
-    def _adopt_time(self, name: str, version: str, wall_s: float) -> None:
+    def _adopt_time(self, name: str, wall_s: float) -> None:
         """Adopt the wall-clock time in the controller's HELLO. All nodes use the controller's time
         for message expiry.
 
@@ -554,10 +572,8 @@ class Cluster:
         clock is then left unchanged until a TIME_REQUEST measures the offset.
         """
         offset_s = wall_s - self._host.wall_time()
-        supports_time_requests = release_of(version) >= TIME_REQUESTS_RELEASE
-        if supports_time_requests:
-            self._clock_comparison.restart()
-        if not supports_time_requests or not -FAILURE_TIMEOUT_S <= offset_s <= 0:
+        self._clock_comparison.restart()
+        if not -FAILURE_TIMEOUT_S <= offset_s <= 0:
             self._host.set_wall_time(wall_s)
         if abs(offset_s) > CLOCK_WARNING_S:
             self._host.log(

@@ -49,7 +49,6 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
-from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.store.journal.state_records import WHOLE_NODE
 from amqbroker.store.recovery.replay import Recovered
@@ -198,7 +197,6 @@ class ClusterGateway(ClusterApi):
             protocol.CLAIMS_COMPLETE: self.new_leader.on_claims_complete,
             protocol.SETTLEMENTS_IGNORED: self.claims.on_settlements_ignored,
             protocol.IN_SYNC: self.placements.on_in_sync,
-            protocol.REPLICA_LOST: self.placements.on_replica_lost,
             protocol.REPLICA_STATES: self.replica_states.on_replica_states,
             protocol.SYNCED_BLOCK: self.lost_writes.on_synced_block,
             protocol.EARLIER_BLOCK: self.lost_writes.on_earlier_block,
@@ -490,11 +488,10 @@ class ClusterGateway(ClusterApi):
 
         `delay_ms` is 0 if no command is waiting.
         """
-        if not self.nodes.why_too_old(COMMIT_CHECKS_RELEASE):
-            packer = Packer()
-            packer.number(client_id)
-            packer.number(delay_ms)
-            self.nodes.send(node, protocol.SESSION_DELAY, packer)
+        packer = Packer()
+        packer.number(client_id)
+        packer.number(delay_ms)
+        self.nodes.send(node, protocol.SESSION_DELAY, packer)
 
     def _on_session_delay(self, node: str, unpacker: Unpacker) -> None:
         proxy = self.sessions.proxy(node, unpacker.number())

@@ -2,7 +2,6 @@
 
 - The index from which each line's messages have not been offered to consumers. The successor offers
   them before they can expire, so that a TTL of 0 drops nothing that a consumer waits for.
-- For release 0.5, retry delays and the used tokens of rate limits (queues/waiting/saved_state.py).
 - The `redelivered` flags (queues/replication/marks.py), and the publish numbers. If the successor
   has these numbers, it recognises every resent publish, and need not mark the others.
 - The time for which deliveries have been held, if they have a consumer timeout.
@@ -32,9 +31,8 @@ from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
-from amqbroker.queues.waiting.saved_state import CarryOver, encode_carry_over, take_stored_record
+from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
 from amqbroker.queues.waiting.schedule import Schedule
-from amqbroker.releases import STORED_STATE_RELEASE
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch
 from amqbroker.sessions.remote.leader_changes import holders_of
@@ -48,6 +46,7 @@ class HandoverState:
     def __init__(self, term: i64) -> None:
         self.term: i64 = term
         self.offered_indexes: dict[int, int] = {}
+        # Retry delays and used tokens, if release 0.5 stored this state.
         self.record = b""
         self.leases: list[SavedLease] = []
         # By line id. Empty if the state comes from release 0.5.
@@ -225,8 +224,6 @@ class HandoverStates:
             for line in queue.lines():
                 if line.ready.count > 0 and line.offered_index < line.next_index:
                     state.offered_indexes[line.id] = line.offered_index
-        if self._nodes.find_older_node(STORED_STATE_RELEASE):
-            state.record = encode_carry_over(queue)
         leases = leases_of(self._broker) if queue.unacked_count > 0 else None
         if leases is not None:
             state.leases = leases.save(queue)

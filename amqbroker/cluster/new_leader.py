@@ -173,7 +173,7 @@ def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
     )
 
 
-def pack_claim(claim: Claim, term: i64, *, has_etas: bool, with_offsets: bool) -> Packer:
+def pack_claim(claim: Claim, term: i64) -> Packer:
     """Encode a local client's claim for the queue's leader."""
     packer = Packer()
     for number in (claim.queue.id, term, claim.channel.client.id, claim.channel.number):
@@ -181,7 +181,8 @@ def pack_claim(claim: Claim, term: i64, *, has_etas: bool, with_offsets: bool) -
     consumer = claim.consumer
     has_keys = claim.queue.groups is not None
     progress = None if consumer is None else consumer.progress
-    has_offsets = with_offsets and progress is not None and progress.is_named
+    has_etas = claim.queue.rules.counts_deliveries
+    has_offsets = progress is not None and progress.is_named
     packer.number(
         (0 if consumer is None else HAS_CONSUMER)
         + (HAS_GROUP_KEYS if has_keys else 0)

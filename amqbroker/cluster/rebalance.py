@@ -31,7 +31,6 @@ from amqbroker.cluster.replication.spread import (
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
-from amqbroker.releases import REPLICA_MOVES_RELEASE
 from amqbroker.runtime import log
 
 # The number of queues that move at the same time.
@@ -92,9 +91,6 @@ class Rebalancer:
         return ReplicaPlan(self._broker, self._zones, self._targets(), replicas)
 
     def _targets(self) -> list[str]:
-        # An older leader would copy at an unlimited rate, and an older node's zone is unknown.
-        if self._nodes.why_too_old(REPLICA_MOVES_RELEASE):
-            return []
         return [node for node in self._nodes.members() if self._placements.may_receive(node)]
 
     def start(self, goals: dict[int, list[str]], leaders: dict[int, str]) -> None:

@@ -64,7 +64,6 @@ class Copies:
 
     async def _send_to(self, node: str, unsent: list[tuple[str, Block]]) -> None:
         # One small block is in flight at a time, so that replication never queues behind history.
-        # A node of an older release refuses the command.
         with suppress(ManagementError, TimeoutError):
             for log, (info, text) in unsent:
                 arguments = {"log": log, "info": list(info), "text": text.decode()}

@@ -16,8 +16,6 @@ BAD_ARGUMENT: Final = "bad-argument"
 REFUSED: Final = "refused"
 # The user on whose behalf the request was made lacks permission.
 ACCESS_REFUSED: Final = "access-refused"
-# Ends the text of a retryable refusal. Older nodes send no other sign that it is retryable.
-TRY_AGAIN_SUFFIX: Final = ": try again"
 
 
 class Reason(NamedTuple):
@@ -45,7 +43,7 @@ class ManagementError(Exception):
 
 def retryable_refusal(reason: str) -> ManagementError:
     """Return a REFUSED error for a condition that will pass."""
-    return ManagementError(REFUSED, reason + TRY_AGAIN_SUFFIX, retryable=True)
+    return ManagementError(REFUSED, f"{reason}: try again", retryable=True)
 
 
 def leader_changed_error(queue: str) -> ManagementError:

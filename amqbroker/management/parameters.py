@@ -28,7 +28,6 @@ from amqbroker.exchanges.base import Table
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
 from amqbroker.management.lookup import check_name, find_vhost
 from amqbroker.management.values import DEPTH_MAX, is_too_deep
-from amqbroker.releases import LINKS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
@@ -54,8 +53,7 @@ def set_parameter(
 ) -> int:
     """Create or replace a parameter. `value` is decoded JSON.
 
-    A paused parameter stays paused, except that a legacy one starts if its value changes. While the
-    cluster has a node that cannot run links, the parameter is stored as a legacy one.
+    A paused parameter stays paused, except that a legacy one starts if its value changes.
     """
     found = find_vhost(broker, vhost)
     _check_identity(component, name)
@@ -65,13 +63,7 @@ def set_parameter(
         return found.last_change_position(encoding.parameter_key(vhost, component, name))
     check_link(broker, vhost, component, name, value, author)
     is_paused = old is not None and old.is_paused and not old.is_legacy
-    if reason := why_links_are_unsupported(broker):
-        broker.log(
-            log.WARNING,
-            f"{component} '{name}' in vhost '{vhost}' is paused, because {reason}. "
-            "`amqbroker ctl resume_link` starts it after the upgrade",
-        )
-    new = Parameter(text, author, is_paused, is_legacy=bool(reason))
+    new = Parameter(text, author, is_paused)
     return _store(broker, found, component, name, new)
 
 
@@ -115,8 +107,6 @@ def set_paused(
     if old.is_paused == paused:
         return found.last_change_position(encoding.parameter_key(vhost, component, name))
     if old.is_legacy:
-        if reason := why_links_are_unsupported(broker):
-            raise ManagementError(BAD_ARGUMENT, f"{component} '{name}' cannot run: {reason}")
         value = json.loads(old.text)
         if not is_administrator(author) and without_secrets(value) != value:
             raise ManagementError(
@@ -151,16 +141,7 @@ def why_link_cannot_run(
         _checked_uris(broker, vhost, component, name, value, "")
     except InvalidLinkError as error:
         return str(error)
-    return why_links_are_unsupported(broker)
-
-
-def why_links_are_unsupported(broker: Broker) -> str:
-    """Return why the cluster cannot run links yet, or "" if it can."""
-    return (
-        ""
-        if broker.cluster is None
-        else broker.cluster.why_too_old(LINKS_RELEASE, include_stopped=True)
-    )
+    return ""
 
 
 def _checked_uris(

@@ -69,7 +69,6 @@ def _add_condition(fields: dict[str, Any], name: str, operator: str, value: str)
     if operator == ":=":
         _add_once(fields.setdefault("headers", {}), name, _parse_json(name, value))
     elif operator == "=":
-        # Leaders that run 0.4.0 know only `headers`, which suffices for all other values.
         field = "header_texts" if _NUMBER_OR_BOOLEAN.fullmatch(value) else "headers"
         _add_once(fields.setdefault(field, {}), name, _unquote(value))
     elif name not in FIELDS or name in HEADER_FIELDS:

@@ -103,10 +103,6 @@ class Selection:
             if len(choices[0]) > len(self.needles[0]):
                 self.needles = choices
 
-    def has_escapes(self) -> bool:
-        """Return whether the filter has text that JSON may write differently."""
-        return any(len(choices) > 1 for choices in [self._body, *self._words])
-
     def looks_for_compression(self) -> bool:
         """Return whether a compressed body may add to `doubts`, even if it contains no needle."""
         return self.reads_bodies and COMPRESSED not in self.doubts

@@ -9,7 +9,6 @@ from typing import Annotated
 
 import pytest
 
-from amqbroker.admin import dispatch
 from amqbroker.admin.coverage import recording_omissions
 from amqbroker.admin.dispatch import (
     ACCEPTS_PARTS,
@@ -22,6 +21,7 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.listings.listing import CONSUMERS
 from amqbroker.server.loop.time_slices import SLICE_S
+from tests.support.cluster.versions import CURRENT_RELEASE, PREVIOUS_VERSION
 
 
 class OtherNodes:
@@ -105,20 +105,15 @@ def slow_rows(count, made):
         yield [number, "x" * 100]
 
 
-async def ask(others, runner, name, *further):
-    """Send a command as another node would, and return each response with its `more` flag.
-
-    `further` holds optional trailing fields of the request. Without them, the request looks like
-    one from a node that cannot receive partial responses.
-    """
+async def ask(others, runner, name):
+    """Send a command as another node would, and return each response with its `more` flag."""
     answers = []
     others.send_control = lambda _node, kind, body: answers.append((kind, Unpacker(body)))
     packer = Packer()
     packer.number(7)
     packer.text(name)
     packer.blob(b"{}")
-    for number in further:
-        packer.number(number)
+    packer.number(ACCEPTS_PARTS)
     others._calls.append(Call("x", protocol.CONTROL_REQUEST, packer.take()))
     runner.end_turn()
     found = []
@@ -166,7 +161,7 @@ def pair():
 
             return Rows(["number", "text"], rows())
 
-        async def declare_queue(name: str, node: Annotated[str, Since(3), RESOLVE_NODE] = ""):
+        async def declare_queue(name: str, node: Annotated[str, RESOLVE_NODE] = ""):
             done.append((home, {"name": name, "node": node}))
             return {}
 
@@ -220,19 +215,6 @@ def test_definition_changes_are_forwarded_to_the_controller():
 @pytest.mark.parametrize(("name", "retryable"), [("bad", False), ("later", True)])
 def test_a_forwarded_error_stays_retryable_or_final(name, retryable):
     assert asyncio.run(error_of_add_user(name)).retryable == retryable
-
-
-@pytest.mark.parametrize(
-    ("error", "retryable"),
-    [
-        (["refused", "queue 'q' has moved to another node: try again"], True),
-        (["refused", "queue 'q' was deleted"], False),
-        (["bad-argument", "unknown state: try again"], False),
-    ],
-)
-def test_an_older_node_marks_a_retryable_error_by_its_text(error, retryable, monkeypatch):
-    monkeypatch.setattr(dispatch, "_error_payload", lambda _: {"error": error})
-    assert asyncio.run(error_of_add_user("bad")).retryable == retryable
 
 
 def test_results_from_all_nodes_are_merged():
@@ -312,23 +294,12 @@ def test_a_remote_listing_pauses_while_the_connection_is_congested():
 def test_a_listing_that_fails_midway_ends_with_the_error():
     async def test():
         _, _, others, runner = pair()
-        *parts, last = await ask(others, runner, "list_channels", ACCEPTS_PARTS)
+        *parts, last = await ask(others, runner, "list_channels")
         assert all(more for _, more in parts)
         numbers = [row[0] for rows, _ in parts for row in rows]
         assert numbers == list(range(len(numbers)))
         text = "the rest cannot be had"
         assert last == ({"error": ["failed", text], "plain": text, "retryable": False}, False)
-
-    asyncio.run(test())
-
-
-def test_a_node_without_partial_responses_gets_a_single_response():
-    async def test():
-        _, _, others, runner = pair()
-        ((answer, more),) = await ask(others, runner, "list_consumers")
-        assert not more
-        assert answer["columns"] == ["number", "text"]
-        assert [row[0] for row in answer["rows"]] == list(range(9))
 
     asyncio.run(test())
 
@@ -372,21 +343,9 @@ def test_a_queue_is_declared_on_the_named_node_or_else_the_local_one():
     asyncio.run(test())
 
 
-def test_an_older_node_is_not_sent_arguments_that_it_would_refuse():
-    async def test():
-        commands, _, others, _ = pair()
-        calls = []
-        others.send_control = lambda _node, _kind, body: calls.append(Unpacker(body))
-        with pytest.raises(ManagementError):
-            await commands.run("declare_queue", {"name": "q"})
-        (call,) = calls
-        call.number()
-        assert (call.text(), json.loads(call.blob())) == ("declare_queue", {"name": "q"})
+def test_columns_that_an_older_node_lacks_are_listed_as_none(monkeypatch):
+    monkeypatch.setattr(CONSUMERS.columns["idle_reason"], "since", CURRENT_RELEASE)
 
-    asyncio.run(test())
-
-
-def test_columns_that_an_older_node_lacks_are_listed_as_none():
     async def test():
         _, _, others, runner = pair()
         found, columns = Commands(), ["name", "idle_reason", "messages"]
@@ -519,3 +478,20 @@ def test_the_limit_of_close_all_connections_is_cluster_wide(limit, closed):
         return await pair()[0].run("close_all_connections", {"limit": limit})
 
     assert asyncio.run(test()) == {"connections": closed}
+
+
+def test_a_leader_that_is_too_old_for_a_command_is_named():
+    async def shuffle(vhost: str, name: str):
+        return {}
+
+    async def call():
+        commands, _, gateway, runner = pair()
+        commands.add(On.LEADER, shuffle, since=CURRENT_RELEASE)
+        vhost = SimpleNamespace(queues={"q": SimpleNamespace(leader="b")})
+        runner.node = SimpleNamespace(broker=SimpleNamespace(vhosts={"/": vhost}))
+        member = SimpleNamespace(name="node-b")
+        gateway.neighbours["b"] = SimpleNamespace(version=PREVIOUS_VERSION, member=member)
+        await commands.run("shuffle", {"vhost": "/", "name": "q"})
+
+    with pytest.raises(ManagementError, match="leader, node 'node-b', runs the older version"):
+        asyncio.run(call())

@@ -4,14 +4,11 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.cluster.cluster import HELD_BYTES_MAX, SETTLEMENT_DELAY_S
-from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packets import PacketReader
 from amqbroker.management import actions
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import bodies
-from tests.support.cluster.versions import run_version
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
 
@@ -93,25 +90,6 @@ def test_a_settlement_is_sent_before_the_leader_stops(cluster):
     cluster.nodes["b"].node.stop(cluster.now)
     cluster.run()
     assert bodies(cluster, "a") == []
-
-
-def test_a_mirror_on_release_0_3_is_sent_no_append_runs(cluster):
-    run_version(cluster, "c", "0.3.0")
-    kinds = {name: set() for name in cluster.nodes}
-    packets_of = cluster.packets_of
-
-    def record(node):
-        packets = packets_of(node)
-        for peer, data in packets:
-            kinds[peer].update(kind for kind, _ in PacketReader().receive(data)[0].messages)
-        return packets
-
-    cluster.packets_of = record
-    publish(cluster, b"1").expect_confirms(1)
-    appends = {protocol.APPEND, protocol.APPEND_RUN}
-    assert kinds["a"] & appends == {protocol.APPEND_RUN}
-    assert kinds["c"] & appends == {protocol.APPEND}
-    assert bodies(cluster, "a") == bodies(cluster, "c") == [b"1"]
 
 
 def test_a_node_may_block_on_its_disk_only_if_it_has_no_clients_and_does_nothing_but_mirror(

@@ -179,15 +179,14 @@ def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
     other.declare_queue("other", durable=True)
     leading = channel(cluster, "b")
     if is_full:
-        # Only an older leader delivers to a full channel.
-        broker(cluster, "c").cluster.nodes.election.neighbours["b"].version = "0.5.0"
-        ch.qos(1, global_=True)
         ch.consume("q")
     cluster.late = {("b", "c")}
     if not is_full:
         ch.send(Basic.Consume(queue="q", consumer_tag="q"))
     leading.publish(b"n", key="q", properties=PERSISTENT)
     if is_full:
+        # The delivery in flight was made before this limit.
+        ch.qos(1, global_=True)
         ch.consume("other")
         other.publish(b"other", key="other")
         tag = ch.expect_delivery(b"other").tag

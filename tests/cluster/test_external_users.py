@@ -10,10 +10,8 @@ from tests.support.auth.provider import Issuer
 from tests.support.auth.token_node import log_in, renew
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.links.network import Network
 from tests.support.links.sites import LOCAL, shovel_value
-from tests.support.peer import Peer
 from tests.support.transports import WALL_AT_ZERO
 
 QUORUM = {"x-queue-type": "quorum"}
@@ -88,29 +86,6 @@ def test_creating_an_internal_user_disconnects_a_token_user_of_that_name():
     peer.open_channel().declare_queue("q")
     add_user(cluster.administered, "svc", None)
     peer.expect_connection_close(320)
-
-
-def test_external_logins_are_refused_while_a_member_runs_release_0_3():
-    cluster, issuer = trusting_cluster()
-    run_version(cluster, "b", "0.3.0")
-    peer = Peer(cluster.transport())
-    peer.greet()
-    peer.log_in("", issuer.token())
-    assert peer.expect(Connection.Close).reply_code == 403
-    channel(cluster, "c")
-
-
-def test_a_token_user_is_disconnected_if_a_release_0_3_node_ends_its_session():
-    cluster, issuer = trusting_cluster()
-    peer = log_in(cluster, issuer.token())
-    run_version(cluster, "b", "0.3.0")
-    channel(cluster, "b").declare_queue("q")
-    # The real release does not know external users, and ends their sessions without a reason.
-    sessions = broker(cluster, "b").cluster.sessions
-    peer.open_channel().declare_queue("other")
-    (client,) = broker(cluster, "c").local_clients()
-    sessions.end("c", client.id)
-    assert "older version 0.3.0" in peer.expect_connection_close(320).reply_text
 
 
 def test_a_member_of_unknown_version_does_not_prevent_logins():

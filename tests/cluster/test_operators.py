@@ -139,16 +139,6 @@ def test_a_leader_forgotten_before_its_failure_is_detected_is_replaced():
     check_placements(cluster)
 
 
-def test_a_queue_fails_over_when_its_leader_has_lost_its_messages():
-    cluster = MemoryCluster(front="c")
-    ch = declared(cluster, "b")
-    ch.publish(b"m", key="q", properties=PERSISTENT)
-    broker(cluster, "a").cluster.placements._handle_lost_replica("b", queue(cluster, "a").id)
-    cluster.advance(1.0)
-    assert queue(cluster, "b").leader == "a"
-    assert channel(cluster, "c").get_bodies("q") == [b"m"]
-
-
 @pytest.mark.parametrize(
     "play",
     [

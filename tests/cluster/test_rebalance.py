@@ -13,7 +13,6 @@ from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import QUORUM, bodies
-from tests.support.cluster.versions import run_version
 from tests.support.cluster.zones import BYTES_PER_SECOND, ZONES, ZonedNode, start_rebalance
 from tests.support.messages import PERSISTENT
 
@@ -141,14 +140,6 @@ def test_a_rebalance_leaves_out_draining_nodes_and_queues_that_a_policy_places()
     cluster.drain("e")
     cluster.rebalance()
     assert (cluster.replica_counts()["d"], cluster.replica_counts()["e"]) == (1, 0)
-
-
-def test_no_replica_moves_while_a_node_runs_an_older_release():
-    cluster = Cluster("abc")
-    cluster.declare(4)
-    cluster.grow("d")
-    run_version(cluster, "c", "0.5.0")
-    assert not cluster.rebalance().goals
 
 
 def test_a_queue_that_lacks_a_replica_is_skipped():

@@ -1,7 +1,7 @@
 """Streams keep their offsets and consumers through failovers and forced recoveries."""
 
 import pytest
-from pamqp.commands import Basic, Queue, Tx
+from pamqp.commands import Basic, Tx
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.placement import LEADER, OFFSETS_PER_RESERVATION
@@ -10,7 +10,6 @@ from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.format.features import STREAMS
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.end_checks import check_accounts
 from tests.support.node import items
 from tests.support.queues.streams import BILLING, Reader, declare, publish, write_directly
@@ -80,18 +79,6 @@ def test_every_node_records_the_streams_feature_in_its_data_directory(cluster):
     for node in "abc":
         cluster.nodes[node].stop()
         assert cluster.nodes[node]._disk.open()[1].features == STREAMS
-
-
-def test_streams_and_release_0_3_nodes_cannot_share_a_cluster():
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.3.0")
-    ch = channel(cluster, "a")
-    declaration = Queue.Declare(queue="s", durable=True, arguments={"x-queue-type": "stream"})
-    assert "'node-b' runs the older version 0.3.0" in ch.fails(declaration, 406).reply_text
-    run_version(cluster, "b", "0.4.0")
-    declare(ch)
-    run_version(cluster, "b", "0.3.0")
-    assert "queue 's' in vhost '/'" in cluster.nodes["b"].node.cluster.refusal_reason
 
 
 @pytest.mark.parametrize("queue_type", ["quorum", "stream"])

@@ -8,7 +8,6 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.deduplication import ONCE, confirmed, publish
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import kill_leader
-from tests.support.cluster.versions import run_version
 
 UNIQUE = {**ONCE, "x-deduplication-mode": "until-finished"}
 # The commands whose reply follows an acknowledgement: the method, its channel and the reply.
@@ -94,19 +93,6 @@ def test_a_resent_publish_is_not_queued_again_after_its_message_has_finished():
     cluster.advance(8.0)
     ch.expect_confirms(1)
     assert ch.get_bodies("q") == []
-
-
-def test_the_deduplication_mode_is_refused_until_all_nodes_support_it(cluster):
-    run_version(cluster, "b", "0.4.0")
-    refusal = (
-        "PRECONDITION_FAILED - invalid arg 'x-deduplication-mode' for queue 'q' in vhost '/': "
-        "node 'node-b' runs the older version 0.4.0"
-    )
-    method = commands.Queue.Declare(queue="q", durable=True, arguments=UNIQUE)
-    channel(cluster, "a").fails(method, 406, refusal)
-    run_version(cluster, "b", "0.5.0")
-    channel(cluster, "a").declare_queue("q", durable=True, arguments=UNIQUE)
-    assert queue(cluster, "b").settings().to_table()["needs"] == 5
 
 
 @pytest.mark.parametrize("mirror", ["follows", "catches up", "restarts"])

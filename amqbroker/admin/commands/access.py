@@ -10,13 +10,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial, wraps
-from typing import Annotated, Any, final
+from typing import Any, final
 
 import anyio.to_thread
 
 from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion
 from amqbroker.admin.commands.lists import add_list_command
-from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows
 from amqbroker.auth.passwords import SALT_SIZE, hash_password
 from amqbroker.auth.sasl import Credentials
 from amqbroker.core.broker import Broker
@@ -44,11 +44,6 @@ Note = Callable[[Broker, str], str]
 
 def _no_note(_broker: Broker, _name: str) -> str:
     return ""
-
-
-def _paused_link_note(broker: Broker, name: str) -> str:
-    reason = parameters.why_links_are_unsupported(broker)
-    return reason and f"'{name}' is stored but paused: {reason}"
 
 
 @final
@@ -199,13 +194,12 @@ class AccessCommands:
         component: str,
         name: str,
         value: object,
-        author: Annotated[str, Since(4)] = "",
+        author: str = "",
     ) -> Result:
         """Create or replace a parameter, whose links have the rights of `author` if it is given."""
         return await self._apply_change(
             lambda broker: parameters.set_parameter(broker, vhost, component, name, value, author),
             name,
-            _paused_link_note,
         )
 
     async def set_policy(

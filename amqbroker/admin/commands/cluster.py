@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Collection
-from typing import Annotated, Final, final
+from typing import Final, final
 
 import anyio
 
 from amqbroker.admin.commands.rebalance import RebalanceCommands
 from amqbroker.admin.name_lists import format_names, format_queue_names
-from amqbroker.admin.registry import FAILED, Commands, On, Result, Since
+from amqbroker.admin.registry import FAILED, Commands, On, Result
 from amqbroker.cluster.cluster import Cluster
 from amqbroker.cluster.definitions.log import NONE
 from amqbroker.cluster.gateway import ClusterGateway
@@ -251,7 +251,7 @@ class ClusterCommands:
         if not self._gateway.is_controller():
             raise ManagementError(REFUSED, "the controller has changed", retryable=True)
 
-    async def renew_cluster(self, force: Annotated[bool, Since(6)] = False) -> Result:
+    async def renew_cluster(self, force: bool = False) -> Result:
         """Rewrite the cluster's membership after the coordinator has lost its data."""
         coordination = self._coordination
         await self._require_durable_definitions()

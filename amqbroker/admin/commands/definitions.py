@@ -7,13 +7,13 @@ import, the changes made so far remain and the import can be repeated.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Final, final
+from typing import Final, final
 
 import anyio.lowlevel
 
 from amqbroker import __version__
 from amqbroker.admin.cleanup import wait_for_running_deletions
-from amqbroker.admin.registry import BAD_DATA, FAILED, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import BAD_DATA, FAILED, Commands, On, Result, Rows
 from amqbroker.management.definitions.export import export_items, version_fields
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
@@ -50,8 +50,8 @@ class DefinitionsCommands:
         definitions: Mapping[str, object],
         vhost: str = "",
         strict: bool = False,
-        dry_run: Annotated[bool, Since(4, essential=True)] = False,
-        pause_links: Annotated[bool, Since(4, essential=True)] = False,
+        dry_run: bool = False,
+        pause_links: bool = False,
     ) -> Result:
         """Validate all definitions, then apply them.
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Final, final
+from typing import Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.findings import current_findings
-from amqbroker.admin.registry import Commands, On, Rows, Since
+from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
@@ -22,7 +22,6 @@ from amqbroker.management.search.results import holder_of
 from amqbroker.management.search.walk import Search
 from amqbroker.queues import states
 from amqbroker.queues.state_names import UNACKNOWLEDGED
-from amqbroker.releases import UNKNOWN_KINDS_RELEASE, UNREPLICATED_FINDING_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.selection import Selection
 from amqbroker.wire.addresses import split_address
@@ -43,19 +42,17 @@ class DiagnosticCommands:
         self._commands = commands
         commands.add(On.ALL_NODES, self.list_findings)
         commands.add(On.LEADER, self.list_unacknowledged)
-        commands.add(On.LEADER, self.list_blocked_groups, since=4)
+        commands.add(On.LEADER, self.list_blocked_groups)
 
-    async def list_findings(self, vhost: str = "", disk: Annotated[bool, Since(5)] = False) -> Rows:
+    async def list_findings(self, vhost: str = "", disk: bool = False) -> Rows:
         """List the queues of this node that need attention.
 
-        `disk` adds the findings about the node itself, which older nodes would misread.
+        `disk` adds the findings about the node itself.
         """
         broker = self._runner.node.broker
         vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
         wanted = list(report.QUEUE_KINDS)
-        if broker.cluster and broker.cluster.why_too_old(UNKNOWN_KINDS_RELEASE):
-            wanted = list(kinds.OLDEST_KINDS)
-        elif not await self._should_report_unreplicated():
+        if not await self._should_report_unreplicated():
             wanted.remove(kinds.UNREPLICATED)
         rows = (await current_findings(broker)).rows(vhost, wanted)
         if disk:
@@ -94,13 +91,8 @@ class DiagnosticCommands:
         ]
 
     async def _should_report_unreplicated(self) -> bool:
-        """Return whether to report unreplicated queues.
-
-        They are reported only if the cluster has several nodes and all nodes are upgraded, because
-        the web UI of an older node cannot display this kind of finding.
-        """
-        gateway = self._runner.node.broker.cluster
-        if gateway is None or gateway.why_too_old(UNREPLICATED_FINDING_RELEASE):
+        """Return whether the cluster has other nodes that could hold replicas."""
+        if self._runner.node.broker.cluster is None:
             return False
         status = await self._commands.run_locally("cluster_status", {})
         assert isinstance(status, dict), status

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator, Sequence
-from typing import Annotated, Final, final
+from typing import Final, final
 
 import anyio
 
 from amqbroker.admin.commands.queues import DEFAULT_BODY_BYTES_MAX, DISK_TIMEOUT_S
-from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Redirect
 from amqbroker.core.requesters import Requester
@@ -71,8 +71,8 @@ class LeaseCommands:
         return_after_s: int,
         body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
         lease: str = "",
-        user: Annotated[str, Since(5)] = "",
-        expires_at_ms: Annotated[int, Since(5)] = 0,
+        user: str = "",
+        expires_at_ms: int = 0,
     ) -> Rows:
         """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
         _check_range("count", count, 1, COUNT_MAX)

@@ -1,6 +1,6 @@
 """Commands that list the counts of the ledgers (queues/statistics/ledger.py).
 
-Each node reports what it has counted. A node of an older release contributes no rows.
+Each node reports what it has counted.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class LedgerCommands:
         commands.add(On.ALL_NODES, self.list_ledger_entries)
         commands.add(On.ALL_NODES, self.list_ledger_totals)
         commands.add(On.ALL_NODES, self.list_unroutable)
-        commands.add(On.LEADER, self.queue_ledger, since=5)
+        commands.add(On.LEADER, self.queue_ledger)
 
     async def queue_ledger(self, vhost: str, name: str) -> Result:
         """Return the ledger of one queue."""

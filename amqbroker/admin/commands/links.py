@@ -13,7 +13,6 @@ from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import STATES
 from amqbroker.queues.states import count_in
-from amqbroker.releases import LINKS_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.transfer.relay.spec import LinkSpec
 
@@ -27,14 +26,13 @@ class LinkCommands:
         self._commands = commands
         self._broker = runner.node.broker
         self._relay = runner.node.relay
-        # The lists also work beside older nodes, which run no links and have nothing to report.
         commands.add(On.LOCAL_NODE, self.list_links)
         commands.add(On.ALL_NODES, self.list_link_reports)
-        commands.add(On.ALL_NODES, self.list_delay_queues, since=5)
-        commands.add(On.ALL_NODES, self.restart_shovel, since=LINKS_RELEASE)
-        commands.add(On.ALL_NODES, self.restart_federation_link, since=LINKS_RELEASE)
-        commands.add(On.CONTROLLER, self.pause_link, since=LINKS_RELEASE)
-        commands.add(On.CONTROLLER, self.resume_link, since=LINKS_RELEASE)
+        commands.add(On.ALL_NODES, self.list_delay_queues)
+        commands.add(On.ALL_NODES, self.restart_shovel)
+        commands.add(On.ALL_NODES, self.restart_federation_link)
+        commands.add(On.CONTROLLER, self.pause_link)
+        commands.add(On.CONTROLLER, self.resume_link)
 
     async def list_links(self, vhost: str = "", kind: str = "") -> Rows:
         """List the links of the whole cluster, optionally only those of one kind."""

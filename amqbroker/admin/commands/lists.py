@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Any
 
-from amqbroker.admin.registry import Commands, On, Rows, Since
+from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.server.loop.runner import Runner
 
@@ -17,7 +17,7 @@ def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSp
         columns: Sequence[str] = (),
         vhost: str = "",
         name: str | None = None,
-        names: Annotated[Sequence[str] | None, Since(3)] = None,
+        names: Sequence[str] | None = None,
     ) -> Rows:
         chosen = kind.resolve_columns(list(columns))
         return Rows(chosen, kind.rows(runner.node.broker, chosen, vhost, name_filter(name, names)))

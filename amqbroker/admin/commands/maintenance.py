@@ -25,7 +25,6 @@ from amqbroker.cluster.replication.critical_queues import (
     queues_with_last_replica_here,
 )
 from amqbroker.management.errors import REFUSED, ManagementError
-from amqbroker.releases import ONLY_DRAINING_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import Listeners, StartError
 from amqbroker.sessions.flow.read_ahead import flush_all
@@ -200,8 +199,7 @@ async def hand_over_before_stop(runner: Runner, admin: NodeCommands) -> None:
     if not isinstance(gateway, ClusterGateway) or not _may_find_successor(gateway):
         return
     is_impaired = node.broker.journal.broken or gateway.is_cut_off()
-    # An older controller would move the leaders of all nodes.
-    if not (is_impaired or gateway.why_too_old(ONLY_DRAINING_RELEASE)):
+    if not is_impaired:
         gateway.is_draining = True
         with anyio.move_on_after(STOP_HANDOVERS_S_MAX):
             while gateway.is_draining and _may_find_successor(gateway):
@@ -231,7 +229,7 @@ async def _hand_over_leadership(runner: Runner, admin: NodeCommands, timeout_s: 
     leaders = gateway.queue_leaders
     fewest, has_progressed = len(leaders.queues), False
     with anyio.move_on_after(timeout_s) as scope:
-        if not (leaders.has_in_sync_mirrors() or gateway.why_too_old(ONLY_DRAINING_RELEASE)):
+        if not leaders.has_in_sync_mirrors():
             # The controller may just have appointed this node. It must also know of this drain
             # before the next one. A node that has nothing to hand over needs no controller.
             with suppress(ManagementError):

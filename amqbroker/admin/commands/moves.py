@@ -7,14 +7,14 @@ import logging
 import sys
 from collections.abc import Mapping
 from functools import partial
-from typing import Annotated, Any, Final, final
+from typing import Any, Final, final
 
 import anyio
 
 from amqbroker.admin.audit import DESTINATIONS, add_destinations
 from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed, list_delay_queues
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
-from amqbroker.admin.registry import Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import Commands, On, Result, Rows
 from amqbroker.admin.resumed_moves import MoveRequest, SuspendedMove, decode_move, take_stored_moves
 from amqbroker.admin.searching import find_delay_queue, parse_selection, pause, run_search
 from amqbroker.core.broker import Broker
@@ -183,26 +183,26 @@ class MoveCommands:
         self._moves: dict[tuple[str, str], MoveProgress] = {}
         self._is_stopping = False
         commands.add(On.LEADER, self.move_messages)
-        commands.add(On.LEADER, self.resume_move, since=6)
+        commands.add(On.LEADER, self.resume_move)
         commands.add(On.ALL_NODES, self.list_moves)
         commands.add(On.LEADER, self.cancel_move)
-        commands.add(On.LEADER, self.delete_messages, since=5)
-        commands.add(On.LEADER, self.deliver_now, since=5)
-        commands.add(On.NAMED_NODE, self.delete_scheduled, since=5)
-        commands.add(On.NAMED_NODE, self.deliver_scheduled, since=5)
-        commands.add(On.NAMED_NODE, self.take_from_delay_queue, since=5)
+        commands.add(On.LEADER, self.delete_messages)
+        commands.add(On.LEADER, self.deliver_now)
+        commands.add(On.NAMED_NODE, self.delete_scheduled)
+        commands.add(On.NAMED_NODE, self.deliver_scheduled)
+        commands.add(On.NAMED_NODE, self.take_from_delay_queue)
 
     async def move_messages(
         self,
         vhost: str,
         name: str,
         destination: str,
-        rate: Annotated[int, Since(3, essential=True)] = 0,
-        count: Annotated[int, Since(3, essential=True)] = 0,
-        where: Annotated[Mapping[str, object], Since(3, essential=True)] = {},
-        wait: Annotated[bool, Since(3, essential=True)] = True,
-        user: Annotated[str, Since(3)] = "",
-        expires_at_ms: Annotated[int, Since(5)] = 0,
+        rate: int = 0,
+        count: int = 0,
+        where: Mapping[str, object] = {},
+        wait: bool = True,
+        user: str = "",
+        expires_at_ms: int = 0,
     ) -> Result:
         """Move messages to another queue, or return dead letters to their original queues."""
         request = MoveRequest(vhost, name, destination, rate, count, where, user, expires_at_ms)

@@ -18,7 +18,6 @@ from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.management.lookup import find_vhost
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics.totals import Census
-from amqbroker.releases import QUEUE_VALUES_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of, paced
 
@@ -58,7 +57,7 @@ def add_queue_values_command(commands: Commands, runner: Runner) -> None:
             ranking.add(chunk, wanted)
         return Rows(list(COLUMNS), iter(ranking.rows()))
 
-    commands.add(On.ALL_NODES, list_queue_values, since=QUEUE_VALUES_RELEASE)
+    commands.add(On.ALL_NODES, list_queue_values)
 
 
 def _rows(

@@ -17,7 +17,7 @@ from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion, wait_fo
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
 from amqbroker.admin.confirms import NACK_ERROR_TEXT, wait_for_confirms
-from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import FAILED, SHARED_LIMIT, Commands, On, Result, Rows
 from amqbroker.admin.searching import parse_selection, run_search
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.encoding import queue_key
@@ -63,10 +63,10 @@ class QueueCommands:
         add_list_command(commands, runner, On.ALL_NODES, listing.CHANNELS)
         add_list_command(commands, runner, On.ALL_NODES, listing.CONSUMERS)
         commands.add(On.LEADER, self.purge_queue)
-        commands.add(On.LEADER, self.retry_now, since=4)
-        commands.add(On.CONTROLLER, self.pause_queue, since=3)
-        commands.add(On.CONTROLLER, self.resume_queue, since=3)
-        commands.add(On.CONTROLLER, self.change_queue, since=3)
+        commands.add(On.LEADER, self.retry_now)
+        commands.add(On.CONTROLLER, self.pause_queue)
+        commands.add(On.CONTROLLER, self.resume_queue)
+        commands.add(On.CONTROLLER, self.change_queue)
         commands.add(On.LEADER, self.delete_queue)
         commands.add(On.ALL_NODES, self.close_connection)
         commands.add(On.ALL_NODES, self.close_all_connections)
@@ -245,9 +245,9 @@ class QueueCommands:
         name: str,
         count: int = 1,
         body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
-        state: Annotated[str, Since(4, essential=True)] = "",
-        offset: Annotated[int | None, Since(4, essential=True)] = None,
-        where: Annotated[Mapping[str, object], Since(5, essential=True)] = {},
+        state: str = "",
+        offset: int | None = None,
+        where: Mapping[str, object] = {},
     ) -> Rows:
         """Return a queue's first messages without removing them.
 

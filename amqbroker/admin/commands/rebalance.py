@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated, final
+from typing import final
 
-from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows, Since
+from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.spread import ReplicaPlan
 from amqbroker.management.errors import ManagementError
@@ -21,14 +21,14 @@ class RebalanceCommands:
         self._runner = runner
         self._gateway = gateway
         commands.add(On.CONTROLLER, self.rebalance)
-        commands.add(On.CONTROLLER, self.plan_rebalance, since=6)
-        commands.add(On.CONTROLLER, self.rebalance_status, since=6)
-        commands.add(On.CONTROLLER, self.cancel_rebalance, since=6)
+        commands.add(On.CONTROLLER, self.plan_rebalance)
+        commands.add(On.CONTROLLER, self.rebalance_status)
+        commands.add(On.CONTROLLER, self.cancel_rebalance)
 
     async def rebalance(
         self,
-        only_draining: Annotated[bool, Since(5)] = False,
-        leaders_only: Annotated[bool, Since(6)] = False,
+        only_draining: bool = False,
+        leaders_only: bool = False,
     ) -> Result:
         """Spread leaders and replicas evenly over the nodes that are not draining. A rebalance
         that is still moving replicas continues instead.

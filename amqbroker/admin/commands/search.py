@@ -32,7 +32,6 @@ from amqbroker.management.search.results import describe
 from amqbroker.management.search.walk import PROBLEMS_MAX, Search
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.states import ALL
-from amqbroker.releases import ESCAPED_TEXT_RELEASE
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect, paced
 
@@ -71,8 +70,8 @@ class SearchCommands:
         self._commands = commands
         commands.add(On.NAMED_NODE, self.search_messages)
         commands.add(On.NAMED_NODE, self.count_messages)
-        commands.add(On.LEADER, self.search_queue, since=5)
-        commands.add(On.NAMED_NODE, self.search_delay_queue, since=5)
+        commands.add(On.LEADER, self.search_queue)
+        commands.add(On.NAMED_NODE, self.search_delay_queue)
 
     async def search_messages(
         self,
@@ -256,11 +255,8 @@ class Tour:
         _check_range("time_limit_ms", time_limit_ms, 0, ALL)
         where = arguments["where"]
         assert isinstance(where, Mapping), where
-        cluster = self._runner.node.broker.cluster
-        if parse_selection(where).has_escapes() and cluster is not None:
-            older = cluster.why_too_old(ESCAPED_TEXT_RELEASE)
-            if older:
-                self._problems[f"text with JSON escapes may have been missed: {older}"] = True
+        # Reject a bad filter even if there is no queue to search.
+        parse_selection(where)
         delayed = await self._list_delay_queues()
         queues = await self._list_queues()
         self._total_count = sum(delayed.values()) + sum(queues.values())

@@ -7,7 +7,7 @@ import resource
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Annotated, Final, final
+from typing import Final, final
 
 import anyio
 import anyio.lowlevel
@@ -16,7 +16,7 @@ from amqbroker import __version__
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
-from amqbroker.admin.registry import On, Result, Rows, Since
+from amqbroker.admin.registry import On, Result, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.actions import find_queue
@@ -97,8 +97,8 @@ class Statistics:
     async def list_nodes(
         self,
         samples: int = 0,
-        vhosts: Annotated[Sequence[str], Since(3)] = (),
-        minutes: Annotated[int, Since(3)] = 0,
+        vhosts: Sequence[str] = (),
+        minutes: int = 0,
     ) -> Rows:
         """Return one row with this node's state, counters and recent samples."""
         broker = self._runner.node.broker

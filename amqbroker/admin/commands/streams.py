@@ -16,9 +16,9 @@ class StreamCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        commands.add(On.ALL_NODES, self.list_stream_offsets, since=4)
-        commands.add(On.LEADER, self.set_stream_offset, since=4)
-        commands.add(On.LEADER, self.delete_stream_offset, since=4)
+        commands.add(On.ALL_NODES, self.list_stream_offsets)
+        commands.add(On.LEADER, self.set_stream_offset)
+        commands.add(On.LEADER, self.delete_stream_offset)
 
     async def list_stream_offsets(
         self, vhost: str = "", name: str = "", columns: Sequence[str] = ()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, cast, final
 from pamqp.base import Frame
 
 from amqbroker.admin.cleanup import wait_for_deletion
-from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result, Since
+from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.encoding import exchange_key
 from amqbroker.core.names import strip_line_ends
@@ -50,7 +50,7 @@ class TopologyCommands:
         auto_delete: bool = False,
         arguments: Mapping[str, object] = {},
         user: str = "",
-        node: Annotated[str, Since(3), RESOLVE_NODE] = "",
+        node: Annotated[str, RESOLVE_NODE] = "",
     ) -> Result:
         """Declare a queue. In a cluster, place it as if a client of `node` had declared it."""
         frame = m.QueueDeclare(

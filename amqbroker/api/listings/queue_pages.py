@@ -34,7 +34,6 @@ from amqbroker.api.listings.lists import (
 from amqbroker.core.broker import Broker
 from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.queues.statistics.name_index import THIS_NODE, Category
-from amqbroker.releases import QUEUE_VALUES_RELEASE
 from amqbroker.server.loop.time_slices import LARGE_CHUNK_SIZE, chunks_of
 
 # A queue's virtual host and name.
@@ -123,8 +122,6 @@ async def _needs_rows(api: Api, request: Request, sort_column: str) -> bool:
         return True
     if broker.cluster is None:
         return False
-    if sort_column in CANDIDATES_BY_COLUMN and broker.cluster.why_too_old(QUEUE_VALUES_RELEASE):
-        return True
     if "state" not in (sort_column, *query_filters(request)):
         return False
     # A queue is also down while its leader is up but does not serve it, as during a handover.

@@ -23,7 +23,6 @@ from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH
-from amqbroker.releases import COMMIT_CHECKS_RELEASE, release_of
 from amqbroker.sessions.transactions.buffer import ACCEPTED, QUEUE_FULL
 
 # A leader's reply to a capacity check is discarded after this many seconds.
@@ -82,22 +81,16 @@ class CapacityChecks:
         self._latest_checks: dict[int, CapacityCheck] = {}
 
     def applies_to(self, queue: Queue) -> bool:
-        """Return whether the queue has a `reject-publish` limit and a remote leader that supports
-        capacity checks. Without a dead-letter exchange, `reject-publish-dlx` is such a limit too.
+        """Return whether the queue has a `reject-publish` limit and a remote leader.
+
+        Without a dead-letter exchange, `reject-publish-dlx` is such a limit too.
         """
         rules = queue.rules
         if queue.role != REMOTE_LEADER or rules.overflow == DROP_HEAD:
             return False
         if rules.overflow != REJECT_PUBLISH and rules.dead_letter_exchange is not None:
             return False
-        if rules.max_length == NO_LIMIT and rules.max_length_bytes == NO_LIMIT:
-            return False
-        leader = self._nodes.election.neighbours.get(queue.leader)
-        return (
-            leader is None
-            or leader.version == ""
-            or release_of(leader.version) >= COMMIT_CHECKS_RELEASE
-        )
+        return rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
 
     def sendable_count(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of the dead letters in `messages` may be sent to `queue` now.

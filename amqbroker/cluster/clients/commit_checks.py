@@ -12,8 +12,7 @@ A request without deliveries and messages is a barrier (sessions/remote/settleme
 leader replies once the client's proxy has executed the commands that arrived before it.
 
 A request without a client is for dead letters (capacity_checks.py). If the queue has no room for
-even one of them, the leader replies a second time, with UNDECIDED, as soon as it has. Release 0.4
-never sends that reply, and ignores it.
+even one of them, the leader replies a second time, with UNDECIDED, as soon as it has.
 """
 
 from __future__ import annotations

@@ -28,7 +28,6 @@ from amqbroker.errors import not_allowed
 from amqbroker.message import Message
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
-from amqbroker.releases import EXTERNAL_USERS_RELEASE
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.ack_timeouts import note_uncommitted
 from amqbroker.sessions.consume.reply_to import deliver_reply
@@ -53,7 +52,6 @@ class RemoteSessions:
         # The steps that the sessions ended in this turn will cost each peer, since the last split.
         self._ending_steps: dict[str, int] = {}
         self.reservations = Reservations(broker, nodes)
-        broker.authenticators.find_older_node = nodes.find_older_node
 
     def proxy(self, node: str, client_id: int) -> Client | None:
         """Return the proxy for a client of `node`, if there is one."""
@@ -294,12 +292,6 @@ class RemoteSessions:
         client_id = unpacker.number()
         self._nodes.pace.spend(STEPS_PER_SESSION_END)
         self._close_local_end(node, client_id)
-        client = self._broker.clients.get(client_id)
-        if client is not None and client.user.source != INTERNAL and not client.is_closing():
-            # An older node that joined after the login ends every session of an external user.
-            older = self._nodes.find_older_node(EXTERNAL_USERS_RELEASE)
-            if older:
-                client.force_close(f"external users cannot be served while {older}")
 
     def abort_proxy(self, proxy: Client) -> None:
         """Close a proxy. The client's node then retries all unanswered commands."""

@@ -22,7 +22,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.topology.deletion_jobs import pace_queue_deletion
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
-from amqbroker.releases import DELETED_RELEASE
 
 # The term of an unconditional request.
 ANY_TERM: Final = -1
@@ -161,7 +160,7 @@ class Deletions:
                 continue
             if node == nodes.own_id:
                 self._note_deleted(queue_id)
-            elif connection is not None and nodes.release_of(node) >= DELETED_RELEASE:
+            elif connection is not None:
                 connection.send(protocol.DELETED, pack_integers(queue_id))
 
     def on_deleted(self, _node: str, unpacker: Unpacker) -> None:
@@ -207,7 +206,7 @@ class Deletions:
     def on_delete_request(self, node: str, unpacker: Unpacker) -> None:
         """Handle another node's request to delete a queue."""
         queue_id = unpacker.number()
-        self._delete(queue_id, node, unpacker.number() if unpacker.has_more() else ANY_TERM)
+        self._delete(queue_id, node, unpacker.number())
 
     def _delete(self, queue_id: i64, node: str, term: i64) -> None:
         """Delete a queue at the request of `node`, if this node is the controller."""

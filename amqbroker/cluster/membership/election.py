@@ -32,7 +32,6 @@ from amqbroker.cluster.membership.register import (
     Register,
 )
 from amqbroker.cluster.membership.witnesses import ELECT, REPLACE, TAKE_OVER, Witnesses
-from amqbroker.releases import DEMOTION_RELEASE, release_of
 
 # A member serves clients only if it has heard from the controller within this time.
 CONTACT_TIMEOUT_S: Final = 2.0
@@ -536,7 +535,6 @@ class Election:
                 and member.id not in self.leaving_nodes
                 and not self.neighbours[member.id].disk_hangs
                 and not self.neighbours[member.id].has_missed_register(now)
-                and not (register.demoted and release_of(member.version) < DEMOTION_RELEASE)
                 and not self._count_partitioned(member.id, members, now)
             ):
                 # Commits must wait for the new member from now on, even if the register write

@@ -21,7 +21,6 @@ from amqbroker.cluster.membership.slow_disks import RELAPSE_S, Backoff
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.releases import DEMOTION_RELEASE
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import TimerTarget
 
@@ -76,7 +75,7 @@ class Laggards(TimerTarget):
 
     def _can_demote(self) -> bool:
         has_enough = len(self._nodes.members()) > FULL_MEMBERS_MIN
-        return self.is_enabled and has_enough and not self._nodes.why_too_old(DEMOTION_RELEASE)
+        return self.is_enabled and has_enough
 
     # Measuring.
 
@@ -135,7 +134,7 @@ class Laggards(TimerTarget):
         packer.number(verdict)
         body = packer.take()
         for link in nodes.connections.values():
-            if link.handshake_done and nodes.release_of(link.id) >= DEMOTION_RELEASE:
+            if link.handshake_done:
                 link.send(protocol.LAG_REPORT, body)
 
     def on_lag_report(self, sender: str, unpacker: Unpacker) -> None:

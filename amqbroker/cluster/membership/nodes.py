@@ -8,7 +8,7 @@ from amqbroker.cluster.membership.election import Election, Neighbour
 from amqbroker.cluster.pace import Pace
 from amqbroker.cluster.transport.packing import Packer
 from amqbroker.cluster.transport.peer_link import PeerLink
-from amqbroker.releases import WITNESS_RELEASE, release_of
+from amqbroker.releases import OLDEST_PEER_RELEASE, release_of
 
 
 @final
@@ -82,21 +82,15 @@ class Nodes:
         """Return why features of `release` cannot be used yet, or an empty string if all nodes
         support them. `include_stopped` also considers the former members that may rejoin.
         """
+        if release <= OLDEST_PEER_RELEASE:
+            # An older node is refused until it has been upgraded.
+            return ""
         for found in self._present_neighbours():
             if found.version == "":
                 return f"node '{found.member.name}' has not reported its version yet"
-        reason = self.find_older_node(release)
-        return reason or (self._find_stopped_older_node(release) if include_stopped else "")
-
-    def find_older_node(self, release: int) -> str:
-        """Describe a node that is known to run a release before `release`, or return "".
-
-        The version of a member is unknown if that member has been down since this node started.
-        """
-        for found in self._present_neighbours():
-            if found.version != "" and release_of(found.version) < release:
+            if release_of(found.version) < release:
                 return f"node '{found.member.name}' runs the older version {found.version}"
-        return ""
+        return self._find_stopped_older_node(release) if include_stopped else ""
 
     def _find_stopped_older_node(self, release: int) -> str:
         """Describe a former member that may rejoin and last ran a release before `release`, or
@@ -109,8 +103,7 @@ class Nodes:
                 continue
             found = election.neighbours.get(member.id)
             version = (found.version if found is not None else "") or member.version
-            # Only releases before WITNESS_RELEASE leave a node's version unrecorded.
-            if (release_of(version) if version else WITNESS_RELEASE - 1) < release:
+            if release_of(version) < release:
                 return (
                     f"node '{member.name}' is stopped, and last ran "
                     f"{f'the older version {version}' if version else 'an older version'}: "

@@ -2,7 +2,7 @@
 
 Each node times its own journal writes, so a slow network or a busy process is not blamed on a disk.
 These absolute limits also work where no member can be demoted (laggards.py): with two nodes or two
-replicas, with older releases, and without ZooKeeper.
+replicas, and without ZooKeeper.
 
     FAST --one write of 0.5 s--> SUSPECT --two writes of 1 s--> SLOW
 

@@ -11,7 +11,6 @@ from typing import final
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer
-from amqbroker.releases import REPLICA_MOVES_RELEASE
 
 
 @final
@@ -23,10 +22,7 @@ class Zones:
         self._zones = {nodes.own_id: own_zone}
 
     def connection_established(self, node: str) -> None:
-        """Send this node's zone to a peer, unless the peer's release has no zones."""
-        if self._nodes.release_of(node) < REPLICA_MOVES_RELEASE:
-            self._zones.pop(node, None)
-            return
+        """Send this node's zone to a peer."""
         packer = Packer()
         packer.text(self.zone_of(self._nodes.own_id))
         self._nodes.send(node, protocol.ZONE, packer)

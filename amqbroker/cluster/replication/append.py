@@ -5,8 +5,7 @@
 `source` and `number` identify the original publish (publish_numbers.py). Both are 0 if that publish
 can no longer be resent.
 
-APPEND is used for catch-up and for mirrors of release 0.3. Other mirrors receive new messages as
-APPEND_RUN (transport/changes.py).
+APPEND is used for catch-up. New messages travel as APPEND_RUN (transport/changes.py).
 """
 
 from __future__ import annotations

@@ -20,12 +20,10 @@ from __future__ import annotations
 
 from typing import Final, final
 
-from librt.strings import write_i64_be
 from mypy_extensions import i64
 
 from amqbroker.cluster.membership.in_sync import InSyncSet
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.replication.append import begin_append, end_append
 from amqbroker.cluster.replication.catch_up import (
     CatchUps,
     CatchUpTarget,
@@ -57,7 +55,6 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.replication.replicator import Replicator
 from amqbroker.queues.replication.watermark import is_async, update_watermark
-from amqbroker.releases import STORED_STATE_RELEASE
 from amqbroker.store.ranges import difference
 
 # The retry interval for unanswered requests.
@@ -259,16 +256,7 @@ class QueueLeader(Replicator):
             and source == led.publish_numbers.own_source_id
         )
         for connection in self._connections:
-            if connection.accepts_runs:
-                connection.changes.append(queue.id, entry, source, number, may_omit)
-                continue
-            out = begin_append(connection, entry.message)
-            write_i64_be(out, queue.id)
-            write_i64_be(out, line.id - queue.id)
-            write_i64_be(out, entry.index)
-            write_i64_be(out, entry.expires_at)
-            write_i64_be(out, entry.deliveries)
-            end_append(out, entry.message, source, number, 0)
+            connection.changes.append(queue.id, entry, source, number, may_omit)
         for connection in self._in_sync_connections:
             connection.required_position = position
 
@@ -561,8 +549,7 @@ class QueueLeader(Replicator):
             reached = (
                 link.peer_seen_position if link.is_peer_seal_revoked else link.peer_stored_position
             )
-            is_behind = reached < max(position, mirror.catch_up_end_position)
-            if is_behind and nodes.release_of(node) >= STORED_STATE_RELEASE:
+            if reached < max(position, mirror.catch_up_end_position):
                 return False
         return True
 

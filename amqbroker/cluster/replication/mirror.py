@@ -396,7 +396,7 @@ class MirroredQueues:
         before, replica.missing_until = replica.missing_until, unpacker.number()
         replica.caught_up_to = -1
         replica.truncated_from_index = NO_INDEX
-        replica.leader_next_index = unpacker.number() if unpacker.has_more() else 0
+        replica.leader_next_index = unpacker.number()
         if replica.missing_until != before:
             self._repairs.gap_changed(replica.line.queue)
 

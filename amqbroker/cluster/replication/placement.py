@@ -348,26 +348,6 @@ class Placements:
         self.rules_changed(queue)
         return self.record_decision(queue, placement.next_version(agreed, placement.replicas))
 
-    def on_replica_lost(self, node: str, unpacker: Unpacker) -> None:
-        """Remove an older node that has lost its replica from the queue's in-sync set."""
-        if self._nodes.is_controller:
-            self._handle_lost_replica(node, unpacker.number())
-
-    def _handle_lost_replica(self, node: str, queue_id: i64) -> None:
-        queue = self._broker.queues_by_id.get(queue_id)
-        placement = None if queue is None else self.latest_placement(queue)
-        if queue is None or placement is None or node not in placement.in_sync:
-            return
-        remaining = [each for each in placement.in_sync if each != node]
-        incarnation = self._nodes.incarnation_of(node)
-        if remaining:
-            self.propose(queue, placement.next_version(remaining, placement.replicas))
-            self.rules_changed(queue)
-        elif placement is queue.placement and incarnation != 0:
-            # No other replica is in sync, so make this node the leader even though it has lost
-            # messages.
-            self.propose(queue, placement.with_forced_leader(node, incarnation, {}))
-
     def reserve_offsets(self, queue: Queue, limit: i64) -> None:
         """Ask the controller to reserve a stream's offsets below `limit`. Called on its leader."""
         if self._nodes.is_controller:

@@ -33,7 +33,6 @@ from amqbroker.cluster.replication.replica_states import (
     read_indexes,
     read_state,
 )
-from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.message import TERM_BITS
@@ -41,7 +40,6 @@ from amqbroker.queues.paging.damage import has_other_source
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach, missing_until_of
-from amqbroker.releases import WITNESS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.store.journal.local_records import local_key, write_local_record
 
@@ -286,7 +284,9 @@ class Repairs:
         for queue in damaged:
             self._doubt(queue, DAMAGED)
         for queue in list(self._damage.damaged_replicas.values()):
-            self._check_damaged(queue)
+            if queue.role != REMOTE_LEADER and not has_other_source(queue):
+                # The last other source has left, so the readers skip the damage.
+                self.forget(queue.id)
         if self._repaired_count > 0 and not self._damage.damaged_replicas:
             count, self._repaired_count = self._repaired_count, 0
             replicas = "1 replica" if count == 1 else f"{count} replicas"
@@ -294,18 +294,6 @@ class Repairs:
                 log.WARNING, f"repaired {replicas} with data from other nodes", event="repaired"
             )
         return damaged
-
-    def _check_damaged(self, queue: Queue) -> None:
-        nodes, placement = self._nodes, queue.placement
-        if queue.role != REMOTE_LEADER and not has_other_source(queue):
-            # The last other source has left, so the readers skip the damage.
-            self.forget(queue.id)
-        elif placement is not None and nodes.own_id in placement.in_sync:
-            controller = nodes.controller()
-            if controller and nodes.release_of(controller) < WITNESS_RELEASE:
-                packer = Packer()
-                packer.number(queue.id)
-                nodes.send(controller, protocol.REPLICA_LOST, packer)
 
     # State.
 

@@ -21,7 +21,6 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.queue import Queue
-from amqbroker.releases import WITNESS_RELEASE
 
 # The conditions of a replica.
 TRUSTED: Final = 0  # it has everything that its node has acknowledged
@@ -122,15 +121,9 @@ class ReplicaStates:
         self.changed_queue_ids: dict[int, bool] = {}
 
     def state_of(self, node: str, queue_id: i64) -> ReplicaState | None:
-        """Return the state of a node's replica, or None if the node has not reported.
-
-        A node of an older release sends no reports, and is trusted.
-        """
+        """Return the state of a node's replica, or None if the node has not reported."""
         states = self._by_node.get(node)
-        if states is not None:
-            return states.get(queue_id, TRUSTED_STATE)
-        is_older = self._nodes.is_up(node) and self._nodes.release_of(node) < WITNESS_RELEASE
-        return TRUSTED_STATE if is_older else None
+        return None if states is None else states.get(queue_id, TRUSTED_STATE)
 
     def has_condition(self, node: str, queue_id: i64, condition: int) -> bool:
         """Return whether a node has reported this condition for its replica."""

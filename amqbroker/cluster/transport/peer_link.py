@@ -49,8 +49,6 @@ class PeerLink:
         self.writer = PacketWriter()
         # The queue changes that follow the messages in `writer`.
         self.changes = Changes()
-        # Whether the peer's release knows APPEND_RUN.
-        self.accepts_runs = False
         # Whether the socket's send buffer is full.
         self.is_socket_full = False
         # Whether the peer's HELLO has been accepted.

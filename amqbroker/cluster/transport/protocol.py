@@ -154,9 +154,6 @@ SETTLEMENTS_IGNORED: Final = 51
 
 # Proposes a queue's in-sync set. Fields: queue id, placement version, repeated node ids.
 IN_SYNC: Final = 39
-# Reports that the sender has lost its replica of a queue. Field: queue id. Sent only by and to
-# nodes older than 0.5.
-REPLICA_LOST: Final = 40
 # Reports the sender's replicas that may be incomplete, to all nodes. Fields: repeated (queue id,
 # state), as listed in replication/replica_states.py. Ignored by older nodes.
 REPLICA_STATES: Final = 55

@@ -14,7 +14,6 @@ from amqbroker.core.topology.partitions import partitions_of
 from amqbroker.core.vhost import UNBIND_COST, VirtualHost
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination, Exchange
 from amqbroker.queues.queue import Queue
-from amqbroker.releases import DELETION_INTENTS_RELEASE
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,
@@ -33,12 +32,6 @@ CANCEL_COST: Final = 2
 def may_delete(broker: Broker) -> bool:
     """Return whether this node is a single broker or the controller."""
     return broker.cluster is None or broker.cluster.is_controller()
-
-
-def may_record_intent(broker: Broker) -> bool:
-    return broker.cluster is None or not broker.cluster.why_too_old(
-        DELETION_INTENTS_RELEASE, include_stopped=True
-    )
 
 
 class Deletion(Job):
@@ -104,7 +97,7 @@ class DestinationDeletion(Deletion):
 
     def record_intent(self) -> None:
         intended = self.vhost.deletion_intents.targets
-        if self._destination not in intended and may_record_intent(self.broker):
+        if self._destination not in intended:
             intended[self._destination] = None
             self.vhost.store_definition()
 
@@ -131,10 +124,8 @@ class DestinationDeletion(Deletion):
 
     def _delete_partitions(self, exchange: Exchange, budget: Budget) -> bool:
         """Delete one batch of partitions, and return whether the exchange fits into it too."""
-        # Without an intent the exchange still routes, and would move keys to other partitions.
-        is_paced = self.vhost.is_deleting(exchange)
         for queue in partitions_of(self.vhost, exchange):
-            if is_paced and (budget.is_spent() or self.vhost.unbind_queue_batch(queue, budget)):
+            if budget.is_spent() or self.vhost.unbind_queue_batch(queue, budget):
                 return False
             budget.charge(UNBIND_COST * _partition_work(self.vhost, queue))
             self.broker.delete_queue(self.vhost, queue)
@@ -171,7 +162,7 @@ def pace_queue_deletion(
     if not is_being_deleted(broker, vhost, queue):
         has_many_bindings = vhost.binding_count_of(queue) > broker.budget.share(UNBIND_COST)
         is_large = has_many_bindings or _has_many_consumers(broker, queue)
-        if not is_large or not may_record_intent(broker):
+        if not is_large:
             return None
         if if_empty and broker.cluster is not None:
             # A new leader would not know that the queue is closed, and would confirm messages.
@@ -190,10 +181,8 @@ def pace_exchange_deletion(
     """
     if not may_delete(broker):
         return None
-    work = exchange.binding_count()
-    if may_record_intent(broker):
-        work += vhost.binding_count_to(destination_of(exchange))
-        work += sum([_partition_work(vhost, queue) for queue in partitions_of(vhost, exchange)])
+    work = exchange.binding_count() + vhost.binding_count_to(destination_of(exchange))
+    work += sum([_partition_work(vhost, queue) for queue in partitions_of(vhost, exchange)])
     return (
         start_deletion(broker, vhost, exchange) if work > broker.budget.share(UNBIND_COST) else None
     )

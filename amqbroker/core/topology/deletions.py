@@ -21,7 +21,6 @@ from amqbroker.core.topology.deletion_jobs import (
     Deletion,
     DestinationDeletion,
     find_target,
-    may_record_intent,
 )
 from amqbroker.exchanges.base import Exchange
 from amqbroker.runtime import log
@@ -48,7 +47,7 @@ class VhostDeletion(Deletion):
 
     def delete_some(self, budget: Budget) -> None:
         intents = self.vhost.deletion_intents
-        if not intents.includes_vhost and may_record_intent(self.broker):
+        if not intents.includes_vhost:
             intents.includes_vhost = True
             self.vhost.store_definition()
         if self._close_connections(budget) and self._delete_topology(budget):

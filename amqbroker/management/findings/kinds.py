@@ -73,8 +73,6 @@ CRITICAL_KINDS: Final = (
 MESSAGE_KINDS: Final = (POISON, UNACKNOWLEDGED)
 KIND_BY_LINK_STATE: Final = {"terminated": LINK_FAILED, "blocked": LINK_BLOCKED}
 INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
-# The kinds that the web UI of release 0.3 knows. It fails on others, which later ones ignore.
-OLDEST_KINDS: Final = (IDLE, GROWING, UNCONSUMED, RECENT_DEAD_LETTERS)
 
 PAUSED: Final = "the queue is paused"
 PAUSED_VARIANT: Final = "paused"

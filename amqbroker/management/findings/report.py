@@ -23,7 +23,8 @@ from amqbroker.queues.statistics.drops import DropSeries
 from amqbroker.queues.statistics.watch_lists import WatchList, count_of
 
 QUEUE_KINDS: Final = (
-    *(*kinds.OLDEST_KINDS, kinds.UNREPLICATED, kinds.BLOCKED, kinds.HELD_DEAD_LETTERS),
+    *(kinds.IDLE, kinds.GROWING, kinds.UNCONSUMED, kinds.RECENT_DEAD_LETTERS),
+    *(kinds.UNREPLICATED, kinds.BLOCKED, kinds.HELD_DEAD_LETTERS),
     *(kinds.NAME_BEYOND_END, kinds.SLOW, kinds.THROTTLED, kinds.UNACKNOWLEDGED),
     *(kinds.IGNORED_POLICY, kinds.FAILING, kinds.POISON, kinds.TOO_FEW_REPLICAS, kinds.ERODED),
     kinds.DROPPING,

@@ -24,7 +24,6 @@ def _state_columns(
     state: str,
     description: str,
     *,
-    count_since: int,
     metric: str = "",
     count_in_api: ApiVisibility = ApiVisibility.WITH_STATS,
 ) -> tuple[Column[QueueItem], ...]:
@@ -40,7 +39,6 @@ def _state_columns(
         Column(
             COUNT_COLUMN_BY_STATE[state],
             f"{state}.count",
-            since=count_since,
             leader_only=True,
             in_api=count_in_api,
             sort_key=COUNT_COLUMN_BY_STATE[state],
@@ -49,14 +47,12 @@ def _state_columns(
         Column(
             BYTES_COLUMN_BY_STATE[state],
             f"{state}.body_bytes",
-            since=max(count_since, 4),
             leader_only=True,
             gauges=(size,),
         ),
         Column(
             AGE_COLUMN_BY_STATE[state],
             f"{state}.oldest_s",
-            since=max(count_since, 4),
             leader_only=True,
             gauges=(age,),
         ),
@@ -65,7 +61,7 @@ def _state_columns(
 
 def _stream_column(name: str, attribute: str, *gauges: Gauge) -> Column[QueueItem]:
     """Return a column whose value is null for a queue that is not a stream."""
-    return Column(name, attribute, since=4, leader_only=True, gauges=gauges)
+    return Column(name, attribute, leader_only=True, gauges=gauges)
 
 
 STREAM_COLUMNS: Final = (
@@ -103,24 +99,23 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         sort_key="messages_ready",
         gauges=(Gauge("queue_messages_ready", "Messages ready", QUEUE_COARSE_METRICS),),
     ),
-    *_state_columns(BLOCKED, "waiting for their group", count_since=4),
-    *_state_columns(DELAYED, "waiting for a retry", count_since=3),
+    *_state_columns(BLOCKED, "waiting for their group"),
+    *_state_columns(DELAYED, "waiting for a retry"),
     *_state_columns(
         UNACKNOWLEDGED,
         "delivered and not yet acknowledged",
-        count_since=0,
         metric="unacked",
         count_in_api=ApiVisibility.ALWAYS,
     ),
-    *_state_columns(DEAD_LETTERING, "being dead-lettered", count_since=4),
-    *_state_columns(SCHEDULED, "waiting for their delivery time", count_since=6),
-    Column("unreadable_times", "unreadable_times", since=6, leader_only=True),
-    Column("deduplicated", "deduplicated", since=3, leader_only=True),
-    Column("ledger", "ledger", since=5, leader_only=True, is_individual=True),
+    *_state_columns(DEAD_LETTERING, "being dead-lettered"),
+    *_state_columns(SCHEDULED, "waiting for their delivery time"),
+    Column("unreadable_times", "unreadable_times", leader_only=True),
+    Column("deduplicated", "deduplicated", leader_only=True),
+    Column("ledger", "ledger", leader_only=True, is_individual=True),
     *STREAM_COLUMNS,
-    Column("messages_grouped", "blocked.count", since=3, leader_only=True),
-    Column("messages_dlx", "dead_lettering.count", since=5, leader_only=True),
-    Column("message_bytes_dlx", "dead_lettering.body_bytes", since=5, leader_only=True),
+    Column("messages_grouped", "blocked.count", leader_only=True),
+    Column("messages_dlx", "dead_lettering.count", leader_only=True),
+    Column("message_bytes_dlx", "dead_lettering.body_bytes", leader_only=True),
     Column(
         "messages_ram",
         "in_memory",
@@ -158,11 +153,10 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
         sort_key="consumers",
         gauges=(Gauge("queue_consumers", "Consumers on a queue", "queue_consumer_count"),),
     ),
-    Column("consumer_capacity", "consumer_capacity", since=3, leader_only=True),
+    Column("consumer_capacity", "consumer_capacity", leader_only=True),
     Column(
         "consumer_utilisation",
         "consumer_capacity",
-        since=3,
         leader_only=True,
         gauges=(
             Gauge(
@@ -202,7 +196,6 @@ QUEUE_COLUMNS: Final[tuple[Column[QueueItem], ...]] = (
     Column(
         "ready_samples",
         "ready_samples",
-        since=3,
         leader_only=True,
         is_individual=True,
         in_api=ApiVisibility.NEVER,

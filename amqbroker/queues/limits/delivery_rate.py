@@ -199,11 +199,6 @@ class RateLimit(Job):
             heapq.heappush(self._arrivals, (bucket.full_at - float(absent - 1), key))
             self._set_timer()
 
-    def missing_tokens(self) -> list[tuple[bytes, float]]:
-        """Return the keys whose buckets are not full, each with the number of tokens it lacks."""
-        clock = self.clock()
-        return [(key, b.full_at - clock) for key, b in self._buckets.items() if b.full_at > clock]
-
     def restore(self, key: bytes, missing: float, elapsed_s: float) -> None:
         """Set a bucket that lacked `missing` tokens `elapsed_s` ago. It must not be awaited."""
         missing = min(missing, float(self.rate.burst)) - elapsed_s * self.rate.per_second

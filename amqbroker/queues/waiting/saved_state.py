@@ -1,8 +1,7 @@
 """The record in which release 0.5 carries over retry delays and used tokens.
 
 That release stores neither (queues/stored_state.py). It writes this record at a clean shutdown, and
-sends it to the next leader at a handover (cluster/handover_state.py). The current release reads the
-record in both cases, and sends one only while an older node may become the next leader. Times are
+the current release reads it when it first opens that data directory. Times are
 relative to the record's wall-clock time, so the interval without service counts as waiting.
 
 Leases and waiting dead letters share the encoding of a held message.
@@ -20,14 +19,11 @@ from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE
 from amqbroker.queues.paging.lookup import take_unread
 from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.waiting.groups import NO_KEY
-from amqbroker.runtime.log import WARNING
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
 
-# The maximum number of delays in a record, because one turn encodes it and one turn applies it.
-DELAYS_MAX: Final = 65_536
 # The start of a record: its wall-clock time, the number of delays, and the size of the name of the
 # group header. That name, the delays and the buckets follow.
 START: Final = Struct(">qqI")
@@ -106,33 +102,6 @@ def take_ready(queue: Queue, messages: list[HeldMessage]) -> dict[tuple[int, int
                 entries[(int(line.id), index)] = entry
     queue.touch()
     return entries
-
-
-def encode_carry_over(queue: Queue) -> bytes:
-    """Return a queue's record, which is empty if there is nothing to carry over."""
-    context, retries = queue.context, queue.retries
-    rows: list[bytes] = []
-    if retries is not None and queue.rules.backoff is not None:
-        rows = [
-            encode_held(entry, round((retries.due_at(entry) - context.now) * 1000))
-            for entry in retries.entries.first_n(DELAYS_MAX)
-        ]
-        if retries.entries.count > DELAYS_MAX:
-            context.log(
-                WARNING,
-                f"queue '{queue.name}' keeps only {DELAYS_MAX} of its {retries.entries.count} "
-                "retry delays if an older node takes over: the other messages are retried early",
-                queue=queue.name,
-            )
-    delay_count = len(rows)
-    for limit in (queue.rate_limit, None if queue.groups is None else queue.groups.rate_limit):
-        if limit is not None:
-            for key, missing in limit.missing_tokens():
-                rows.append(BUCKET.pack(missing, len(key)) + key)
-    if not rows:
-        return b""
-    header = _group_header(queue)
-    return START.pack(context.wall_ms(), delay_count, len(header)) + header + b"".join(rows)
 
 
 @final

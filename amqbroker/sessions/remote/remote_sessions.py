@@ -36,12 +36,6 @@ from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.groups import key_of, key_placeholder
 from amqbroker.queues.waiting.header_times import eta_of
-from amqbroker.releases import (
-    COMMIT_CHECKS_RELEASE,
-    LEFT_CONSUMERS_RELEASE,
-    PREFETCH_CREDIT_RELEASE,
-    REQUEUE_LISTS_RELEASE,
-)
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
 )
@@ -128,7 +122,7 @@ class RemoteChannel:
         # The barriers that wait for a flow-ok, in order, and the one that waits for close-ok.
         self.barriers: list[Barrier] = []
         self.close_barrier: Barrier | None = None
-        # Deliveries that must follow a recover-ok, or that an older node made beyond the limit.
+        # Deliveries that must follow a recover-ok, or that exceed a lowered prefetch limit.
         self.held_deliveries: deque[Content] = deque()
         # For each reattached consumer tag, a no-op command sent as a barrier. Deliveries that
         # arrive before the barrier's reply are from an earlier leadership term.
@@ -253,10 +247,6 @@ class RemoteSession:
         """Send a method to the other node without expecting a reply."""
         self.send_acks()
         self.cluster.send(self.node, self.client.id, m.encode_method(number, frame))
-
-    def accepts_credit(self) -> bool:
-        """Return whether the node's release knows prefetch credit."""
-        return self.cluster.release_of(self.node) >= PREFETCH_CREDIT_RELEASE
 
     def send_grant(self, grant: Grant) -> None:
         """Grant or recall prefetch credit."""
@@ -488,10 +478,7 @@ class RemoteSession:
         A range of the other node's tags could include deliveries that the client keeps. Between
         nodes, `multiple` therefore means that the tag is settled together with the next one.
         """
-        is_list = self.cluster.release_of(self.node) >= REQUEUE_LISTS_RELEASE
-        frames: list[Frame] = [
-            m.BasicNack(tag, True, True) if is_list else _refusal(tag, outcome) for tag in tags[:-1]
-        ]
+        frames: list[Frame] = [m.BasicNack(tag, True, True) for tag in tags[:-1]]
         frames.append(_refusal(tags[-1], outcome))
         self.send_acks()
         data = b"".join([m.encode_method(number, frame) for frame in frames])
@@ -788,7 +775,7 @@ def report_left(consumer: ChannelConsumer | None) -> None:
     channel, queue = consumer.channel, consumer.queue
     client, cluster = channel.client, channel.client.broker.cluster
     assert cluster is not None
-    if not (queue.deleted or client.is_dismissed or cluster.why_too_old(LEFT_CONSUMERS_RELEASE)):
+    if not (queue.deleted or client.is_dismissed):
         entry = QueueEntry(RELEASED_MESSAGE, queue.line, CONSUMER_LEFT)
         cluster.on_delivery_settled(client.id, int(channel.number), entry, ACK)
         await_leader(channel, queue)
@@ -849,6 +836,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     local_entries: list[QueueEntry] = []
     requeued: dict[RemoteSession, list[int]] | None = {} if outcome in (REQUEUE, FAIL) else None
     released: i64 = 0
+    is_commit = channel.transaction is not None and channel.transaction.commit_started
     for entry in entries:
         if entry.file != ON_REMOTE_NODE:
             local_entries.append(entry)
@@ -858,7 +846,7 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         progress = None if entry.consumer is None else entry.consumer.progress
         if progress is not None and outcome in (ACK, REJECT):
             progress.settled(entry.index)
-        if queue.rules.holds_ids_until_finished or _is_checked_commit(channel, queue):
+        if queue.rules.holds_ids_until_finished or is_commit:
             await_leader(channel, queue)
         # A stream's next claim covers the deliveries that still have their leader's tag.
         is_inherited = progress is not None and progress.is_named and entry.deliveries == 0
@@ -887,14 +875,6 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
     if released > 0:
         channel.release_prefetch(released)
     return local_entries
-
-
-def _is_checked_commit(channel: Channel, queue: Queue) -> bool:
-    """Return whether a commit is settling messages of a leader that answers commit checks."""
-    cluster, transaction = channel.client.broker.cluster, channel.transaction
-    if cluster is None or transaction is None or not transaction.commit_started:
-        return False
-    return cluster.release_of(queue.leader) >= COMMIT_CHECKS_RELEASE
 
 
 def relay_held_deliveries(channel: Channel) -> None:

@@ -20,9 +20,6 @@ For example, the limit is 4, and the client's node A and the nodes B and C each 
     B reports that it waits                1                 0   2   1
     B sends two; C's credit is recalled    3                 0   1   0
     B sends one                            4                 0   0   0
-
-A leader that runs a release before PREFETCH_CREDIT_RELEASE applies the whole limit by itself, and
-its excess deliveries are held on the client's node (remote_sessions.py).
 """
 
 from __future__ import annotations
@@ -265,7 +262,7 @@ def share_prefetch(channel: Channel) -> None:
         remote = session.channels.get(int(channel.number))
         if remote is None or remote.share is not None:
             continue
-        if remote.has_consumers() and session.accepts_credit():
+        if remote.has_consumers():
             remote.share = Share(session.node)
             for consumer in remote.consumers.values():
                 remote.share.note_queue(consumer.queue)

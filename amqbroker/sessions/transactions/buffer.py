@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 ACK: Final = 0
 REQUEUE: Final = 1
 REJECT: Final = 2
-# Requeue the delivery and record a failed attempt. Older nodes do not support this outcome.
+# Requeue the delivery and record a failed attempt.
 FAIL: Final = 3
 
 # The values of `Transaction.verdict`, also used in a leader's reply to a commit check

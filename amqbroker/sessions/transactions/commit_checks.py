@@ -24,7 +24,6 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
-from amqbroker.releases import COMMIT_CHECKS_RELEASE
 from amqbroker.sessions.consume.ack_timeouts import timeout_ms
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.publish.republished_jobs import successor_flag
@@ -194,8 +193,7 @@ def _remote_checks(
         if part.queue.role == REMOTE_LEADER
         and (part.queue.rules.may_refuse() or not cluster.is_up(part.queue.leader))
     }
-    supports_checks = not cluster.why_too_old(COMMIT_CHECKS_RELEASE)
-    checks = uncertain if supports_checks and not is_single else {}
+    checks = {} if is_single else uncertain
     transaction.capacity_checked = len(checks) == len(uncertain)
     for settlement in transaction.settlements:
         if settlement.outcome not in (ACK, REJECT):
@@ -218,7 +216,7 @@ def _remote_checks(
                 raise precondition_failed(REVOKED_TEXT)
             consumer = entry.consumer if isinstance(entry.consumer, ChannelConsumer) else None
             is_in_doubt = was_interrupted or timeout_ms(channel, queue, consumer) != NO_LIMIT
-            if is_in_doubt and supports_checks and cluster.can_have_leader(queue):
+            if is_in_doubt and cluster.can_have_leader(queue):
                 _part_for_queue(checks, queue).deliveries.append(entry)
     return list(checks.values())
 

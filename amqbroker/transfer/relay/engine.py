@@ -19,7 +19,6 @@ from amqbroker.auth.users import LINK_USER
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
-from amqbroker.releases import DETECTED_STREAMS_RELEASE, LINK_PROGRESS_RELEASE
 from amqbroker.runtime import log
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection
@@ -143,12 +142,8 @@ class Relay:
         queue = local_queue(self._broker, spec.source) or local_queue(
             self._broker, spec.destination
         )
-        # Older nodes expect a link from a stream to run on the leader, and all must agree.
-        release = LINK_PROGRESS_RELEASE if spec.has_stream_offset else DETECTED_STREAMS_RELEASE
         reads_stream = spec.has_stream_offset or reads_local_stream(self._broker, spec)
-        saves_progress = spec.is_temporary or (
-            reads_stream and spec.progress_key and not cluster.why_too_old(release)
-        )
+        saves_progress = spec.is_temporary or (reads_stream and spec.progress_key)
         return cluster.controller() if queue is None or saves_progress else queue.leader
 
     def restart(self, link_id: LinkId) -> bool:

@@ -7,7 +7,6 @@ from amqbroker.queues.statistics import reasons
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
-from tests.support.cluster.versions import run_version
 from tests.support.messages import PERSISTENT
 from tests.support.queues.dead_letters import TO_DEAD
 
@@ -110,16 +109,6 @@ def test_blocked_dead_letters_are_released_when_their_target_is_deleted():
     ch.call(Queue.Delete(queue="dead"), Queue.DeleteOk)
     cluster.advance(1.5)
     assert queue(cluster, "a").blocked_dead_letters() == 0
-
-
-def test_a_leader_on_release_0_3_gets_no_capacity_requests():
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.3.0")
-    declare_limited_target(cluster, "b", **{"x-max-length": 5})
-    ch = declared(cluster, "a", **TO_DEAD)
-    publish_and_reject(ch, BODIES)
-    cluster.advance(0.5)
-    assert queue(cluster, "b", "dead").ready_count() == len(BODIES)
 
 
 def test_dead_lettering_resumes_as_soon_as_a_remote_target_has_capacity():

@@ -5,7 +5,6 @@ from pamqp.commands import Tx
 
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.commit_errors import REFUSED, TIMED_OUT
 from tests.support.messages import PERSISTENT
 
@@ -124,16 +123,6 @@ def test_a_commit_completes_if_the_client_disconnects_during_the_capacity_check(
     cluster.advance(0.2)
     assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
     assert ch.peer.transport._id not in cluster.nodes["c"].node.broker.clients
-
-
-def test_a_leader_on_release_0_3_skips_the_commit_check_but_enforces_its_length_limit():
-    cluster = bank()
-    fill(cluster)
-    run_version(cluster, "b", "0.3.0")
-    ch = transfer(cluster, "c")
-    ch.send(Tx.Commit())
-    ch.expect_channel_close(406, REFUSED)
-    assert (count(cluster, "debits"), count(cluster, "credits")) == (1, 1)
 
 
 def uncommitted_ack_and_publish(timeout_ms, home="c", ack_delay_s=0.0):

@@ -400,11 +400,3 @@ def test_packets_of_a_restarted_controller_are_not_controller_contact(incarnatio
     node.record_contact("a", later)
     assert not node.is_cut_off(100.0 + CONTACT_TIMEOUT_S)
     assert node.is_cut_off(later) is is_cut_off
-
-
-@pytest.mark.parametrize(("version", "is_admitted"), [("0.6.0", True), ("0.5.0", False)])
-def test_only_an_older_release_cannot_join_while_a_member_is_demoted(version, is_admitted):
-    found = register(A, B)
-    node = election(A, found.next(found.members, demoted=frozenset("b")))
-    node.tick(100.0, ready(node, Member(C.id, C.name, C.address, 0, version)))
-    assert ("c" in (node.proposal or node.register).members) == is_admitted

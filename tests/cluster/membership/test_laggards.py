@@ -115,13 +115,6 @@ def test_a_demoted_member_never_becomes_the_controller():
     assert cluster.register.controller == "a"
 
 
-def test_nobody_is_demoted_while_a_node_runs_an_older_release():
-    cluster = loaded_cluster()
-    for name in "ab":
-        cluster.nodes[name].node.cluster.election.neighbours["c"].version = "0.5.0"
-    assert slow_down(cluster).demotions == [""]
-
-
 def test_an_older_release_reads_a_demoted_member_as_absent():
     register = TimedCluster().register
     data = register.next(register.members, demoted=frozenset("c")).encode()

@@ -77,23 +77,6 @@ def test_a_new_controller_repeats_an_uncommitted_placement_change():
     assert in_sync(cluster, "b") == "bc"
 
 
-def test_the_only_in_sync_replica_starts_one_new_term_after_losing_messages():
-    cluster = MemoryCluster()
-    channel(cluster, "b").declare_queue("q", durable=True)
-    set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "exactly", "ha-params": 1})
-    placements = broker(cluster, "a").cluster.placements
-    placements.force_leader(queue(cluster, "a"), "b")
-    cluster.advance(1.0)
-    placement = queue(cluster, "a").placement
-    assert placement.in_sync == ["b"]
-    for _ in range(2):
-        # The node repeats its report until it sees the new placement.
-        placements._handle_lost_replica("b", queue(cluster, "a").id)
-    cluster.advance(1.0)
-    assert queue(cluster, "a").placement.term == placement.term + 1
-    channel(cluster, "c").fill("q", b"m")
-
-
 # Absent nodes count as replicas of a queue, however long they are down.
 
 POLICIES = [

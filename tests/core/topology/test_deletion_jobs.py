@@ -8,7 +8,6 @@ from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination
 from tests.support.budgets import CANCELS_PER_TURN, UNBINDS_PER_TURN
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.large_deletions import BINDING_COUNT, populate, start_deletion, state_of
 
 USES = [Basic.Consume(queue="q"), Basic.Get(queue="q"), Queue.Bind(queue="q", exchange="x")]
@@ -166,10 +165,8 @@ def test_a_partly_deleted_exchange_routes_nothing_and_is_redeclared_whole(node, 
     assert len(node.vhost().queues) == node.vhost().exchanges["x"].binding_count() == 300
 
 
-def cluster_led_by(leader, version="", **options):
+def cluster_led_by(leader, **options):
     cluster = MemoryCluster()
-    if version:
-        run_version(cluster, "c", version)
     populate(cluster.administered, leader=leader, **options)
     cluster.run()
     assert (
@@ -179,11 +176,10 @@ def cluster_led_by(leader, version="", **options):
     return cluster
 
 
-@pytest.mark.parametrize(("version", "batch"), [("", UNBINDS_PER_TURN), ("0.4.0", BINDING_COUNT)])
-def test_the_controller_paces_a_request_if_it_can_store_the_intent(version, batch):
-    cluster = cluster_led_by("b", version)
+def test_the_controller_paces_a_request():
+    cluster = cluster_led_by("b")
     start_deletion(broker(cluster, "b"), "unused queue")
-    assert largest_batch(broker(cluster, "a"), cluster.turn) == batch
+    assert largest_batch(broker(cluster, "a"), cluster.turn) == UNBINDS_PER_TURN
 
 
 @pytest.mark.parametrize(("leader", "entry"), [("a", "c"), ("b", "a"), ("b", "b"), ("b", "c")])

@@ -9,7 +9,6 @@ from amqbroker.management.access import vhosts
 from amqbroker.management.errors import ManagementError
 from tests.support.cluster.access import broker
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.large_deletions import KINDS, populate, start_deletion, state_of
 
 
@@ -22,10 +21,8 @@ def store_first_step(node, kind, name="v", *, durable=True):
     assert state_of(node.broker, kind, name) == "partial"
 
 
-def cluster_with_bindings(version=""):
+def cluster_with_bindings():
     cluster = MemoryCluster()
-    if version:
-        run_version(cluster, "b", version)
     populate(cluster.administered, "v")
     cluster.run()
     return cluster
@@ -107,12 +104,11 @@ def test_the_next_controller_finishes_a_deletion(kind, victims):
         assert b"deleting" not in broker(cluster, name).journal.definitions.get(vhost_key("v"), b"")
 
 
-@pytest.mark.parametrize(("version", "unsupported"), [("", "vhost 'v'"), ("0.4.0", "")])
-def test_an_intent_and_an_older_node_exclude_each_other(version, unsupported):
-    cluster = cluster_with_bindings(version)
+def test_an_intent_records_the_release_that_it_needs():
+    cluster = cluster_with_bindings()
     stored = cluster.administered.journal.definitions
     start_deletion(cluster.administered, "exchange", "v")
-    assert first_unsupported_definition(stored.items(), 4) == unsupported
+    assert first_unsupported_definition(stored.items(), 4) == "vhost 'v'"
     cluster.run()
     assert first_unsupported_definition(stored.items(), 4) == ""
     assert state_of(broker(cluster, "b"), "exchange", "v") == "gone"

@@ -143,7 +143,7 @@ def test_purge_and_delete_report_the_number_of_removed_messages(api, path, count
     assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
 
 
-def test_state_requests_are_forwarded_to_the_leader_unless_it_is_older():
+def test_state_requests_are_forwarded_to_the_leader():
     management = {**MANAGEMENT, "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:
         other = nodes._nodes[1]
@@ -157,15 +157,3 @@ def test_state_requests_are_forwarded_to_the_leader_unless_it_is_older():
             assert len(api.ask("POST", f"{JOBS}/get", {**LOOK, "state": "delayed"})[1]) == 3
             assert len(api.get(f"{JOBS}/blocked-groups")) == 2
             assert api.ask("POST", f"{JOBS}/retry-now") == (200, {"messages": 3})
-
-            for neighbour in other.runner.node.cluster.election.neighbours.values():
-                neighbour.version = "0.3.0"
-            for method, path, body in (
-                ("POST", "retry-now", None),
-                ("GET", "blocked-groups", None),
-                ("POST", "get", {**LOOK, "state": "delayed"}),
-            ):
-                status, refusal = api.ask(method, f"{JOBS}/{path}", body)
-                assert status == 400
-                assert "node 'node-0', runs the older version 0.3.0" in refusal["reason"]
-            assert api.ask("POST", f"{JOBS}/get", LOOK)[0] == 200

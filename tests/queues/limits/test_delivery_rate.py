@@ -17,7 +17,6 @@ from tests.queues.waiting.groups import GROUPS, bodies, declare, publish, taken
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
-from tests.support.cluster.versions import run_version
 from tests.support.interpreted import needs_interpreted
 from tests.support.queues import moves
 from tests.support.queues.paging import PagingNode
@@ -373,18 +372,6 @@ def test_invalid_arguments_are_refused(ch, arguments, reason):
 def test_invalid_policies_are_refused(node, definition, reason):
     with pytest.raises(ManagementError, match=reason):
         policy(node, definition)
-
-
-@pytest.mark.parametrize("key", ["delivery-rate", "group-delivery-rate"])
-def test_rate_limits_are_refused_while_a_member_would_ignore_them(key):
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.4.0")
-    reason = "node 'node-b' runs the older version 0.4.0"
-    ch = channel(cluster, "a")
-    ch.send(Queue.Declare(queue="q", durable=True, arguments={**GROUPS, f"x-{key}": "1/s"}))
-    assert reason in ch.expect_channel_close(406).reply_text
-    with pytest.raises(ManagementError, match=reason):
-        set_policy(cluster.administered, "/", "p", ".*", {key: "1/s"})
 
 
 @pytest.mark.parametrize("is_paged", [False, True])

@@ -17,7 +17,6 @@ from tests.support.admin.memory_command import Command
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared, kill_leader
-from tests.support.cluster.versions import run_version
 from tests.support.queues.paging import PagingNode, press
 from tests.support.queues.schedules import SCHEDULE, after, counts, declare, schedule, send
 
@@ -415,13 +414,6 @@ def test_a_due_message_waits_until_the_mirrors_expect_it():
     cluster.late = set()
     cluster.advance(0.2)
     assert queue(cluster, "b").unacked_count == 1
-
-
-def test_the_option_needs_all_nodes_to_know_it():
-    cluster = MemoryCluster()
-    run_version(cluster, "c", "0.5.0")
-    with pytest.raises(ManagementError, match=r"0\.5\.0"):
-        set_policy(broker(cluster, "a"), "/", "p", "q", {"schedule-header": "eta"})
 
 
 @pytest.mark.parametrize("is_paged", [False, True])

@@ -6,9 +6,10 @@ from amqbroker.management.access.users import clear_user_limits, list_user_limit
 from amqbroker.management.access.vhosts import set_vhost_limits
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.listings.listing import connection_state
+from amqbroker.releases import FIRST_RELEASE_BY_FEATURE
 from tests.semantics.conftest import Bench
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
+from tests.support.cluster.versions import CURRENT_RELEASE, PREVIOUS_VERSION, run_version
 from tests.support.node import MemoryNode
 from tests.support.transports import NodeBroker
 
@@ -107,8 +108,9 @@ def test_rate_limits_survive_a_restart():
     assert list_user_limits(bench.administered, "guest") == [{"user": "guest", "limits": limits}]
 
 
-def test_a_rate_limit_is_refused_while_an_older_node_runs():
+def test_a_rate_limit_is_refused_while_an_older_node_runs(monkeypatch):
+    monkeypatch.setitem(FIRST_RELEASE_BY_FEATURE, "max-publish-rate", CURRENT_RELEASE)
     cluster = MemoryCluster()
-    run_version(cluster, "b", "0.2.0")
+    run_version(cluster, "b", PREVIOUS_VERSION)
     with pytest.raises(ManagementError, match="max-publish-rate: node 'node-b' runs"):
         set_user_limits(cluster.administered, "guest", {"max-publish-rate": 5})

@@ -14,7 +14,6 @@ from tests.sessions.elsewhere import RandomClient
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import STEP_S, MemoryCluster
 from tests.support.cluster.remote_clients import consuming
-from tests.support.cluster.versions import run_version
 from tests.support.factories import make_channel
 from tests.support.messages import Message
 from tests.support.node import items
@@ -92,23 +91,6 @@ def test_a_command_in_flight_to_another_node_is_not_resent() -> None:
     cluster.run()
     ch.expect(Basic.ConsumeOk)
     ch.expect_delivery(b"1", "t")
-
-
-def test_an_older_leaders_delivery_beyond_the_prefetch_is_requeued_on_cancel() -> None:
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.5.0")
-    ch = channel(cluster, "c")
-    ch.qos(1, global_=True)
-    for node in "ab":
-        channel(cluster, node).declare_queue(node)
-        ch.fill(node, b"m")
-        ch.consume(node, node)
-    tag = ch.expect_delivery(b"m", "a").tag
-    assert channel(cluster, "b").get_bodies("b") == []
-    ch.cancel("b")
-    ch.ack(tag)
-    ch.expect_nothing()
-    assert channel(cluster, "b").get_bodies("b") == [b"m"]
 
 
 def test_binding_changes_from_any_node_apply_on_all_nodes() -> None:
@@ -270,11 +252,9 @@ def test_remote_deliveries_continue_beyond_one_flow_control_window() -> None:
 
 
 @pytest.mark.parametrize("frame", [Basic.Recover(True), Basic.Nack(3, True, True)])
-@pytest.mark.parametrize(("node", "is_old"), [("b", False), ("c", False), ("c", True)])
-def test_a_length_limit_applies_to_the_whole_of_a_requeue(frame, node, is_old) -> None:
+@pytest.mark.parametrize("node", "bc")
+def test_a_length_limit_applies_to_the_whole_of_a_requeue(frame, node) -> None:
     cluster = MemoryCluster()
-    if is_old:
-        run_version(cluster, "b", "0.5.0")
     owner, ch = channel(cluster, "b"), channel(cluster, node)
     owner.declare_queue("dead")
     route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -283,7 +263,6 @@ def test_a_length_limit_applies_to_the_whole_of_a_requeue(frame, node, is_old) -
         owner.publish(b"%d" % priority, key="q", properties=Basic.Properties(priority=priority))
         ch.must_get("q")
     ch.send(frame)
-    # An older leader requeues one message at a time.
-    expected = [b"2", b"3"] if is_old else [b"3", b"2"]
+    expected = [b"3", b"2"]
     assert [owner.must_get("dead").body for _ in expected] == expected
     assert owner.must_get("q").body == b"1"

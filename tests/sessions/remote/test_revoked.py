@@ -9,7 +9,7 @@ from pamqp.commands import Basic, Tx
 from amqbroker.sessions.remote.proxies import WINDOW_BYTES, grant_credit
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
+from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.commit_errors import TIMED_OUT
 
 QUORUM = {"x-queue-type": "quorum"}
@@ -165,7 +165,7 @@ def test_a_commit_fails_if_the_clients_node_stalled_and_lost_the_queues_leadersh
     assert_stalled_commit_fails(start(QUORUM), "a", commits_in_stall)
 
 
-@pytest.mark.parametrize("version", [None, "0.3.0"])
+@pytest.mark.parametrize("version", [None, PREVIOUS_VERSION])
 def test_a_commit_succeeds_after_a_stall_if_its_acked_message_was_not_redelivered(version):
     cluster = start(QUORUM)
     ch, tag = take(cluster, "b", in_transaction=True)

@@ -12,7 +12,6 @@ from amqbroker.sessions.remote.remote_sessions import consumer_count
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
-from tests.support.cluster.versions import run_version
 from tests.support.node import items
 
 
@@ -238,16 +237,6 @@ def test_a_remote_get_does_not_count_towards_the_limit():
     ch.must_get("q0")
     ch.consume("q1")
     ch.expect_delivery()
-
-
-def test_the_limit_holds_with_an_older_leader():
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.5.0")
-    ch = worker(spread("abc", 3, cluster=cluster), 1, 3)
-    for _ in range(9):
-        (message,) = items(ch)
-        ch.ack(message.tag)
-    assert items(ch) == []
 
 
 def test_a_channel_counts_its_consumers_on_all_nodes():

@@ -2,6 +2,12 @@
 
 from __future__ import annotations
 
+from amqbroker import __version__
+from amqbroker.releases import OLDEST_PEER_RELEASE, release_name, release_of
+
+CURRENT_RELEASE = release_of(__version__)
+PREVIOUS_VERSION = f"{release_name(OLDEST_PEER_RELEASE)}.0"
+
 
 def run_version(cluster, node, version, away_s=1.0):
     """Restart a node with another version of the broker."""

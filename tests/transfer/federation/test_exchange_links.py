@@ -4,12 +4,14 @@ import pytest
 from pamqp import commands
 
 from amqbroker.errors import COMMAND_INVALID
+from amqbroker.exchanges import federation_upstream
 from amqbroker.management.parameters import clear_parameter, set_global_parameter, set_paused
 from amqbroker.transfer.relay.scripts import RefusedError
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.wire import methods as m
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
+from tests.support.cluster.versions import CURRENT_RELEASE, PREVIOUS_VERSION, run_version
+from tests.support.interpreted import needs_interpreted
 from tests.support.links.network import controller_of
 from tests.support.transports import NodeBroker
 from tests.transfer.federation.sites import ALL_UPSTREAMS, QUORUM, Sites, numbered
@@ -246,9 +248,11 @@ def test_an_upstream_with_the_same_cluster_name_is_refused(sites):
     assert "the upstream is also called 'west'" in status.reason
 
 
-def test_the_link_drops_loops_itself_if_the_upstream_lacks_the_federation_type():
+@needs_interpreted
+def test_the_link_drops_loops_itself_if_the_upstream_lacks_the_federation_type(monkeypatch):
+    monkeypatch.setattr(federation_upstream, "LINKS_RELEASE", CURRENT_RELEASE)
     east = MemoryCluster()
-    run_version(east, "b", "0.3.0")
+    run_version(east, "b", PREVIOUS_VERSION)
     sites = Sites(east=east, west=NodeBroker())
     subscribe(sites, "west")
     sites.federate("west", "east", "^x$", max_hops=5)

@@ -12,11 +12,9 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.parameters import (
     clear_parameter,
     import_parameter,
-    set_parameter,
     set_paused,
 )
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.links.sites import FAR, Sites, numbers, shovel_value
 
 PERSISTENT = Basic.Properties(delivery_mode=2)
@@ -81,15 +79,6 @@ def test_exported_definitions_keep_a_link_paused(sites):
     assert (sites.status.state, restore.notes) == ("paused", [])
 
 
-def test_the_log_says_why_a_new_link_is_paused_during_an_upgrade():
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.3.0")
-    set_parameter(cluster.administered, "/", "shovel", "s", shovel_value())
-    cluster.advance(0.1)
-    log = "\n".join(line for node in cluster.nodes.values() for line in node.log_lines)
-    assert "shovel 's' in vhost '/' is paused, because node 'node-b' runs the older" in log
-
-
 def test_pausing_an_unknown_link_names_it(sites):
     with pytest.raises(ManagementError, match="no shovel 'typo' in vhost '/'"):
         set_paused(sites.sites["here"].node.broker, "/", "shovel", "typo", True)
@@ -111,16 +100,6 @@ def test_a_link_follows_the_leader_through_a_failover_without_duplicates():
     sites.advance(6)
     assert runners(cluster) == [cluster.administered.vhosts["/"].queues["in"].leader]
     assert sites.far.get_bodies("out") == [*numbers(3), b"last"]
-
-
-def test_links_stay_paused_until_every_node_supports_them():
-    cluster = MemoryCluster()
-    sites = Sites(here=cluster)
-    run_version(cluster, "b", "0.3.0")
-    sites.push()
-    assert (sites.status.state, sites.wires) == ("paused", [])
-    with pytest.raises(ManagementError, match=r"shovel 's' cannot run: .*0\.3\.0"):
-        set_paused(cluster.administered, "/", "shovel", "s", False)
 
 
 def test_an_isolated_node_closes_its_links():
