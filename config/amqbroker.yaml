@@ -386,6 +386,23 @@ management:
   metrics_listeners:
     - "127.0.0.1:15692"
 
+# `amqbroker ctl --remote`, over mutual TLS (docs/CTL.md). An operator has full control of the node and its cluster.
+control:
+  # Addresses to listen on. The default port is 25673. If empty, ctl works only on the node's machine.
+  listeners: []
+  tls:
+    # PEM file with this node's certificate, which must name the host that operators connect to.
+    certificate: ""
+    # PEM file with the private key. If empty, the key is read from the certificate file.
+    key: ""
+    # Password of an encrypted key.
+    key_password: ""
+    # PEM file with the CAs that issue the operators' certificates.
+    ca_certificates: ""
+  # Directory with a file NAME.pem for each operator. Only the certificates in these files are admitted. Adding or deleting a
+  # file takes effect with the next request.
+  operators: ""
+
 # Shovels and federation.
 links:
   # The networks to which links may connect if a policymaker created them, each with an optional port: "10.1.0.0/16:5671",

@@ -134,3 +134,14 @@ def _no_leaked_threads() -> Iterator[None]:
         if module.startswith("tests."):
             each.join(5.0)
             assert not each.is_alive(), f"{each.name} has not ended"
+
+
+@pytest.fixture(scope="module")
+def zookeeper(tmp_path_factory):
+    """A ZooKeeper server that the tests of a module share."""
+    from tests.support.cluster.zookeeper import RealZooKeeper
+
+    server = RealZooKeeper(tmp_path_factory.mktemp("zookeeper"))
+    server.start_all()
+    yield server
+    server.stop()

@@ -32,9 +32,10 @@ import os
 import pwd
 import re
 import socket
+import ssl
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
@@ -61,6 +62,9 @@ UCRED: Final = struct.Struct("iII")
 
 BAD_REQUEST: Final = "bad-request"
 UNKNOWN_VERSION: Final = "unknown-version"
+
+# Returns who sends a request, or raises ManagementError to end the connection.
+Identify = Callable[[], Awaitable[Actor]]
 
 logger = logging.getLogger("amqbroker")
 
@@ -123,9 +127,8 @@ class ControlServer:
 
     def __init__(self, directory: Path, commands: Commands) -> None:
         self._directory = directory
-        self._commands = commands
+        self._sessions = Sessions(commands)
         self._server: asyncio.Server | None = None
-        self._clients: dict[asyncio.Task[None], anyio.CancelScope] = {}
 
     async def open(self) -> None:
         """Open the control socket. A failure is only logged: the broker can run without it."""
@@ -151,10 +154,7 @@ class ControlServer:
         if server is None:
             return
         server.close()
-        for scope in self._clients.values():
-            scope.cancel()
-        if self._clients:
-            await asyncio.wait(self._clients)
+        await self._sessions.close()
         with suppress(OSError):
             (self._directory / SOCKET_NAME).unlink()
 
@@ -174,14 +174,40 @@ class ControlServer:
         return listening
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        actor = _actor_of(writer.get_extra_info("socket"))
+
+        async def identify() -> Actor:
+            return actor
+
+        await self._sessions.serve(reader, writer, identify)
+
+
+@final
+class Sessions:
+    """The connections of one transport, which speak the control protocol."""
+
+    def __init__(self, commands: Commands) -> None:
+        self._commands = commands
+        self._clients: dict[asyncio.Task[None], anyio.CancelScope] = {}
+
+    async def close(self) -> None:
+        """Cancel the running commands, and close the connections."""
+        for scope in self._clients.values():
+            scope.cancel()
+        if self._clients:
+            await asyncio.wait(self._clients)
+
+    async def serve(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, identify: Identify
+    ) -> None:
+        """Answer a client's requests until it disconnects."""
         task = asyncio.current_task()
         assert task is not None
-        ACTOR.set(_actor_of(writer.get_extra_info("socket")))
         with anyio.CancelScope() as scope:
             self._clients[task] = scope
             try:
-                await self._handle_requests(reader, writer)
-            except ConnectionError:
+                await self._handle_requests(reader, writer, identify)
+            except (ConnectionError, TimeoutError, ssl.SSLError):
                 logger.debug("a control client disconnected before receiving its response")
             except Exception:  # A bug in one request must not stop the broker.
                 logger.exception(
@@ -192,7 +218,7 @@ class ControlServer:
                 writer.close()
 
     async def _handle_requests(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, identify: Identify
     ) -> None:
         if len(self._clients) > CLIENTS_MAX:
             error = ManagementError(REFUSED, f"{CLIENTS_MAX} clients are already connected")
@@ -201,6 +227,7 @@ class ControlServer:
         while True:
             try:
                 request = await read_request(await reader.readuntil(b"\n"))
+                ACTOR.set(await identify())
             except asyncio.IncompleteReadError:
                 return
             except asyncio.LimitOverrunError:

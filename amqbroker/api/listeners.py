@@ -10,7 +10,6 @@ import asyncio
 import logging
 import socket
 import ssl
-from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, final
 
@@ -18,11 +17,13 @@ import anyio.to_thread
 
 from amqbroker.admin.registry import Commands
 from amqbroker.config import Config, Listener
-from amqbroker.config.changes import with_https_client_checks
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.connection import address_of
 from amqbroker.server.sockets.listeners import socket_error_reason
-from amqbroker.server.tls.certificates import TlsError, make_https_context
+from amqbroker.server.tls.certificates import TlsError
+from amqbroker.server.tls.loaded import Certificates, load_https
 
 if TYPE_CHECKING:
     from amqbroker.api.server import HttpServer
@@ -64,9 +65,9 @@ class HttpListeners:
         self._tasks: set[asyncio.Task[None]] = set()
         self._http_server: HttpServer | None = None
         self.endpoints: list[HttpEndpoint] = []
-        self._first_settings = runner.node.broker.config.https()
-        # The context for new HTTPS connections.
-        self._tls: ssl.SSLContext | None = None
+        self.certificates: Certificates[ssl.SSLContext] | None = None
+        self._failures: list[Condition] = []
+        runner.node.broker.alarms.checks.append(self._failures.copy)
 
     async def open(self, config: Config) -> list[dict[str, object]]:
         """Listen on every configured address that can be bound.
@@ -77,10 +78,11 @@ class HttpListeners:
         tls: ssl.SSLContext | None = None
         if management.tls_listeners:
             try:
-                tls = self._tls = make_https_context(config)
+                self.certificates = load_https(config)
+                tls = self.certificates.context
                 tls.sni_callback = self._use_current_certificate
             except TlsError as error:
-                logger.warning("HTTP API with TLS is not available: %s", error)
+                self._fail(HTTPS, f"HTTP API with TLS is not available: {error}")
         for plain in management.listeners:
             await self._listen(plain, HTTP, None)
         for secure in management.tls_listeners if tls is not None else ():
@@ -92,24 +94,16 @@ class HttpListeners:
             for each in self.endpoints
         ]
 
-    def prepare_reload(self, config: Config) -> Callable[[], None]:
-        """Load the HTTPS certificates, and return a function that applies them. Raises TlsError."""
-        new = self._tls
-        if new is not None and config.https().certificate:
-            # Only a restart changes whether the listeners ask for client certificates.
-            new = make_https_context(with_https_client_checks(config, self._first_settings))
-
-        def apply() -> None:
-            self._tls = new
-
-        return apply
+    def _fail(self, subject: str, text: str) -> None:
+        logger.warning("%s", text)
+        self._failures.append((kinds.LISTENER_FAILED, subject, text))
 
     def _use_current_certificate(
         self, connection: ssl.SSLObject | ssl.SSLSocket, *_: object
     ) -> None:
         """Switch a starting handshake to the latest context, which a server cannot replace."""
-        assert self._tls is not None
-        connection.context = self._tls
+        assert self.certificates is not None
+        connection.context = self.certificates.context
 
     async def _listen(self, listener: Listener, protocol: str, tls: ssl.SSLContext | None) -> None:
         loop = asyncio.get_running_loop()
@@ -126,7 +120,7 @@ class HttpListeners:
         except OSError as error:
             subject = "metrics are" if protocol == METRICS else "HTTP API is"
             reason = socket_error_reason(error)
-            logger.warning("%s not available on %s: %s", subject, listener, reason)
+            self._fail(str(listener), f"{subject} not available on {listener}: {reason}")
 
     def report(self) -> None:
         """Log the URLs of the web UI."""

@@ -114,6 +114,14 @@ def validity_of(der: bytes) -> tuple[datetime, datetime]:
     return validity.time(), validity.time()
 
 
+def issuer_and_subject(der: bytes) -> tuple[bytes, bytes]:
+    """Return a certificate's two encoded names. Raises ValueError if it is malformed."""
+    fields = _seek_issuer(der)
+    issuer = fields.skip()
+    fields.skip()  # validity
+    return issuer, fields.skip()
+
+
 def distinguished_name(der: bytes) -> str:
     """Return a certificate's subject in RabbitMQ's format, last part first: `CN=ann,O=Firm`.
 
@@ -137,13 +145,18 @@ def distinguished_name(der: bytes) -> str:
 
 def _seek_validity(der: bytes) -> _DerReader:
     """Return a reader positioned at the certificate's validity field."""
+    fields = _seek_issuer(der)
+    fields.skip()
+    return fields
+
+
+def _seek_issuer(der: bytes) -> _DerReader:
     certificate = _DerReader(_DerReader(der).value(SEQUENCE))
     fields = _DerReader(certificate.value(SEQUENCE))
     if fields.next_is(EXPLICIT_VERSION):
         fields.skip()
     fields.skip()  # serial number
     fields.skip()  # signature algorithm
-    fields.skip()  # issuer
     return fields
 
 

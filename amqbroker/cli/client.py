@@ -1,4 +1,4 @@
-"""Client for the control socket in a running broker's data directory.
+"""Client for the control socket in a running broker's data directory, or for a remote node.
 
 Exit codes follow RabbitMQ's tools, which follow sysexits.h:
 
@@ -15,16 +15,20 @@ from __future__ import annotations
 
 import json
 import math
+import os
 import socket
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar, final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, final
 
 import click
 
 from amqbroker.cli.common import configured_data_dir, fail, find_data_dir
 from amqbroker.text.redaction import SECRET_FIELDS, text_without_secrets
+
+if TYPE_CHECKING:
+    from amqbroker.cli.remote import Remote
 
 EXIT_USAGE: Final = 64
 EXIT_DATA: Final = 65
@@ -58,6 +62,8 @@ _TIMEOUT_KEY: Final = "amqbroker.timeout"
 
 _NODE_KEY: Final = "amqbroker.node"
 _LONG_NAMES_KEY: Final = "amqbroker.long_names"
+_REMOTE_PATH_KEY: Final = "amqbroker.remote_path"
+_REMOTE_KEY: Final = "amqbroker.remote"
 _MISSING_NODES_KEY: Final = "amqbroker.missing_nodes"
 
 _META_KEYS: Final = {
@@ -190,6 +196,41 @@ def broker_options(command: Command) -> Command:
     )(command)
 
 
+def remote_option(command: Command) -> Command:
+    """Add --remote, which is valid before or after the command name."""
+
+    def store(context: click.Context, _option: click.Parameter, value: str | None) -> None:
+        if value is not None:
+            context.meta[_REMOTE_PATH_KEY] = value
+
+    return click.option(
+        "--remote",
+        metavar="DIR",
+        expose_value=False,
+        callback=store,
+        help="Connect over TLS to the nodes in DIR/remote.yaml (default: $AMQBROKER_REMOTE).",
+    )(command)
+
+
+def select_remote() -> None:
+    """Make the current command use remote nodes, if the options or the environment say so."""
+    context = click.get_current_context()
+    path = context.meta.get(_REMOTE_PATH_KEY)
+    if _DATA_DIR_KEY in context.meta or _CONFIG_KEY in context.meta:
+        if path is not None:
+            raise click.UsageError("--remote cannot be combined with --data-dir or --config")
+    elif path is not None or (path := os.environ.get("AMQBROKER_REMOTE")):
+        from amqbroker.cli.remote import Remote
+
+        context.meta[_REMOTE_KEY] = Remote(path, str(context.command.name), _node())
+
+
+def remote() -> Remote | None:
+    """Return the remote nodes of the current command, or None if the broker is local."""
+    found: Remote | None = click.get_current_context().meta.get(_REMOTE_KEY)
+    return found
+
+
 def node_option() -> tuple[str | None, bool]:
     """Return the values of --node and --longnames."""
     meta = click.get_current_context().meta
@@ -237,13 +278,12 @@ def request_long_running(command: str, cancel_by: str = "", **arguments: object)
 
     On Ctrl-C, the command `cancel_by` is sent over a second connection.
     """
-    path = data_dir()
     try:
         return _request(command, arguments, None)
     except KeyboardInterrupt:
         if cancel_by:
-            with ControlClient(path, RESPONSE_TIMEOUT_S, _node()) as other:
-                other.ask(cancel_by, {})
+            with suppress(BrokerError):
+                request(cancel_by)
         raise
 
 
@@ -254,11 +294,42 @@ def _request(
     on_rows: Callable[[list[Row]], None] | None = None,
     directory: Path | None = None,
 ) -> Response:
-    path = directory or data_dir()
     timeout_s = timeout_or(timeout_s)
+
+    def ask(client: ControlClient) -> Response:
+        with client:
+            return client.ask(command, arguments, on_rows)
+
+    if nodes := remote():
+        response = _ask_remote(nodes, ask, timeout_s)
+    else:
+        response = _ask_local(directory or data_dir(), ask, timeout_s)
+    missing = click.get_current_context().meta.setdefault(_MISSING_NODES_KEY, set())
+    missing.update(response.get("missing_nodes", ()))
+    return result_or_raise(response)
+
+
+def _ask_remote(
+    nodes: Remote, ask: Callable[[ControlClient], Response], timeout_s: float | None
+) -> Response:
+    """Send a request once. It may have taken effect although its response is lost."""
+    client = nodes.connect(timeout_s)
+    advice = "The outcome is unknown: check it before you repeat a change"
     try:
-        with ControlClient(path, timeout_s, _node()) as client:
-            response = client.ask(command, arguments, on_rows)
+        return ask(client)
+    except TimeoutError:
+        text = f"node '{nodes.node}' did not respond in time. {advice}"
+        raise BrokerError("timeout", EXIT_TIMEOUT, text) from None
+    except (OSError, ValueError):
+        text = f"node '{nodes.node}' closed the connection before it responded. {advice}"
+        raise BrokerError("unavailable", EXIT_UNAVAILABLE, text) from None
+
+
+def _ask_local(
+    path: Path, ask: Callable[[ControlClient], Response], timeout_s: float | None
+) -> Response:
+    try:
+        return ask(ControlClient(path, timeout_s, _node()))
     except (FileNotFoundError, ConnectionRefusedError):
         text = (
             f"no broker is running in the data directory {path}; select another with --data-dir "
@@ -276,14 +347,10 @@ def _request(
         text = f"cannot reach the broker in {path}: {error.strerror or error}"
     except ValueError:
         text = f"the broker in {path} closed the connection or sent an invalid response"
-    else:
-        missing = click.get_current_context().meta.setdefault(_MISSING_NODES_KEY, set())
-        missing.update(response.get("missing_nodes", ()))
-        return _result_or_raise(response)
     raise BrokerError("unavailable", EXIT_UNAVAILABLE, text)
 
 
-def _result_or_raise(response: Response) -> Response:
+def result_or_raise(response: Response) -> Response:
     error = response.get("error")
     if isinstance(error, dict):
         code, text = str(error.get("code")), str(error.get("text"))
@@ -297,7 +364,7 @@ def try_ping(directory: Path) -> Response:
     """Ping the broker that uses a data directory. Return the reply, or {} if the ping fails."""
     try:
         with ControlClient(directory, RESPONSE_TIMEOUT_S) as client:
-            return _result_or_raise(client.ask("ping", {}))
+            return result_or_raise(client.ask("ping", {}))
     except (OSError, ValueError, BrokerError):
         return {}
 
@@ -330,20 +397,13 @@ class ControlClient:
     In a cluster, `node` names the node that executes node-specific commands.
     """
 
-    def __init__(self, directory: Path, timeout_s: float | None = None, node: str = "") -> None:
-        """Connect to the socket in `directory`. Raises OSError."""
-        from amqbroker.admin.address import socket_address
-
+    def __init__(
+        self, target: Path | socket.socket, timeout_s: float | None = None, node: str = ""
+    ) -> None:
+        """Connect to the socket in a data directory, or use a connected one. Raises OSError."""
         self._node = node
         self._next_id = 1
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.settimeout(timeout_s)
-        try:
-            with socket_address(directory) as address:
-                self._socket.connect(address)
-        except OSError:
-            self._socket.close()
-            raise
+        self._socket = target if isinstance(target, socket.socket) else _connect(target, timeout_s)
         self._response_reader = self._socket.makefile("rb")
 
     def __enter__(self) -> ControlClient:
@@ -386,6 +446,20 @@ class ControlClient:
     def close(self) -> None:
         self._response_reader.close()
         self._socket.close()
+
+
+def _connect(directory: Path, timeout_s: float | None) -> socket.socket:
+    from amqbroker.admin.address import socket_address
+
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection.settimeout(timeout_s)
+    try:
+        with socket_address(directory) as address:
+            connection.connect(address)
+    except OSError:
+        connection.close()
+        raise
+    return connection
 
 
 def missing_nodes() -> set[str]:

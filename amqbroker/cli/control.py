@@ -15,6 +15,7 @@ from amqbroker.cli.client import (
     EXIT_UNAVAILABLE,
     BrokerCommand,
     Response,
+    remote,
     request,
     request_long_running,
 )
@@ -49,9 +50,16 @@ def backup(destination: str) -> None:
     before it began. On the same file system most files are hard links, so it takes little time or
     space. To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
 
+    DESTINATION is on the broker's machine, also with --remote.
+
     If the broker knows of unrepaired damage, the command makes the backup, names the damage and
     exits with 65.
     """
+    nodes = remote()
+    if nodes and not Path(destination).is_absolute():
+        raise click.UsageError(
+            f"the backup is written on node '{nodes.node}': give an absolute path"
+        )
     absolute = Path(destination).absolute()
     result = request_long_running("backup", cancel_by="cancel-backup", destination=str(absolute))
     if wants_json():
@@ -60,7 +68,8 @@ def backup(destination: str) -> None:
         files = format_count(_int_field(result, "files"), "file")
         size = format_size(_int_field(result, "bytes"))
         links = format_count(_int_field(result, "linked"), "hard link")
-        click.echo(f"{absolute}: {files} ({links}), {size}, in {result.get('seconds')} s")
+        place = f"{absolute} on node '{nodes.node}'" if nodes else absolute
+        click.echo(f"{place}: {files} ({links}), {size}, in {result.get('seconds')} s")
     # Brokers before 0.5.0 do not report damage.
     if isinstance(damage := result.get("damage"), list) and damage:
         warning = "warning: the backup was made, but it may lack data. Keep your earlier backups"

@@ -26,6 +26,8 @@ from inspect import signature
 from typing import Any
 from urllib.parse import quote, urlsplit
 
+from amqbroker.server.tls.clients import client_context
+
 Arguments = dict[str, Any]
 
 # Maps each argument of `list` to (API path, whether a virtual host can be appended to the path,
@@ -142,7 +144,7 @@ class Broker:
         }
         if not options.ssl:
             return http.client.HTTPConnection(**address)
-        context = ssl.create_default_context(cafile=options.ssl_ca_cert_file)
+        context = client_context(options.ssl_ca_cert_file)
         if options.ssl_insecure or options.ssl_disable_hostname_verification:
             context.check_hostname = False
         if options.ssl_insecure:

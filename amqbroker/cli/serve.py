@@ -290,12 +290,15 @@ def check_config(file: str) -> None:
 def _check_extras_and_files(config: Config) -> None:
     """Exit if an enabled feature lacks its extra, or cannot use its files."""
     from amqbroker.server.sockets.listeners import StartConfigError, check_proxy_extra
-    from amqbroker.server.tls.certificates import TlsError, make_https_context
+    from amqbroker.server.tls.certificates import TlsError
+    from amqbroker.server.tls.loaded import load_control, load_https, load_service
 
     try:
         check_proxy_extra(config)
         if config.management.tls_listeners:
-            make_https_context(config)
+            load_https(config)
+        if config.control.listeners:
+            load_control(config)
         if config.cluster.name:
             from amqbroker.server.cluster.credentials import certificate_problem, load_credentials
 
@@ -306,9 +309,7 @@ def _check_extras_and_files(config: Config) -> None:
 
             create_provider(config.auth.oauth)
         if config.auth.http.user_path:
-            from amqbroker.server.auth.http_backend import service_tls_context
-
-            service_tls_context(config.auth.http.ca_certificates)
+            load_service("auth.http", config.auth.http.ca_certificates)
         if config.tracing.endpoint:
             from amqbroker.server.traces.service import require_tracing_extra
 

@@ -36,6 +36,7 @@ SETTINGS_NEEDING_RESTART: Final = (
     *(path for path, _ in _iter_settings(Auth(), "auth.")),
     *(path for path in _CLUSTER_SETTINGS if not path.startswith(_RELOADABLE)),
     *(path for path, _ in _iter_settings(Management(), "management.")),
+    "control.listeners",
     "data_dir",
     "definitions.file",
     "definitions.import_links",

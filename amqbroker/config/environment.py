@@ -93,7 +93,7 @@ def unknown_variables(environ: Mapping[str, str]) -> list[Problem]:
         for name, value in environ.items()
         if value
         and name.startswith((PREFIX, RABBITMQ_PREFIX))
-        and name not in (*known, *RABBITMQ_VARIABLES, *_BUILD_VARIABLES)
+        and name not in (*known, *RABBITMQ_VARIABLES, *_BUILD_VARIABLES, "AMQBROKER_REMOTE")
         and not _KUBERNETES_VARIABLE.fullmatch(name)
     ]
 

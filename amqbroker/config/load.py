@@ -390,6 +390,7 @@ class _Checker:
         if config.tls_listeners:
             self._check_tls(config, tree)
         self._check_management(config, tree)
+        self._check_control(config, tree)
         for key, text in encryption_problems(config.encryption):
             self._report(_locate(tree, "encryption", key), f"encryption.{key}", text)
         for key, text in auth_problems(config.auth):
@@ -512,6 +513,17 @@ class _Checker:
                 "without auth.oauth, nobody could log in: to disable the HTTP API, "
                 "set management.listeners to []",
             )
+
+    def _check_control(self, config: Config, tree: Tree) -> None:
+        control = config.control
+        for key, value in (
+            ("tls.certificate", control.tls.certificate),
+            ("tls.ca_certificates", control.tls.ca_certificates),
+            ("operators", control.operators),
+        ):
+            if control.listeners and not value:
+                where = _locate(tree, "control", *key.split("."))
+                self._report(where, f"control.{key}", "control.listeners require this setting")
 
     def _check_unique(self, key: str, names: list[str], tree: Tree) -> None:
         for i, name in enumerate(names):

@@ -20,6 +20,7 @@ DEFAULT_PORT: Final = 5672
 DEFAULT_TLS_PORT: Final = 5671
 # The same port that RabbitMQ uses between nodes.
 DEFAULT_NODE_PORT: Final = 25_672
+DEFAULT_CONTROL_PORT: Final = 25_673
 # The ports of RabbitMQ's management and Prometheus plugins.
 DEFAULT_HTTP_PORT: Final = 15_672
 DEFAULT_METRICS_PORT: Final = 15_692
@@ -84,6 +85,12 @@ class NodeListener(Listener, frozen=True):
     """A listener for connections from other cluster nodes."""
 
     port: int = DEFAULT_NODE_PORT
+
+
+class ControlListener(Listener, frozen=True):
+    """A listener for `amqbroker ctl --remote`."""
+
+    port: int = DEFAULT_CONTROL_PORT
 
 
 class HttpListener(Listener, frozen=True):
@@ -447,6 +454,14 @@ class Management(Struct, frozen=True, forbid_unknown_fields=True):
     metrics_listeners: tuple[MetricsListener, ...] = (MetricsListener("127.0.0.1"),)
 
 
+class Control(Struct, frozen=True, forbid_unknown_fields=True):
+    """The control protocol over mutual TLS. `operators` is a directory of `NAME.pem` files."""
+
+    listeners: tuple[ControlListener, ...] = ()
+    tls: NodeTls = field(default_factory=NodeTls)
+    operators: Path = ""
+
+
 class Links(Struct, frozen=True, forbid_unknown_fields=True):
     """Shovels and federation.
 
@@ -508,6 +523,7 @@ class Config(Struct, frozen=True, forbid_unknown_fields=True):
     definitions: Definitions = field(default_factory=Definitions)
     cluster: Cluster = field(default_factory=Cluster)
     management: Management = field(default_factory=Management)
+    control: Control = field(default_factory=Control)
     links: Links = field(default_factory=Links)
     tracing: Tracing = field(default_factory=Tracing)
     history: History = field(default_factory=History)

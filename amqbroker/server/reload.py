@@ -15,7 +15,6 @@ from typing import final
 import anyio
 
 from amqbroker.admin.registry import BAD_DATA
-from amqbroker.api.listeners import HttpListeners
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
@@ -25,16 +24,13 @@ from amqbroker.config.changes import (
 )
 from amqbroker.config.encryption import key_sources
 from amqbroker.core.events.audit import Actor, Event
-from amqbroker.management.errors import REFUSED, ManagementError
+from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs
-from amqbroker.server.cluster.credentials import load_credentials
-from amqbroker.server.cluster.service import ClusterService
 from amqbroker.server.encryption.rotation import KeyRotation
+from amqbroker.server.endpoints import Endpoints
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.resources.monitor import apply_limits
-from amqbroker.server.sockets.listeners import Listeners
 from amqbroker.server.startup_checks import warn_about_guest
-from amqbroker.server.tls.certificates import TlsError
 from amqbroker.server.tls.inventory import CertificateInventory
 
 logger = logging.getLogger("amqbroker")
@@ -50,9 +46,7 @@ class ConfigReloader:
     def __init__(
         self,
         runner: Runner,
-        listeners: Listeners,
-        http: HttpListeners,
-        cluster: ClusterService | None,
+        endpoints: Endpoints,
         keys: KeyRotation,
         reread: ConfigReader | None,
     ) -> None:
@@ -61,24 +55,17 @@ class ConfigReloader:
         self._lock = anyio.Lock()
         self._sighup = anyio.Event()
         self._runner = runner
-        self._listeners = listeners
         self._reread = reread
-        self._http = http
-        self._cluster = cluster
-        self._inventory = CertificateInventory(runner.node.broker)
+        self._endpoints = endpoints
+        self._cluster = endpoints.cluster
+        self.inventory = CertificateInventory(runner.node, endpoints.certificates)
 
     def handle_sighup(self) -> None:
         """Make `run` reload the configuration."""
         self._sighup.set()
 
     async def run(self) -> None:
-        """Handle SIGHUP, and watch the certificates of links, until cancelled."""
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._inventory.watch_links, self._runner.node.relay)
-            await self._reload_on_sighup()
-
-    async def _reload_on_sighup(self) -> None:
-        """Reload after each SIGHUP. The outcome is logged and is an event."""
+        """Reload after each SIGHUP, until cancelled. The outcome is logged and is an event."""
         while True:
             await self._sighup.wait()
             self._sighup = anyio.Event()
@@ -152,22 +139,12 @@ class ConfigReloader:
         keys = await self._keys.prepare(encryption)
         current = self._runner.node.broker.config
         effective = reloaded_config(current, config or current)
-        try:
-            apply_https = self._http.prepare_reload(effective)
-            access = self._cluster and load_credentials(effective.cluster)
-        except TlsError as error:
-            raise ManagementError(REFUSED, str(error)) from None
-        if self._cluster and access and (refusal := self._cluster.reload_refusal(access)):
-            raise ManagementError(REFUSED, refusal)
-        # If the new file has no TLS listeners, it may have no certificate settings either.
-        tls = config.tls if config is not None and config.tls_listeners else None
-        problem = self._listeners.reload_certificates(tls)
-        if problem:
-            raise ManagementError(REFUSED, problem)
-        apply_https()
-        renewed = self._inventory.update(effective)
-        if self._cluster is not None and access is not None:
-            self._cluster.reconfigure(effective.cluster, access, renewed)
+        before = self.inventory.files()
+        self._endpoints.reload(effective)
+        self.inventory.note_reload()
+        renewed = [
+            path for path, file in self.inventory.files().items() if file != before.get(path)
+        ]
         self._runner.node.broker.authenticators.reload()
         sources = key_sources(encryption) if self._keys.apply(keys, encryption) else []
         return renewed + [f"encryption.{key}" for key in sources]

@@ -24,7 +24,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 from socket import gethostname
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import anyio
 import anyio.lowlevel
@@ -55,6 +55,7 @@ from amqbroker.admin.commands.statistics import Statistics
 from amqbroker.admin.commands.streams import StreamCommands
 from amqbroker.admin.commands.topology import TopologyCommands
 from amqbroker.admin.control import ControlServer
+from amqbroker.admin.remote_control import RemoteControl
 from amqbroker.api.listeners import HttpListeners
 from amqbroker.config import Config
 from amqbroker.errors import DiskError
@@ -72,6 +73,7 @@ from amqbroker.server.encryption.keys import (
     load_keyring,
 )
 from amqbroker.server.encryption.rotation import KeyRotation
+from amqbroker.server.endpoints import Endpoints
 from amqbroker.server.loop.garbage import Collector
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.tasks import start
@@ -84,9 +86,14 @@ from amqbroker.server.sockets.listeners import Listeners, StartConfigError, Star
 from amqbroker.server.sockets.stalled import StallDetector
 from amqbroker.server.startup_checks import pause_links_of_a_copy, warn_about_guest
 from amqbroker.server.systemd import notify_ready
+from amqbroker.server.tls.certificates import TlsError
 from amqbroker.server.traces.service import export_tasks
 from amqbroker.store.directory import ID_FILE_NAME
 from amqbroker.store.io.files import DataDirectory, open_data_directory
+
+if TYPE_CHECKING:
+    from amqbroker.server.auth.http_backend import ServiceClient
+    from amqbroker.server.oauth.provider import Provider
 
 __all__ = ["StartConfigError", "StartError", "run", "serve"]
 
@@ -212,26 +219,29 @@ async def serve(
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         runner = _make_runner(config, directory, environment, local_node)
         node = runner.node
-        optional_tasks = _add_login_backends(runner, config) + export_tasks(runner)
+        logins, exporters = _add_login_backends(runner, config), export_tasks(runner)
         listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         moves = add_commands(runner, listeners, admin)
         history, statistics = _add_history(runner, admin, directory)
         environment.on_start(runner, admin.commands)
         monitor = ResourceMonitor(runner, directory, application.collector if application else None)
-        http = HttpListeners(runner, admin.commands)
+        http, remote = HttpListeners(runner, admin.commands), RemoteControl(runner, admin.commands)
         await monitor.measure_disk()
         control = ControlServer(data_dir, admin.commands)
         cluster = local_node and ClusterService(
             runner, admin.commands, config, local_node, environment
         )
-        reloader = _add_reloader(runner, listeners, http, cluster, directory, admin, application)
+        endpoints = Endpoints(listeners, http, remote, cluster, [x.certificates for x in logins])
+        reloader = _add_reloader(runner, endpoints, directory, admin, application)
         try:
             await listeners.open(config)
+            listeners.control_listeners = await remote.open(config)
             async with anyio.create_task_group() as tasks:
-                services = (runner, monitor, StallDetector(runner), reloader, history)
-                _start_all(tasks, [each.run for each in services], optional_tasks)
+                services = (runner, monitor, StallDetector(runner), reloader, history, *logins)
+                _start_all(tasks, [each.run for each in services], exporters)
                 listeners.http_listeners = await http.open(config)
+                tasks.start_soon(reloader.inventory.run)
                 if cluster is not None:
                     tasks.start_soon(cluster.run)
                     _watch_disk(tasks, runner, directory, listeners, admin, application)
@@ -245,7 +255,7 @@ async def serve(
                     await _start_serving(node, listeners, http, started_at, config.data_dir)
                     on_ready(listeners)
                 await _serve_until(stop, runner, admin, moves)
-                await close_admin_interfaces(http, control)
+                await close_admin_interfaces(http, control, remote)
                 await history.close()
                 await stop_serving(runner, listeners, close_timeout_s)
                 tasks.cancel_scope.cancel()
@@ -253,7 +263,7 @@ async def serve(
             listeners.close()
             runner.abort()
             with anyio.CancelScope(shield=True):
-                await close_admin_interfaces(http, control)
+                await close_admin_interfaces(http, control, remote)
             node.release()
     finally:
         directory.close()
@@ -328,17 +338,24 @@ def _make_runner(
     )
 
 
-def _add_login_backends(runner: Runner, config: Config) -> list[Callable[[], Awaitable[None]]]:
-    """Register the back ends for external users and return their tasks. Raises StartConfigError."""
-    tasks: list[Callable[[], Awaitable[None]]] = []
+def _add_login_backends(runner: Runner, config: Config) -> list[Provider | ServiceClient]:
+    """Register the back ends for external users, which the caller must run.
+
+    Raises StartConfigError.
+    """
+    services: list[Provider | ServiceClient] = []
     if config.auth.oauth.is_enabled():
-        tasks.append(enable_tokens(runner.node.broker).run)
+        services.append(enable_tokens(runner.node.broker))
     if config.auth.http.user_path:
         # Imported lazily, because loading aiohttp slows down the start.
-        from amqbroker.server.auth.http_backend import ServiceClient
+        from amqbroker.server.auth import http_backend
 
-        tasks.append(ServiceClient(runner, config.auth.http).run)
-    return tasks
+        try:
+            services.append(http_backend.ServiceClient(runner, config.auth.http))
+        except TlsError as error:
+            raise StartConfigError(str(error)) from None
+    runner.node.broker.alarms.checks += [each.conditions for each in services]
+    return services
 
 
 async def _start_serving(
@@ -382,9 +399,7 @@ def _add_history(
 
 def _add_reloader(
     runner: Runner,
-    listeners: Listeners,
-    http: HttpListeners,
-    cluster: ClusterService | None,
+    endpoints: Endpoints,
     directory: DataDirectory,
     admin: NodeCommands,
     application: Application | None,
@@ -392,7 +407,7 @@ def _add_reloader(
     """Register the commands that reload the configuration or restart the broker."""
     reread = None if application is None else application.config_reader
     keys = KeyRotation(runner.node.broker, directory)
-    reloader = ConfigReloader(runner, listeners, http, cluster, keys, reread)
+    reloader = ConfigReloader(runner, endpoints, keys, reread)
     ConfigCommands(runner, admin.commands, reloader)
     if application is not None:
         application.set_reloader(reloader)
@@ -438,10 +453,12 @@ def import_definitions(node: Node, config: Config) -> None:
             raise StartConfigError(str(error)) from None
 
 
-async def close_admin_interfaces(http: HttpListeners, control: ControlServer) -> None:
-    """Close the HTTP API and the control socket."""
-    await http.close()
-    await control.close()
+async def close_admin_interfaces(
+    *interfaces: HttpListeners | ControlServer | RemoteControl,
+) -> None:
+    """Close the HTTP API, the control socket and the control listeners."""
+    for each in interfaces:
+        await each.close()
 
 
 def report_ready(listeners: Listeners, seconds: float, data_dir: str) -> None:

@@ -17,7 +17,6 @@ from amqbroker.config import Config
 from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S
 from amqbroker.server.cluster.credentials import PeerCredentials
 from amqbroker.server.cluster.peers import Peers
-from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.loop.runner import Runner
 from amqbroker.testing.broker_thread import (
     BrokerThread,
@@ -77,7 +76,7 @@ class _NodeEnvironment(ThreadEnvironment):
         self._coordinator_state = coordinator_state
         self.partitionable: PartitionablePeers | None = None
 
-    def coordinator(self, cluster: ClusterConfig, resolver: Resolver) -> Coordinator:
+    def coordinator(self, cluster: ClusterConfig, peers: Peers) -> Coordinator:
         """Return a coordinator backed by the state that all nodes of the cluster share."""
         return InMemoryCoordinator(self._coordinator_state)
 

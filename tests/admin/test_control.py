@@ -305,7 +305,7 @@ def test_closing_the_server_cancels_commands_and_disconnects_clients(tmp_path: P
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET_NAME)
         writer.write(line("sleep"))
         idle_reader, idle_writer = await asyncio.open_unix_connection(tmp_path / SOCKET_NAME)
-        while len(server._clients) < 2:
+        while len(server._sessions._clients) < 2:
             await anyio.lowlevel.checkpoint()
         await server.close()
         await server.close()

@@ -20,7 +20,12 @@ from .data import ENCRYPTED, contents, settings_for
 from .make_data import SETTINGS, connected, make
 
 ROOT = Path(__file__).parents[2]
-RELEASE_COMMITS = {"0.3.0": "be1eaf17", "0.4.0": "9f6ef2d0", "0.5.0": "494ea008"}
+RELEASE_COMMITS = {
+    "0.3.0": "be1eaf17",
+    "0.4.0": "9f6ef2d0",
+    "0.5.0": "494ea008",
+    "0.6.0": "95d4566b",
+}
 SINCE_0_4 = list(RELEASE_COMMITS)[1:]
 PRINT_CONTENTS = """
 import json, sys

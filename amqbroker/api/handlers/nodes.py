@@ -7,11 +7,9 @@ the management plugin's API reference.
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
 from typing import Final
-
-import anyio
 
 from amqbroker import __version__
 from amqbroker.api.api import Api
@@ -52,7 +50,7 @@ from amqbroker.management.listings.statistics import CHANNEL_COUNTERS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.queue_options import CLASSIC, QUORUM_TYPES
 from amqbroker.runtime.traffic import CHURN_COUNTERS, SAMPLE_INTERVAL_S
-from amqbroker.server.tls.certificates import format_time, validity_periods
+from amqbroker.server.tls.expiry import format_time
 
 PER_NODE_COUNTS: Final = ("connections", "channels", "consumers")
 # Counts that are the same on all nodes and must not be summed.
@@ -484,20 +482,23 @@ async def certificate_expiration(api: Api, request: Request) -> Response:
         raise bad_request(
             f"the period must be a number and one of {', '.join(DAYS_PER_UNIT)}, not {text}/{unit}"
         )
-    end = datetime.now(UTC) + timedelta(days=int(text) * DAYS_PER_UNIT[unit])
-    file = api.broker.config.tls.certificate
-    if file:
-        try:
-            pem = await anyio.Path(file).read_text(encoding="ascii", errors="replace")
-        except OSError as error:
-            raise _health_check_error(f"{file} cannot be read: {error.strerror}") from None
-        expired = [
-            {"node": api.broker.name, "certfile": file, "certfile_expires_on": format_time(until)}
-            for _, until in validity_periods(pem)
-            if until < end
-        ]
-        if expired:
-            raise _health_check_error("Certificates expiring", expired=expired)
+    end = time.time() + int(text) * DAYS_PER_UNIT[unit] * 86_400
+    config = api.broker.config
+    files = {
+        "tls.certificate": config.tls.certificate,
+        "management.tls.certificate": config.https().certificate,
+        "cluster.tls.certificate": config.cluster.tls.certificate,
+        "control.tls.certificate": config.control.tls.certificate,
+    }
+    periods = api.broker.alarms.certificate_periods
+    expiries = {file: periods[setting][1] for setting, file in files.items() if setting in periods}
+    expired = [
+        {"node": api.broker.name, "certfile": file, "certfile_expires_on": format_time(until)}
+        for file, until in expiries.items()
+        if until < end
+    ]
+    if expired:
+        raise _health_check_error("Certificates expiring", expired=expired)
     return Response(HEALTHY_BODY)
 
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import wraps
 from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import broker_options
+from amqbroker.cli.client import broker_options, remote_option, select_remote
 from amqbroker.cli.output import output_options
 
 # The commands of all modules that have been imported. group.py adds them to `ctl`.
@@ -21,7 +22,12 @@ def ctl_command(name: str = "", **settings: Any) -> Callable[[Callable[..., None
     """
 
     def declare(function: Callable[..., None]) -> click.Command:
-        with_options = broker_options(output_options(function))
+        @wraps(function)
+        def run(**arguments: Any) -> None:
+            select_remote()
+            function(**arguments)
+
+        with_options = broker_options(remote_option(output_options(run)))
         command: click.Command = click.command(name or function.__name__, **settings)(with_options)
         COMMANDS.append(command)
         return command

@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from amqbroker.cli import control  # noqa: F401 - the import declares its commands
-from amqbroker.cli.client import BrokerCommand, broker_options
+from amqbroker.cli.client import BrokerCommand, broker_options, remote_option
 from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their commands
     access,
     cluster,
@@ -79,13 +79,14 @@ class CtlGroup(BrokerCommand, SectionedGroup):
 
 @click.group(cls=CtlGroup, sections=SECTIONS, epilog=_EXAMPLES)
 @broker_options
+@remote_option
 @output_options
 @click.option("-p", "--vhost", help="Virtual host, for commands that take one.")
 def ctl(vhost: str | None) -> None:
     """Inspect and manage a running broker.
 
-    The commands follow rabbitmqctl. The broker is located by its data directory. Options can come
-    before or after the command.
+    The commands follow rabbitmqctl. The broker is located by its data directory, or by --remote.
+    Options can come before or after the command.
 
     Exit codes: 0 success, 64 usage error, 65 invalid data, 67 unknown user, 69 broker unreachable
     or request refused, 70 operation failed, 75 timeout.

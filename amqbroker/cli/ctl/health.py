@@ -18,6 +18,7 @@ from amqbroker.cli.client import (
     BrokerError,
     Response,
     data_dir,
+    remote,
     request,
     request_rows,
     timeout_or,
@@ -35,6 +36,7 @@ from amqbroker.text.redaction import without_secrets
 # The default timeout when waiting for startup or shutdown.
 WAIT_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.05
+REMOTE_POLL_INTERVAL_S: Final = 0.5
 
 
 @ctl_command()
@@ -43,8 +45,26 @@ def await_startup() -> None:
 
     Exits with 75 after --timeout seconds (default: 300), or with 70 if startup fails.
     """
-    wait_for_startup()
+    if remote():
+        _wait_for_remote_startup()
+    else:
+        wait_for_startup()
     print_info("the broker is running")
+
+
+def _wait_for_remote_startup() -> None:
+    wait_s = timeout_or(WAIT_TIMEOUT_S)
+    end = time.monotonic() + wait_s
+    while True:
+        try:
+            if request("ping")["running"]:
+                return
+            cause = "it has not joined its cluster"
+        except BrokerError as error:
+            cause = error.text
+        if time.monotonic() >= end:
+            fail(EXIT_TIMEOUT, f"the broker did not start within {wait_s:g} s: {cause}")
+        time.sleep(REMOTE_POLL_INTERVAL_S)
 
 
 def wait_for_startup() -> None:
@@ -229,12 +249,12 @@ def _redacted_rows(command: str) -> tuple[list[str], list[Row]]:
 def shutdown(wait: bool) -> None:
     """Stop the broker and wait for it to exit.
 
-    Equivalent to SIGTERM.
+    Equivalent to SIGTERM. With --remote, the command cannot see the exit, and does not wait.
     """
-    directory = data_dir()
     request("shutdown")
+    wait = wait and not remote()
     if wait:
-        wait_s = timeout_or(WAIT_TIMEOUT_S)
+        directory, wait_s = data_dir(), timeout_or(WAIT_TIMEOUT_S)
         end = time.monotonic() + wait_s
         while _is_locked(directory):
             if time.monotonic() >= end:

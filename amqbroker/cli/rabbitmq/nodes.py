@@ -20,6 +20,7 @@ PURPOSE_BY_PROTOCOL: Final = {
     "amqp/ssl": "AMQP 0-9-1 over TLS",
     "http": "HTTP API",
     "https": "HTTP API over TLS (HTTPS)",
+    "control/ssl": "CLI tools over TLS",
     "http/prometheus": "Prometheus exporter API over HTTP",
 }
 ALARMS: Final = {"memory": "Memory alarm", "disk": "Free disk space alarm"}

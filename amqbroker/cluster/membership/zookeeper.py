@@ -38,7 +38,6 @@ from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorErr
 from amqbroker.cluster.membership.zookeeper_session import CONNECT_TIMEOUT_S, Session
 from amqbroker.server.cluster.connector import describe_failure
 from amqbroker.server.cluster.resolver import Resolver, split_host
-from amqbroker.server.tls.certificates import TlsError
 
 logger = logging.getLogger("amqbroker.cluster")
 
@@ -68,8 +67,7 @@ _SHARED_ACL: Final = make_acl("world", "anyone", read=True, create=True, delete=
 class ZooKeeperSettings:
     """Connection settings for ZooKeeper.
 
-    `hosts` has the form `host:port,host:port`. `tls` is called for each connection to create an SSL
-    context.
+    `hosts` has the form `host:port,host:port`. `tls` returns the SSL context for a new connection.
     """
 
     def __init__(
@@ -250,9 +248,7 @@ class ZooKeeper(Coordinator):
             except BaseException as error:
                 session.abort()
                 self._avoid_server_on_timeout(error)
-                if isinstance(error, TlsError):
-                    reasons.append(f"cluster.zookeeper.{error}")
-                elif isinstance(error, ssl.SSLError):
+                if isinstance(error, ssl.SSLError):
                     reasons.append(
                         f"TLS error connecting to ZooKeeper at {server} "
                         f"(cluster.zookeeper.tls): {error}"

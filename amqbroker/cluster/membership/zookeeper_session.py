@@ -70,7 +70,6 @@ class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
         try:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._tls is not None:
-                # Create a new context, because the certificates may have been renewed.
                 sock = self._tls().wrap_socket(sock, server_hostname=self._host)
         except BaseException:
             sock.close()

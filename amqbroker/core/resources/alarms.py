@@ -11,6 +11,7 @@ are those of `rabbit_reader` (`blocked_by_message`).
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Final, final
 
 from mypy_extensions import i64
@@ -32,6 +33,10 @@ DISK_RECHECK_BYTES_MIN: Final = 2 * 1024 * 1024
 # The placeholder value of the watermark before the I/O layer has reported the available memory.
 NO_WATERMARK: Final = -1
 
+# A problem with something that a node depends on: the kind of finding, a short and stable name of
+# its subject, and an explanation.
+Condition = tuple[str, str, str]
+
 
 @final
 class Alarms:
@@ -44,6 +49,8 @@ class Alarms:
         # For each setting, the validity period in Unix time of the loaded certificate that expires
         # first (server/tls/inventory.py). An expiry is reported, but blocks no publisher.
         self.certificate_periods: dict[str, tuple[float, float]] = {}
+        # The I/O layer's reports on the node's dependencies. They too block no publisher.
+        self.checks: list[Callable[[], Iterable[Condition]]] = []
         self.memory_bytes: i64 = 0
         self.accounted_memory_bytes: i64 = 0
         # An estimate of the memory that the broker has freed but the allocator has not returned to

@@ -54,7 +54,17 @@ PLAINTEXT: Final = "plaintext"  # A node is not encrypted, although `reason` sug
 # For these two, `reason` is the setting, and the age is the time until or since the expiry.
 CERTIFICATE_EXPIRING: Final = "certificate_expiring"
 CERTIFICATE_EXPIRED: Final = "certificate_expired"
+# Findings about what a node depends on (`Alarms.checks`).
+CERTIFICATE_NOT_LOADED: Final = "certificate_not_loaded"  # Changed files cannot be used.
+REFUSING_CLIENTS: Final = "refusing_clients"  # New clients cannot connect or log in.
+MAINTENANCE: Final = "maintenance"  # An operator has drained the node or suspended its listeners.
+SIGNING_KEYS_STALE: Final = "signing_keys_stale"  # The keys for tokens cannot be refreshed.
+LISTENER_FAILED: Final = "listener_failed"  # An HTTP listener could not be opened.
+ZOOKEEPER_SERVER_DOWN: Final = "zookeeper_server_down"  # One server does not serve this node.
+ZOOKEEPER_SPLIT: Final = "zookeeper_split"  # The servers are not one ensemble.
 CRITICAL_KINDS: Final = (
+    REFUSING_CLIENTS,
+    ZOOKEEPER_SPLIT,
     CERTIFICATE_EXPIRED,
     LINK_FAILED,
     DAMAGED_QUEUE,
@@ -72,7 +82,7 @@ CRITICAL_KINDS: Final = (
 # The `reason` of these is a filter that finds the message, so it needs the permission to read.
 MESSAGE_KINDS: Final = (POISON, UNACKNOWLEDGED)
 KIND_BY_LINK_STATE: Final = {"terminated": LINK_FAILED, "blocked": LINK_BLOCKED}
-INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED)
+INFO_KINDS: Final = (THROTTLED, RECENT_DEAD_LETTERS, UNREPLICATED, MAINTENANCE)
 
 PAUSED: Final = "the queue is paused"
 PAUSED_VARIANT: Final = "paused"

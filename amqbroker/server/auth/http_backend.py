@@ -14,10 +14,10 @@ import errno
 import logging
 import os
 import socket
-import ssl
+from collections.abc import Iterator
 from functools import partial
 from typing import Final, final
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urlsplit
 
 import aiohttp
 import anyio
@@ -30,10 +30,14 @@ from amqbroker.auth.logins import PasswordCheck
 from amqbroker.auth.sasl import Credentials
 from amqbroker.auth.users import User, external_user
 from amqbroker.config.model import HttpAuth
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.auth.checks import wait_for_decision
+from amqbroker.server.cluster.connector import describe_failure
 from amqbroker.server.loop.runner import Runner
-from amqbroker.server.sockets.listeners import StartConfigError, socket_error_reason
+from amqbroker.server.sockets.listeners import socket_error_reason
+from amqbroker.server.tls.loaded import load_service
 
 # The back end's name in `User.source`.
 SOURCE: Final = "http"
@@ -43,6 +47,9 @@ RESPONSE_BYTES_MAX: Final = 65_536
 FORM_HEADERS: Final = {"Content-Type": "application/x-www-form-urlencoded"}
 # The minimum interval between log lines about failed requests.
 LOG_INTERVAL_S: Final = 10.0
+PROBE_INTERVAL_S: Final = 15.0
+# A failed request is a finding for this long, unless a later one succeeds.
+FAILURE_REPORTED_S: Final = 60.0
 
 logger = logging.getLogger("amqbroker")
 
@@ -107,7 +114,7 @@ class ServiceClient:
     """Sends a node's queries to the service, and records the decisions in the node's cache."""
 
     def __init__(self, runner: Runner, settings: HttpAuth) -> None:
-        """Register the back end with the node. Raises StartConfigError."""
+        """Register the back end with the node. Raises TlsError."""
         self._runner = runner
         self._settings = settings
         self._urls = {
@@ -116,7 +123,11 @@ class ServiceClient:
             RESOURCE: settings.resource_path,
             TOPIC: settings.topic_path,
         }
-        self._tls = service_tls_context(settings.ca_certificates)
+        self.certificates = load_service("auth.http", settings.ca_certificates)
+        # Why the service cannot be connected to, or "".
+        self._connection_error = ""
+        # For each kind of query whose latest request has failed: when, and why.
+        self._failures: dict[str, tuple[float, str]] = {}
         # Logins have their own pool, so that a flood of them does not delay connected clients.
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -133,15 +144,37 @@ class ServiceClient:
         broker.authenticators.add(SOURCE, backend)
 
     async def run(self) -> None:
-        """Wait until cancelled, then cancel the running requests and close the connections."""
+        """Watch the service until cancelled, then end the requests and close the connections."""
         try:
-            await anyio.sleep_forever()
+            while True:
+                self._connection_error = await self._probe()
+                await anyio.sleep(PROBE_INTERVAL_S)
         finally:
             for task in self._tasks:
                 task.cancel()
             with anyio.CancelScope(shield=True):
                 for session in self._sessions.values():
                     await session.close()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report whether logins fail because of the service."""
+        since = self._runner.now - FAILURE_REPORTED_S
+        recent = (text for failed_at, text in self._failures.values() if failed_at > since)
+        if text := next(recent, self._connection_error):
+            yield kinds.REFUSING_CLIENTS, "auth.http", text
+
+    async def _probe(self) -> str:
+        """Connect without sending a request, and return the error or ""."""
+        url = urlsplit(self._settings.user_path)
+        tls = self.certificates.context if url.scheme == "https" else None
+        try:
+            async with asyncio.timeout(self._settings.timeout_s):
+                port = url.port or (443 if tls else 80)
+                _, writer = await asyncio.open_connection(url.hostname, port, ssl=tls)
+        except (OSError, ValueError) as error:
+            return f"cannot connect to auth.http.user_path: {describe_failure(error)}"
+        writer.transport.abort()
+        return ""
 
     def _send(self, query: Query, decision: Decision) -> None:
         task = self._runner.loop.create_task(self._decide(query, decision))
@@ -154,9 +187,11 @@ class ServiceClient:
             async with asyncio.timeout(self._settings.timeout_s):
                 is_allowed, tags = parse_response(await self._fetch(query))
         except Exception as error:  # The waiting clients need a result after any error.
-            self._log_failure(query, error)
+            self._report_failure(query, error)
             record = partial(cache.fail, decision)
         else:
+            self._failures.pop(query.kind, None)
+            self._connection_error = ""
             record = (
                 partial(cache.allow, decision, tags)
                 if is_allowed
@@ -173,14 +208,15 @@ class ServiceClient:
 
     async def _request(self, query: Query) -> bytes:
         session = self._session(is_login=query.kind == USER)
+        tls = self.certificates.context
         url = self._urls[query.kind].partition("#")[0]
         form = urlencode(query.fields, errors="surrogateescape")
         if self._settings.method == "get":
             url = f"{url}{'&' if '?' in url else '?'}{form}"
-            request = session.get(url, allow_redirects=False)
+            request = session.get(url, allow_redirects=False, ssl=tls)
         else:
             request = session.post(
-                url, data=form.encode(), headers=FORM_HEADERS, allow_redirects=False
+                url, data=form.encode(), headers=FORM_HEADERS, allow_redirects=False, ssl=tls
             )
         async with request as response:
             if response.status not in (200, 201):
@@ -195,7 +231,7 @@ class ServiceClient:
         if is_login not in self._sessions:
             self._sessions[is_login] = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(
-                    limit=CONNECTIONS_MAX, ssl=self._tls, socket_factory=self._create_socket
+                    limit=CONNECTIONS_MAX, socket_factory=self._create_socket
                 ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 timeout=aiohttp.ClientTimeout(),
@@ -211,13 +247,14 @@ class ServiceClient:
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return created
 
-    def _log_failure(self, query: Query, error: Exception) -> None:
+    def _report_failure(self, query: Query, error: Exception) -> None:
+        text = (
+            f"a request to auth.http.{query.kind}_path failed, so access is refused: "
+            f"{self._describe(error)}"
+        )
+        self._failures[query.kind] = self._runner.now, text
         if self._log_throttle.admit(self._runner.now):
-            logger.error(
-                "a request to auth.http.%s_path failed, so access is refused: %s",
-                query.kind,
-                self._describe(error),
-            )
+            logger.error("%s", text)
 
     def _describe(self, error: Exception) -> str:
         """Explain a failure. aiohttp's own messages may contain the URL, and thus a password."""
@@ -240,13 +277,3 @@ def parse_response(body: bytes) -> tuple[bool, tuple[str, ...]]:
     if not words or words[0] not in ("allow", "deny"):
         raise InvalidResponseError("the response does not start with 'allow' or 'deny'")
     return words[0] == "allow", tuple(words[1:])
-
-
-def service_tls_context(ca_certificates: str) -> ssl.SSLContext:
-    """Return the context that verifies the service's certificate. Raises StartConfigError."""
-    try:
-        return ssl.create_default_context(cafile=ca_certificates or None)
-    except OSError as error:
-        raise StartConfigError(
-            f"auth.http.ca_certificates: cannot load {ca_certificates}: {error.strerror}"
-        ) from None

@@ -56,6 +56,8 @@ def describe_failure(error: BaseException) -> str:
         return f"the TLS handshake failed ({error.reason})"
     if isinstance(error, TimeoutError):
         return "connection timed out"
+    if isinstance(error, socket.gaierror) and error.strerror:
+        return error.strerror.lower()
     if isinstance(error, OSError) and error.errno:
         return os.strerror(error.errno).lower()
     return str(error) or "connection closed"

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
-from amqbroker.config import Cluster, NodeTls, Tls
-from amqbroker.server.tls.certificates import TlsError, make_client_context, make_node_contexts
-
-T = TypeVar("T")
+from amqbroker.config import Cluster
+from amqbroker.server.tls.certificates import (
+    make_client_context,
+    make_node_contexts,
+    mutual_tls,
+)
+from amqbroker.server.tls.loaded import Certificates
 
 # Advice for the X509_V_ERR codes that do not depend on which CAs the other nodes trust.
 ADVICE_BY_VERIFY_CODE: Final = {
@@ -24,32 +26,43 @@ class PeerCredentials(NamedTuple):
 
     cluster: str
     secrets: tuple[bytes, ...]
-    server_tls: ssl.SSLContext | None = None
-    client_tls: ssl.SSLContext | None = None
+    peers: Certificates[tuple[ssl.SSLContext, ssl.SSLContext]] | None = None
+    zookeeper: Certificates[ssl.SSLContext] | None = None
+
+    @property
+    def server_tls(self) -> ssl.SSLContext | None:
+        """The context for connections from peers."""
+        return None if self.peers is None else self.peers.context[0]
+
+    @property
+    def client_tls(self) -> ssl.SSLContext | None:
+        """The context for connections to peers."""
+        return None if self.peers is None else self.peers.context[1]
 
 
 def load_credentials(cluster: Cluster) -> PeerCredentials:
-    """Load the credentials for peers, and check those for ZooKeeper. Raises TlsError."""
+    """Load the credentials for peers and for ZooKeeper. Raises TlsError."""
     previous = [cluster.previous_secret.encode()] if cluster.previous_secret else []
     secrets = (cluster.secret.encode(), *previous)
+    peers = zookeeper = None
     if cluster.zookeeper.tls.ca_certificates:
-        _load("cluster.zookeeper.tls", make_client_context, cluster.zookeeper.tls)
-    if not cluster.tls.certificate:
-        return PeerCredentials(cluster.name, secrets)
-    contexts = _load("cluster.tls", make_node_contexts, cluster.tls)
-    return PeerCredentials(cluster.name, secrets, *contexts)
+        tls = mutual_tls(cluster.zookeeper.tls)
+        zookeeper = Certificates("cluster.zookeeper.tls", tls, make_client_context)
+    if cluster.tls.certificate:
+        peers = Certificates("cluster.tls", mutual_tls(cluster.tls), make_node_contexts, _self_test)
+    return PeerCredentials(cluster.name, secrets, peers, zookeeper)
 
 
 def certificate_problem(access: PeerCredentials) -> str:
-    """Return why any peer would reject this node's certificate, or "".
+    """Return why any peer would reject this node's certificate, or ""."""
+    return "" if access.peers is None else _self_test(access.peers.context)
 
-    The node performs a handshake with itself in memory, which checks the certificate in both roles.
-    """
-    if access.client_tls is None or access.server_tls is None:
-        return ""
+
+def _self_test(contexts: tuple[ssl.SSLContext, ssl.SSLContext]) -> str:
+    """Perform a handshake in memory, which checks the certificate in both roles."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = access.client_tls.wrap_bio(to_client, to_server)
-    server = access.server_tls.wrap_bio(to_server, to_client, server_side=True)
+    server = contexts[0].wrap_bio(to_server, to_client, server_side=True)
+    client = contexts[1].wrap_bio(to_client, to_server)
     for side in (client, server) * 3:
         try:
             side.do_handshake()
@@ -60,21 +73,3 @@ def certificate_problem(access: PeerCredentials) -> str:
         except ssl.SSLError:
             continue  # This side needs the other's next message.
     return ""
-
-
-def _load(section: str, make: Callable[[Tls], T], tls: NodeTls) -> T:
-    try:
-        return make(mutual_tls(tls))
-    except TlsError as error:
-        raise TlsError(error.problems, section) from None
-
-
-def mutual_tls(tls: NodeTls) -> Tls:
-    """Convert a node's TLS settings to the general form."""
-    return Tls(
-        certificate=tls.certificate,
-        key=tls.key,
-        key_password=tls.key_password,
-        ca_certificates=tls.ca_certificates,
-        client_certificates="required",
-    )

@@ -38,17 +38,15 @@ from amqbroker.server.cluster.credentials import (
     PeerCredentials,
     certificate_problem,
     load_credentials,
-    mutual_tls,
 )
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import Peers
 from amqbroker.server.cluster.reachability import Reachability, find_duplicate
-from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.definitions_file import check_file, import_file
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.listeners import StartConfigError, StartError, socket_error_reason
-from amqbroker.server.tls.certificates import TlsError, make_client_context
+from amqbroker.server.tls.certificates import TlsError
 from amqbroker.store.io.files import DataDirectory
 
 logger = logging.getLogger("amqbroker.cluster")
@@ -79,23 +77,21 @@ class Environment:
         """Return the wall-clock time in seconds since the epoch."""
         return time.time()
 
-    def coordinator(self, cluster: Cluster, resolver: Resolver) -> Coordinator:
+    def coordinator(self, cluster: Cluster, peers: Peers) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
         # Imported lazily, because a standalone node does not need the ZooKeeper client.
         from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 
-        zookeeper = cluster.zookeeper
+        zookeeper, certificates = cluster.zookeeper, peers.access.zookeeper
         return ZooKeeper(
             ZooKeeperSettings(
                 ",".join(str(host) for host in zookeeper.hosts),
                 f"/amqbroker/{cluster.name}",
                 zookeeper.user,
                 zookeeper.password,
-                partial(make_client_context, mutual_tls(zookeeper.tls))
-                if zookeeper.tls.ca_certificates
-                else None,
+                None if certificates is None else lambda: certificates.context,
             ),
-            resolver,
+            peers.resolver,
         )
 
     def peers(self, runner: Runner, access: PeerCredentials) -> Peers:
@@ -168,7 +164,7 @@ class ClusterService:
         self._coordination = Coordination(
             runner,
             cluster,
-            environment.coordinator(config.cluster, self._peers.resolver),
+            environment.coordinator(config.cluster, self._peers),
             config.cluster.name,
             self.apply_register,
             partial(find_duplicate, self._peers),
@@ -215,14 +211,20 @@ class ClusterService:
         await self.reachability.check_credentials()
         return self.reachability.credential_warnings() + await self._coordination.check_switch()
 
-    def reconfigure(self, cluster: Cluster, access: PeerCredentials, renewed: list[str]) -> None:
-        """Use reloaded settings for new connections. `renewed` names those whose files changed."""
-        self._peers.access = access
-        has_changed = cluster.zookeeper != self._runner.node.broker.config.cluster.zookeeper
-        if has_changed or any(path.startswith("cluster.zookeeper.") for path in renewed):
-            self._coordination.switch_to(
-                self._environment.coordinator(cluster, self._peers.resolver)
-            )
+    @property
+    def access(self) -> PeerCredentials:
+        """The credentials for new connections."""
+        return self._peers.access
+
+    def reconfigure(self, cluster: Cluster, access: PeerCredentials) -> None:
+        """Use reloaded settings for new connections."""
+        old, new = self.access.zookeeper, access.zookeeper
+        is_unchanged = cluster.zookeeper == self._runner.node.broker.config.cluster.zookeeper
+        if is_unchanged and (old and old.files) == (new and new.files):
+            self._peers.access = access._replace(zookeeper=old)
+        else:
+            self._peers.access = access
+            self._coordination.switch_to(self._environment.coordinator(cluster, self._peers))
 
     async def join(self, stop: anyio.Event) -> bool:
         """Wait until the node can serve clients. Return False if `stop` is set first.

@@ -6,7 +6,6 @@ Only HTTPS requests use a proxy. It merely relays the TLS connection, so it cann
 from __future__ import annotations
 
 import json
-import ssl
 from typing import Final, final
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
@@ -15,6 +14,7 @@ import aiohttp
 
 from amqbroker.config.model import OAuth
 from amqbroker.server.sockets.listeners import socket_error_reason
+from amqbroker.server.tls.loaded import load_service
 
 DOCUMENT_BYTES_MAX: Final = 1_048_576
 # The time limit for connecting through the proxy of HTTPS_PROXY, which leaves time to try directly.
@@ -30,9 +30,9 @@ class DocumentClient:
     """The HTTP client for one identity provider."""
 
     def __init__(self, settings: OAuth) -> None:
-        """Raises OSError if `settings.ca_certificates` cannot be loaded."""
+        """Raises TlsError if `settings.ca_certificates` cannot be loaded."""
         self._proxy = settings.proxy
-        self._tls = ssl.create_default_context(cafile=settings.ca_certificates or None)
+        self.certificates = load_service("auth.oauth", settings.ca_certificates)
 
     async def get(self, url: str) -> dict[str, object]:
         """Return the JSON object at a URL, or raise ProviderError."""
@@ -69,7 +69,7 @@ class DocumentClient:
         try:
             async with (
                 aiohttp.ClientSession(
-                    connector=aiohttp.TCPConnector(ssl=self._tls),
+                    connector=aiohttp.TCPConnector(ssl=self.certificates.context),
                     timeout=aiohttp.ClientTimeout(connect=connect_s),
                 ) as session,
                 # A redirect could lead to a server without TLS.

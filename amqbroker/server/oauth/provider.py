@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, final
 
 import anyio
@@ -20,6 +20,8 @@ import anyio.to_thread
 from amqbroker.auth.tokens import ProviderEndpoints
 from amqbroker.config.auth import is_secure_url
 from amqbroker.config.model import OAuth
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.oauth.documents import DocumentClient, ProviderError
 from amqbroker.server.oauth.key_files import KeyFileError, read_key_files
@@ -44,15 +46,17 @@ class Provider:
     """The identity provider. `keys` and `endpoints` hold the results of the latest downloads."""
 
     def __init__(self, settings: OAuth, clock: Callable[[], float]) -> None:
-        """Read the configured files. Raises KeyFileError, or OSError for `ca_certificates`."""
+        """Read the configured files. Raises KeyFileError or TlsError."""
         self._settings = settings
         self._clock = clock
         self._client = DocumentClient(settings)
+        self.certificates = self._client.certificates
         self._lock = anyio.Lock()
         self._refresh_requested = anyio.Event()
         self._demanded_at = -math.inf
         self._log_throttle = LogThrottle(RETRY_INTERVAL_S)
-        self._has_failed = False
+        # Why the latest download has failed, or "".
+        self._failure = ""
         # The JSON Web Keys from the files, and from the latest download.
         self._file_keys = read_key_files(settings)
         self._downloaded_keys: list[object] = []
@@ -72,10 +76,21 @@ class Provider:
         while True:
             async with self._lock:
                 await self._refresh()
-            retry_s = RETRY_INTERVAL_S if self.keys else FIRST_RETRY_INTERVAL_S
-            with anyio.move_on_after(retry_s if self._has_failed else REFRESH_INTERVAL_S):
+            retry_s = (
+                FIRST_RETRY_INTERVAL_S if self._failure and not self.keys else RETRY_INTERVAL_S
+            )
+            is_unusable = self._failure or not self.keys
+            with anyio.move_on_after(retry_s if is_unusable else REFRESH_INTERVAL_S):
                 await self._refresh_requested.wait()
             self._refresh_requested = anyio.Event()
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report whether tokens are refused, or will be once the provider changes its keys."""
+        if not self.keys:
+            cause = self._failure or "the identity provider has not supplied one"
+            yield kinds.REFUSING_CLIENTS, "auth.oauth", f"auth.oauth has no signing key: {cause}"
+        elif problem := self._failure or self._file_problem:
+            yield kinds.SIGNING_KEYS_STALE, "auth.oauth", problem
 
     def request_refresh(self) -> None:
         """Make `run` download the keys now, so that a withdrawn key stops working."""
@@ -94,14 +109,14 @@ class Provider:
             with anyio.fail_after(TIMEOUT_S):
                 await self._download()
         except (ProviderError, TimeoutError) as error:
-            self._has_failed = True
-            self._log_failure(str(error) or f"no response within {TIMEOUT_S:.0f} s")
+            self._failure = str(error) or f"no response within {TIMEOUT_S:.0f} s"
+            self._log_failure(self._failure)
             return
         if not self.keys:
             logger.warning("auth.oauth: the identity provider has no usable signing key")
-        elif self._has_failed:
+        elif self._failure:
             logger.info("auth.oauth: the identity provider is available again")
-        self._has_failed = False
+        self._failure = ""
 
     def _log_failure(self, reason: str) -> None:
         if self._log_throttle.admit(self._clock()):

@@ -10,6 +10,7 @@ from amqbroker.config.model import OAuth
 from amqbroker.core.broker import Broker
 from amqbroker.extras import MissingExtraError, require_extra
 from amqbroker.server.sockets.listeners import StartConfigError
+from amqbroker.server.tls.certificates import TlsError
 
 if TYPE_CHECKING:
     from amqbroker.server.oauth.provider import Provider
@@ -26,12 +27,8 @@ def create_provider(settings: OAuth) -> Provider:
 
     try:
         return Provider(settings, time.monotonic)
-    except KeyFileError as error:
+    except (KeyFileError, TlsError) as error:
         raise StartConfigError(str(error)) from None
-    except OSError as error:
-        raise StartConfigError(
-            f"auth.oauth.ca_certificates: cannot load {settings.ca_certificates}: {error.strerror}"
-        ) from None
 
 
 def enable_tokens(broker: Broker) -> Provider:

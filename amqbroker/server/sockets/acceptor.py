@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import ssl
 from collections.abc import Coroutine
 from ipaddress import ip_address, ip_network
 from typing import Final, final
@@ -20,8 +21,8 @@ from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.connecting import lost_if_cancelled
 from amqbroker.server.sockets.connection import Connection, address_of
 from amqbroker.server.sockets.protocol import ClientProtocol
-from amqbroker.server.tls.certificates import Certificates
 from amqbroker.server.tls.handshakes import TlsHandshake
+from amqbroker.server.tls.loaded import Certificates
 
 # The delay before accepting again after an error, such as running out of file descriptors.
 ACCEPT_RETRY_S: Final = 1.0
@@ -38,7 +39,10 @@ class Acceptor:
         self._tasks: set[asyncio.Task[None]] = set()
 
     def accept(
-        self, listening: socket.socket, listener: Listener, certificates: Certificates | None
+        self,
+        listening: socket.socket,
+        listener: Listener,
+        certificates: Certificates[ssl.SSLContext] | None,
     ) -> None:
         """Start accepting connections on this socket, with TLS if `certificates` is given."""
         self._start_task(self._accept_loop(listening, listener, certificates))
@@ -54,7 +58,10 @@ class Acceptor:
         task.add_done_callback(self._tasks.discard)
 
     async def _accept_loop(
-        self, listening: socket.socket, listener: Listener, certificates: Certificates | None
+        self,
+        listening: socket.socket,
+        listener: Listener,
+        certificates: Certificates[ssl.SSLContext] | None,
     ) -> None:
         while True:
             try:
@@ -74,7 +81,7 @@ class Acceptor:
         accepted: socket.socket,
         peer: PeerInfo,
         listener: Listener,
-        certificates: Certificates | None,
+        certificates: Certificates[ssl.SSLContext] | None,
     ) -> None:
         runner = self._runner
         timeout_s = runner.node.broker.config.limits.handshake_timeout_s

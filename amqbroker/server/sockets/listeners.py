@@ -6,16 +6,18 @@ import asyncio
 import errno
 import os
 import socket
+import ssl
 from typing import Final
 
-from amqbroker.config import Config, Listener, Tls
+from amqbroker.config import Config, Listener
 from amqbroker.config.addresses import listeners_overlap
 from amqbroker.extras import MissingExtraError, require_extra
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.acceptor import Acceptor
 from amqbroker.server.sockets.connection import Connection, address_of
 from amqbroker.server.sockets.protocol import ClientProtocol
-from amqbroker.server.tls.certificates import Certificates, TlsError
+from amqbroker.server.tls.certificates import TlsError, make_context
+from amqbroker.server.tls.loaded import Certificates
 
 # The listen backlog: large enough for a thousand clients that reconnect at once.
 BACKLOG: Final = 4096
@@ -40,16 +42,19 @@ class Listeners:
         self._resolved_addresses: list[tuple[Listener, Listener]] = []
         self._servers: list[tuple[asyncio.Server, socket.socket]] = []
         # The sockets that use TLS or the PROXY protocol, which `_acceptor` serves.
-        self._acceptor_sockets: list[tuple[socket.socket, Listener, Certificates | None]] = []
+        self._acceptor_sockets: list[
+            tuple[socket.socket, Listener, Certificates[ssl.SSLContext] | None]
+        ] = []
         self._acceptor = Acceptor(runner)
-        self._certificates: Certificates | None = None
+        self.certificates: Certificates[ssl.SSLContext] | None = None
         # The bound addresses, without and with TLS. They are kept while the listeners are
         # suspended, so that `resume` can bind them again.
         self._plain_listeners: list[Listener] = []
         self._tls_listeners: list[Listener] = []
         self.are_suspended = False
-        # The listeners of the HTTP API and the metrics endpoint, as rows for status reports.
+        # The listeners for HTTP, metrics and remote `ctl`, as rows for status reports.
         self.http_listeners: list[dict[str, object]] = []
+        self.control_listeners: list[dict[str, object]] = []
 
     @property
     def addresses(self) -> list[Address]:
@@ -72,16 +77,17 @@ class Listeners:
         if not config.tls_listeners:
             return
         try:
-            self._certificates = Certificates(config.tls)
+            self.certificates = Certificates("tls", config.tls, make_context)
         except TlsError as error:
             raise StartError(str(error)) from error
+        self.certificates.report_validity()
         for each in config.tls_listeners:
             mechanisms = each.mechanisms or config.tls.mechanisms
             listener = Listener(each.host, each.port, mechanisms, each.proxy_protocol)
-            self._tls_listeners += await self._open_listener(listener, self._certificates)
+            self._tls_listeners += await self._open_listener(listener, self.certificates)
 
     async def _open_listener(
-        self, listener: Listener, certificates: Certificates | None
+        self, listener: Listener, certificates: Certificates[ssl.SSLContext] | None
     ) -> list[Listener]:
         """Bind a listener's sockets, and return a copy of the listener for each bound address."""
         opened = []
@@ -151,14 +157,18 @@ class Listeners:
 
     def describe(self) -> list[dict[str, object]]:
         """Return the host, port and protocol of every listener, using RabbitMQ's protocol names."""
-        return [
-            {"host": host, "port": port, "protocol": protocol}
-            for protocol, addresses in (
-                ("amqp", self.addresses),
-                ("amqp/ssl", self.tls_addresses),
-            )
-            for host, port in addresses
-        ] + self.http_listeners
+        return (
+            [
+                {"host": host, "port": port, "protocol": protocol}
+                for protocol, addresses in (
+                    ("amqp", self.addresses),
+                    ("amqp/ssl", self.tls_addresses),
+                )
+                for host, port in addresses
+            ]
+            + self.http_listeners
+            + self.control_listeners
+        )
 
     def close(self) -> None:
         """Stop accepting connections. Existing connections stay open."""
@@ -185,19 +195,12 @@ class Listeners:
             for listener in self._plain_listeners:
                 await self._open_listener(listener, None)
             for listener in self._tls_listeners:
-                await self._open_listener(listener, self._certificates)
+                await self._open_listener(listener, self.certificates)
             await self.accept()
         except StartError:
             self.suspend()
             raise
         self.are_suspended = False
-
-    def reload_certificates(self, tls: Tls | None = None) -> str:
-        """Reload the certificates for new connections, from new settings if `tls` is given.
-
-        Return an error message, or "" on success.
-        """
-        return "" if self._certificates is None else self._certificates.reload(tls)
 
 
 def _listen(bound: socket.socket) -> None:

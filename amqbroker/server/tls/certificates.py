@@ -1,4 +1,4 @@
-"""Loads, validates and reloads the broker's TLS certificates.
+"""Creates TLS contexts from the configured files.
 
 Problems with the files are detected before the first handshake and reported with the name of the
 setting. An expired certificate is not a configuration error: the broker starts with a warning,
@@ -7,18 +7,14 @@ because some clients accept it and the others report the problem themselves.
 
 from __future__ import annotations
 
-import logging
-import re
 import ssl
-from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, final
+from typing import Final
 
-from amqbroker.auth.certificates import validity_of
-from amqbroker.config import Config, Tls
-from amqbroker.config.model import INTERMEDIATES_MAX, ManagementTls
+from amqbroker.config import NodeTls, Tls
+from amqbroker.config.model import INTERMEDIATES_MAX
 from amqbroker.server.tls.chains import limit_chains
+from amqbroker.server.tls.clients import VERIFY_FLAGS, client_context
 from amqbroker.transfer.relay.uris import TlsOptions
 
 VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -27,18 +23,8 @@ VERIFY_MODES: Final = {
     "optional": ssl.CERT_OPTIONAL,
     "required": ssl.CERT_REQUIRED,
 }
-# Use the same flags on every Python version. Since 3.13 the default includes VERIFY_X509_STRICT,
-# which rejects the certificates of many private CAs, such as those without key identifiers.
-VERIFY_FLAGS: Final = (
-    ssl.VerifyFlags.VERIFY_X509_TRUSTED_FIRST | ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
-)
-PEM_CERTIFICATE: Final = re.compile(
-    r"-----BEGIN CERTIFICATE-----\s.*?-----END CERTIFICATE-----", re.DOTALL
-)
 PRIVATE_KEY: Final = "PRIVATE KEY-----"
 KEY_MISMATCH_REASONS: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
-
-logger = logging.getLogger("amqbroker")
 
 
 class TlsError(Exception):
@@ -51,33 +37,6 @@ class TlsError(Exception):
 
 class _MissingPasswordError(Exception):
     """The private key is encrypted, but no password is configured."""
-
-
-@final
-class Certificates:
-    """The reloadable TLS context for new client connections."""
-
-    def __init__(self, tls: Tls) -> None:
-        """Load the certificate files. Raises TlsError."""
-        self.tls = tls
-        self.context = make_context(tls)
-        report_validity(tls)
-
-    def reload(self, tls: Tls | None = None) -> str:
-        """Reload the files, from new settings if `tls` is given.
-
-        Return "" on success. On failure, keep the old certificates and return the error message.
-        """
-        tls = self.tls if tls is None else tls
-        try:
-            self.context = make_context(tls)
-        except TlsError as error:
-            logger.error("TLS certificates not reloaded, the old ones stay in use: %s", error)
-            return str(error)
-        self.tls = tls
-        logger.info("TLS certificates reloaded; new connections use them")
-        report_validity(self.tls)
-        return ""
 
 
 def make_context(tls: Tls) -> ssl.SSLContext:
@@ -115,13 +74,15 @@ def uses_authorities(tls: Tls) -> bool:
     return tls.client_certificates != "none" or (tls.complete_chains and bool(tls.ca_certificates))
 
 
-def make_https_context(config: Config) -> ssl.SSLContext:
-    """Create the context of the HTTPS listeners. Raises TlsError."""
-    try:
-        return make_context(config.https())
-    except TlsError as error:
-        is_inherited = config.management.tls == ManagementTls()
-        raise TlsError(error.problems, "tls" if is_inherited else "management.tls") from None
+def mutual_tls(tls: NodeTls) -> Tls:
+    """Convert a node's TLS settings to the general form."""
+    return Tls(
+        certificate=tls.certificate,
+        key=tls.key,
+        key_password=tls.key_password,
+        ca_certificates=tls.ca_certificates,
+        client_certificates="required",
+    )
 
 
 def make_node_contexts(tls: Tls) -> tuple[ssl.SSLContext, ssl.SSLContext]:
@@ -135,9 +96,8 @@ def make_client_context(tls: Tls) -> ssl.SSLContext:
     Only the configured CAs are trusted. Host names are not checked, because these CAs are private
     to the cluster. Raises TlsError.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = client_context(trusts_system=False)
     context.check_hostname = False
-    context.verify_flags = VERIFY_FLAGS
     problems = _load_certificate(context, tls) if tls.certificate else []
     problems += _load_authorities(context, tls.ca_certificates)
     if problems:
@@ -145,13 +105,21 @@ def make_client_context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
+def make_service_context(tls: Tls) -> ssl.SSLContext:
+    """Create the context that verifies a login service. Raises TlsError."""
+    try:
+        return client_context(tls.ca_certificates)
+    except OSError as error:
+        text = f"cannot load {tls.ca_certificates}: {error.strerror}"
+        raise TlsError([("ca_certificates", text)]) from None
+
+
 def make_link_context(options: TlsOptions) -> ssl.SSLContext:
     """Create the TLS context for a link's `amqps` URI. Raises TlsError.
 
     Unless the URI names its own CAs, the system's are trusted.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags = VERIFY_FLAGS
+    context = client_context(trusts_system=options.verifies_peer and not options.ca_file)
     problems = []
     if options.certificate_file:
         files = Tls(
@@ -165,8 +133,6 @@ def make_link_context(options: TlsOptions) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
     elif options.ca_file:
         problems += _load_authorities(context, options.ca_file)
-    else:
-        context.load_default_certs()
     if problems:
         raise TlsError(problems)
     return context
@@ -191,7 +157,7 @@ def _load_certificate(context: ssl.SSLContext, tls: Tls) -> list[tuple[str, str]
         context.load_cert_chain(tls.certificate, key_file, password)
     except _MissingPasswordError:
         return [("key_password", f"the key in {key_file} is encrypted: a password is required")]
-    except (ssl.SSLError, ValueError) as error:
+    except (OSError, ValueError) as error:
         reason = getattr(error, "reason", None)
         if reason in KEY_MISMATCH_REASONS:
             text = f"{key_file} is not the key of the certificate in {tls.certificate}"
@@ -209,7 +175,7 @@ def _load_authorities(context: ssl.SSLContext, file: str) -> list[tuple[str, str
     if not problems:
         try:
             context.load_verify_locations(file)
-        except ssl.SSLError as error:
+        except OSError as error:
             problems = [(key, f"OpenSSL cannot use {file}: {error}")]
     return problems
 
@@ -227,36 +193,3 @@ def _check_pem_file(key: str, file: str, marker: str, expected: str) -> list[tup
 
 def _read(file: str) -> str:
     return Path(file).read_text(encoding="ascii", errors="replace")
-
-
-def report_validity(tls: Tls) -> None:
-    """Log the broker certificate's expiry date, and warn about expired or future-dated ones."""
-    now = datetime.now(UTC)
-    files = [tls.certificate]
-    if uses_authorities(tls):
-        files.append(tls.ca_certificates)
-    for file in files:
-        for number, (since, until) in enumerate(validity_periods(_read(file)), 1):
-            label = f"TLS certificate {number} in {file}"
-            if until < now:
-                logger.warning("%s expired on %s: renew it", label, format_time(until))
-            elif since > now:
-                logger.warning(
-                    "%s is not valid before %s: is the clock right?", label, format_time(since)
-                )
-            elif file == tls.certificate and number == 1:
-                logger.info("%s is valid until %s", label, format_time(until))
-
-
-def validity_periods(text: str) -> list[tuple[datetime, datetime]]:
-    """Return the validity period of each parsable certificate in a PEM string."""
-    found = []
-    for pem in PEM_CERTIFICATE.findall(text):
-        with suppress(ValueError):
-            found.append(validity_of(ssl.PEM_cert_to_DER_cert(pem)))
-    return found
-
-
-def format_time(moment: datetime) -> str:
-    """Format a UTC time for the log."""
-    return moment.strftime("%Y-%m-%dT%H:%M:%SZ")

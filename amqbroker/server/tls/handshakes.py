@@ -26,7 +26,7 @@ from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.connection import Connection
 from amqbroker.server.sockets.linger import CLOSE_TIMEOUT_S
 from amqbroker.server.sockets.protocol import ClientProtocol
-from amqbroker.server.tls.certificates import Certificates
+from amqbroker.server.tls.loaded import Certificates
 
 # Explanations of OpenSSL's reason codes. The ALERT codes are sent by the client.
 REASONS: Final = {
@@ -56,7 +56,11 @@ class TlsHandshake:
     """The TLS handshake with one client."""
 
     def __init__(
-        self, runner: Runner, certificates: Certificates, peer: PeerInfo, timeout_s: float
+        self,
+        runner: Runner,
+        certificates: Certificates[ssl.SSLContext],
+        peer: PeerInfo,
+        timeout_s: float,
     ) -> None:
         self._runner = runner
         self._certificates = certificates
@@ -77,6 +81,8 @@ class TlsHandshake:
         cipher = tls.cipher()
         # getpeercert() returns an empty dict for a certificate that was not verified.
         certificate = tls.getpeercert() or {}
+        if certificate:
+            self._certificates.note_client(tls.getpeercert(binary_form=True) or b"")
         return TlsPeer(
             tls.version() or "",
             cipher[0] if cipher else "",

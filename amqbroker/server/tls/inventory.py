@@ -1,103 +1,115 @@
-"""Tracks the certificate files that a node has loaded: which have changed, and when they expire."""
+"""Watches a node's certificate files: loads renewed ones, and publishes when the loaded expire."""
 
 from __future__ import annotations
 
-from contextlib import suppress
-from hashlib import sha256
-from pathlib import Path
-from typing import Final, final
+import logging
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final, final
 
 import anyio
 import anyio.to_thread
 
-from amqbroker.config import Config, NodeTls, Tls
-from amqbroker.core.broker import Broker
-from amqbroker.server.tls.certificates import uses_authorities, validity_periods
-from amqbroker.transfer.relay.engine import Relay
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
+from amqbroker.node import Node
+from amqbroker.server.tls import expiry
+from amqbroker.server.tls.certificates import TlsError
+from amqbroker.server.tls.loaded import Certificates, read_file
 
 # A file in a link's URI has no setting. It is listed under its path, after this prefix.
 LINK_PREFIX: Final = "link:"
-LINK_CHECK_INTERVAL_S: Final = 15.0
+CHECK_INTERVAL_S: Final = 5.0
+
+logger = logging.getLogger("amqbroker")
 
 
 @final
 class CertificateInventory:
-    """Maintains `Alarms.certificate_periods`.
+    """Keeps the loaded certificates and `Alarms.certificate_periods` up to date."""
 
-    Files are read only when they are loaded, so a renewal without a reload clears no alert.
-    Links load theirs for every connection, so those are read periodically.
-    """
+    def __init__(self, node: Node, in_use: Callable[[], list[Certificates[Any]]]) -> None:
+        self._node = node
+        self._in_use = in_use
+        # The files that differed from the loaded ones at the last check, and why they are not used.
+        self._changed: dict[Certificates[Any], tuple[dict[str, bytes], str]] = {}
+        self._link_periods: dict[str, expiry.Period] = {}
+        self._parsed_link_files: dict[bytes, list[expiry.Certificate]] = {}
+        node.broker.alarms.checks.append(self._conditions)
 
-    def __init__(self, broker: Broker) -> None:
-        self._periods = broker.alarms.certificate_periods
-        self._digests: dict[str, bytes] = {}
-        auth = broker.config.auth
-        # These two are loaded only at the start.
-        self._read("auth.http.ca_certificates", auth.http.ca_certificates)
-        self._read("auth.oauth.ca_certificates", auth.oauth.ca_certificates)
-        self.update(broker.config)
-
-    def update(self, config: Config) -> list[str]:
-        """Record the files that have just been loaded. Return the settings whose files changed."""
-        before = dict(self._digests)
-        for section, tls in _sections(config).items():
-            is_used = isinstance(tls, NodeTls) or uses_authorities(tls)
-            self._read(f"{section}.certificate", tls.certificate)
-            self._read(f"{section}.key", tls.key)
-            self._read(f"{section}.ca_certificates", tls.ca_certificates if is_used else "")
-        return [path for path, digest in self._digests.items() if digest != before.get(path)]
-
-    async def watch_links(self, relay: Relay) -> None:
-        """Keep the entries for links up to date, until cancelled."""
+    async def run(self) -> None:
+        """Check the files periodically, until cancelled."""
+        self.publish()
         while True:
-            await anyio.sleep(LINK_CHECK_INTERVAL_S)
-            await self.update_links(relay.certificate_files())
+            await anyio.sleep(CHECK_INTERVAL_S)
+            await self.check()
 
-    async def update_links(self, files: set[str]) -> None:
-        """Replace the entries for links with those of `files`."""
-        found = {}
-        for file in sorted(files):
-            if period := await anyio.to_thread.run_sync(_read_period, file, abandon_on_cancel=True):
-                found[LINK_PREFIX + file] = period
-        for name in [name for name in self._periods if name.startswith(LINK_PREFIX)]:
-            del self._periods[name]
-        self._periods.update(found)
+    async def check(self) -> None:
+        """Load the changed files that have been stable since the last check.
 
-    def _read(self, setting: str, file: str) -> None:
-        if not file:
-            self._digests.pop(setting, None)
-            self._periods.pop(setting, None)
-            return
-        # The code that loads a file reports its errors.
-        with suppress(OSError):
-            content = Path(file).read_bytes()
-            self._digests[setting] = sha256(content).digest()
-            if not setting.endswith(".key") and (period := _first_to_expire(content)):
-                self._periods[setting] = period
+        The wait lets a tool finish writing a chain and its key.
+        """
+        changed = {}
+        for each in self._in_use():
+            files = await anyio.to_thread.run_sync(each.read_files, abandon_on_cancel=True)
+            if files == each.files:
+                continue
+            earlier_files, earlier_problem = self._changed.get(each, (None, ""))
+            problem = _renew(each) if files == earlier_files else ""
+            if problem not in ("", earlier_problem):
+                logger.error("TLS certificates not reloaded, the old ones stay in use: %s", problem)
+            changed[each] = files, problem
+        self._changed = changed
+        await self._read_links()
+        self.publish()
+
+    def files(self) -> dict[str, bytes]:
+        """Return the content of each loaded file, by its setting."""
+        return {
+            f"{each.section}.{key}": content
+            for each in self._in_use()
+            for key, content in each.files.items()
+        }
+
+    def note_reload(self) -> None:
+        """Forget the earlier problems, because a reload has loaded all files."""
+        self._changed = {}
+        self.publish()
+
+    def publish(self) -> None:
+        """Update the validity periods that the findings, metrics and health checks report."""
+        loaded = [item for each in self._in_use() for item in each.periods().items()]
+        # HTTPS can share its section with AMQP. The earlier expiry wins.
+        loaded.sort(key=lambda item: item[1][1], reverse=True)
+        self._node.broker.alarms.certificate_periods = dict(loaded) | self._link_periods
+
+    def _conditions(self) -> Iterator[Condition]:
+        for each, (_, problem) in self._changed.items():
+            if problem:
+                yield kinds.CERTIFICATE_NOT_LOADED, each.section, problem
+        for setting, (since, _) in self._node.broker.alarms.certificate_periods.items():
+            if since > time.time() and setting.endswith(".certificate"):
+                text = f"{setting} is not valid before {expiry.format_time(since)}"
+                yield kinds.REFUSING_CLIENTS, setting, text
+
+    async def _read_links(self) -> None:
+        """Read the files of links, which load them again for every connection."""
+        periods, parsed = {}, {}
+        for file, is_bundle in self._node.relay.certificate_files().items():
+            pem = await anyio.to_thread.run_sync(read_file, file, abandon_on_cancel=True)
+            found = parsed[pem] = self._parsed_link_files.get(pem) or expiry.parse_certificates(pem)
+            if period := expiry.bundle_period(found) if is_bundle else expiry.chain_period(found):
+                periods[LINK_PREFIX + file] = period
+        self._link_periods, self._parsed_link_files = periods, parsed
 
 
-def _read_period(file: str) -> tuple[float, float] | None:
-    with suppress(OSError, ValueError):
-        if Path(file).is_file():
-            return _first_to_expire(Path(file).read_bytes())
-    return None
-
-
-def _first_to_expire(pem: bytes) -> tuple[float, float] | None:
-    periods = validity_periods(pem.decode("ascii", "replace"))
-    timestamps = [(since.timestamp(), until.timestamp()) for since, until in periods]
-    return min(timestamps, key=lambda period: period[1], default=None)
-
-
-def _sections(config: Config) -> dict[str, Tls | NodeTls]:
-    """Return the TLS settings in use, by section."""
-    sections: dict[str, Tls | NodeTls] = {}
-    if config.tls_listeners and config.tls.certificate:
-        sections["tls"] = config.tls
-    if config.management.tls_listeners and (https := config.https()).certificate:
-        sections["tls" if https == config.tls else "management.tls"] = https
-    if config.cluster.name:
-        peers, zookeeper = config.cluster.tls, config.cluster.zookeeper.tls
-        sections["cluster.tls"] = peers if peers.certificate else NodeTls()
-        sections["cluster.zookeeper.tls"] = zookeeper if zookeeper.ca_certificates else NodeTls()
-    return sections
+def _renew(certificates: Certificates[Any]) -> str:
+    """Use the current files, or return why not. A usable certificate beats an unusable one."""
+    try:
+        new = certificates.load()
+    except TlsError as error:
+        return str(error)
+    if (defect := new.defect()) and not certificates.defect():
+        return defect
+    certificates.adopt(new)
+    return ""

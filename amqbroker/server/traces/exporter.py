@@ -8,20 +8,24 @@ spans, only to discard them.
 from __future__ import annotations
 
 import logging
+import os
 import time
-from typing import Final, final
+from typing import Any, Final, final
 
 import anyio
 import anyio.to_thread
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.sdk.trace.export import SpanExporter, SpanExportResult
+from requests import Session
+from requests.adapters import HTTPAdapter
 
 from amqbroker.config.tracing import traces_url
 from amqbroker.queues.traces.recorder import TraceRecorder
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import collect
+from amqbroker.server.tls.clients import client_context
 from amqbroker.server.traces.spans import SpanFactory
 
 # A thread encodes each batch. It holds the interpreter's lock meanwhile, so batches are small.
@@ -46,6 +50,28 @@ class _LatestMessage(logging.Handler):
 
 
 @final
+class _TlsAdapter(HTTPAdapter):
+    """Uses the broker's TLS context, to which requests adds the files that the SDK names."""
+
+    def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
+        context = client_context(trusts_system=not _has_sdk_variable("CERTIFICATE"))
+        super().init_poolmanager(*arguments, ssl_context=context, **options)
+
+
+def _session(url: str) -> Session | None:
+    """Return the HTTP session for the SDK, or None if the SDK should create it."""
+    if not url.startswith("https:") or _has_sdk_variable("CREDENTIAL_PROVIDER"):
+        return None
+    session = Session()
+    session.mount("https://", _TlsAdapter())
+    return session
+
+
+def _has_sdk_variable(suffix: str) -> bool:
+    return any(name.startswith("OTEL_") and name.endswith(suffix) for name in os.environ)
+
+
+@final
 class TraceExporter:
     """The task that empties a recorder's buffer."""
 
@@ -55,7 +81,7 @@ class TraceExporter:
         self._recorder = recorder
         self._url = traces_url(broker.config.tracing.endpoint)
         self._spans = SpanFactory(broker.name)
-        self._exporter: SpanExporter = OTLPSpanExporter(self._url)
+        self._exporter: SpanExporter = OTLPSpanExporter(self._url, session=_session(self._url))
         # A separate limiter, so that a hanging collector takes no thread from other work.
         self._limiter = anyio.CapacityLimiter(1)
         self._sdk_log = _LatestMessage()

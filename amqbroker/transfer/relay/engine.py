@@ -95,15 +95,16 @@ class Relay:
         scan.advance()
         return scan.specs()
 
-    def certificate_files(self) -> set[str]:
-        """Return the certificate and CA files that the cluster's links use, as of the last scan."""
-        files: set[str] = set()
+    def certificate_files(self) -> dict[str, bool]:
+        """Map each certificate file of the cluster's links to whether it lists trusted CAs."""
+        files: dict[str, bool] = {}
         for spec in self._specs.values():
             for uri in spec.source.uris + spec.destination.uris:
-                if uri.tls is not None:
-                    files.add(uri.tls.certificate_file)
-                    files.add(uri.tls.ca_file if uri.tls.verifies_peer else "")
-        return files - {""}
+                if uri.tls is not None and uri.tls.verifies_peer and uri.tls.ca_file:
+                    files.setdefault(uri.tls.ca_file, True)
+                if uri.tls is not None and uri.tls.certificate_file:
+                    files[uri.tls.certificate_file] = False
+        return files
 
     def statuses(self) -> list[LinkStatus]:
         """Return the status of the links that run on this node with their current settings, and

@@ -114,7 +114,9 @@ def test_the_certificate_expiration_check_reports_expired_certificates(api, tmp_
     assert api.get(path) == {"status": "ok"}
     assert api.ask("GET", "health/checks/certificate-expiration/1/moons")[0] == 400
     certificate, key = authority.issue("old", expired=True)
-    with broker(management=places, tls={"certificate": certificate, "key": key}) as running:
+    tls = {"certificate": certificate, "key": key}
+    with broker(management=places, tls_listeners=["127.0.0.1:0"], tls=tls) as running:
+        authority.issue("old")  # The check describes the loaded certificate, not this one.
         status, failure = Api(running).ask("GET", path)
     assert (status, failure["reason"]) == (503, "Certificates expiring")
     (expired,) = failure["expired"]

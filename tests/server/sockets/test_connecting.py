@@ -11,12 +11,14 @@ from contextlib import closing, suppress
 
 import pytest
 
-from amqbroker.config import Listener
+from amqbroker.config import Listener, Tls
 from amqbroker.node import PeerInfo
 from amqbroker.server.cluster.handshake import PeerHandshake
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.acceptor import Acceptor
 from amqbroker.server.sockets.connecting import handle_loop_error
+from amqbroker.server.tls.certificates import make_node_contexts
+from amqbroker.server.tls.loaded import Certificates
 from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.server.empty_files import read_nothing
 from tests.support.auth.certificates import LOOPS, Authority
@@ -48,17 +50,16 @@ async def cancel_after(iterations, coroutine):
 
 @pytest.mark.parametrize("has_tls", [False, True])
 def test_a_cancelled_connect_leaks_no_peer_connection(run, has_tls, tmp_path):
-    first_tls = second_tls = None
+    certificates = None
     if has_tls:
         authority = Authority(tmp_path)
-        first_tls, second_tls = authority.client(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        first_tls.check_hostname = False
-        second_tls.load_cert_chain(*authority.issue("b"))
+        tls = Tls(*authority.issue("b"), ca_certificates=authority.file)
+        certificates = Certificates("cluster.tls", tls, make_node_contexts)
 
     async def test():
         first, second = Node("a"), Node("b")
-        first.peers.access = first.peers.access._replace(client_tls=first_tls)
-        second.peers.access = second.peers.access._replace(server_tls=second_tls)
+        first.peers.access = first.peers.access._replace(peers=certificates)
+        second.peers.access = second.peers.access._replace(peers=certificates)
         await second.listen()
         with closing(first.peers), closing(second.peers):
             for iterations in range(ITERATIONS):

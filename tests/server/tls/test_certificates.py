@@ -18,12 +18,11 @@ from cryptography.hazmat.primitives import serialization
 from amqbroker.config import Tls
 from amqbroker.server.startup import StartError
 from amqbroker.server.tls.certificates import (
-    Certificates,
     TlsError,
-    format_time,
     make_context,
-    validity_periods,
 )
+from amqbroker.server.tls.expiry import format_time, parse_certificates
+from amqbroker.server.tls.loaded import Certificates
 from amqbroker.testing import broker
 from tests.support.auth.certificates import PAST, Authority, running, serial_of
 from tests.support.process import BrokerProcess, broker_process
@@ -150,11 +149,13 @@ def test_damaged_certificate_files_are_named_in_the_error(
 
 def test_certificate_validity_periods_are_parsed_and_formatted(authority: Authority) -> None:
     certificate, _ = authority.issue("broker", expired=True)
-    ((since, until),) = validity_periods(Path(certificate).read_text())
-    assert since < until == PAST
-    assert format_time(until) == "2021-03-04T05:06:07Z"
-    assert validity_periods("nothing") == []
-    assert validity_periods(Path(authority.file).read_text())[0][1] > datetime.now(UTC)
+    (found,) = parse_certificates(Path(certificate).read_bytes())
+    assert found.since < found.until == PAST.timestamp()
+    assert format_time(found.until) == "2021-03-04T05:06:07Z"
+    assert parse_certificates(b"nothing") == []
+    (root,) = parse_certificates(Path(authority.file).read_bytes())
+    assert root.until > datetime.now(UTC).timestamp()
+    assert found.issuer == root.subject != found.subject
 
 
 def test_an_expired_certificate_logs_a_warning(
@@ -162,14 +163,14 @@ def test_an_expired_certificate_logs_a_warning(
 ) -> None:
     with caplog.at_level(logging.INFO, "amqbroker"):
         certificate, key = authority.issue("broker", expired=True)
-        Certificates(Tls(certificate, key))
+        Certificates("tls", Tls(certificate, key), make_context).report_validity()
         assert caplog.messages == [
             f"TLS certificate 1 in {certificate} expired on 2021-03-04T05:06:07Z: renew it"
         ]
         assert caplog.records[0].levelname == "WARNING"
         caplog.clear()
         certificate, key = authority.issue("broker")
-        Certificates(Tls(certificate, key))
+        Certificates("tls", Tls(certificate, key), make_context).report_validity()
         assert caplog.messages[0].startswith(f"TLS certificate 1 in {certificate} is valid until ")
 
 

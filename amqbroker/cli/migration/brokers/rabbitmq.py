@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import json
 import re
-import ssl
 from base64 import b64encode
 from collections import Counter
 from dataclasses import replace
@@ -20,6 +19,7 @@ from amqbroker.cli.migration.brokers import clients
 from amqbroker.cli.migration.objects.link_values import address_of
 from amqbroker.cli.migration.objects.policies import OPERATOR_POLICY, PolicyTable
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues, QueueState, key_of
+from amqbroker.server.tls.clients import client_context
 
 # The temporary user as which the shovels of a rollback log in.
 ROLLBACK_USER: Final = "amqbroker-rollback"
@@ -294,7 +294,7 @@ class RabbitMQ:
     def _exchange(self, method: str, path: str, body: Item | None) -> tuple[int, bytes]:
         connection: http.client.HTTPConnection
         if self._url.scheme == "https":
-            tls = ssl.create_default_context(cafile=self._ca_file)
+            tls = client_context(self._ca_file)
             connection = http.client.HTTPSConnection(self._address, timeout=TIMEOUT_S, context=tls)
         else:
             connection = http.client.HTTPConnection(self._address, timeout=TIMEOUT_S)

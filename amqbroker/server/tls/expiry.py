@@ -1,0 +1,62 @@
+"""Determines when a file of certificates stops being usable."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from amqbroker.auth.certificates import issuer_and_subject, validity_of
+
+PEM_CERTIFICATE: Final = re.compile(
+    r"-----BEGIN CERTIFICATE-----\s.*?-----END CERTIFICATE-----", re.DOTALL
+)
+
+# The start and the end of a validity period, in Unix time.
+Period = tuple[float, float]
+
+
+class Certificate(NamedTuple):
+    """A parsed certificate. Certificates sort by their expiry."""
+
+    until: float
+    since: float
+    issuer: bytes
+    subject: bytes
+    der: bytes
+
+
+def parse_certificates(pem: bytes) -> list[Certificate]:
+    """Return the well-formed certificates of a PEM file."""
+    found = []
+    for text in PEM_CERTIFICATE.findall(pem.decode("ascii", "replace")):
+        with suppress(ValueError):
+            der = ssl.PEM_cert_to_DER_cert(text)
+            since, until = (moment.timestamp() for moment in validity_of(der))
+            found.append(Certificate(until, since, *issuer_and_subject(der), der))
+    return found
+
+
+def chain_period(chain: list[Certificate]) -> Period | None:
+    """Return the period of the certificate that expires first."""
+    first = min(chain, default=None)
+    return None if first is None else (first.since, first.until)
+
+
+def bundle_period(bundle: list[Certificate], issuers: Iterable[bytes] = ()) -> Period | None:
+    """Return the period of the trusted CA whose expiry matters.
+
+    That is the first to expire of the CAs in use, which `issuers` names. If none is known to be in
+    use, it is the last to expire: a system's bundle has many CAs that nobody needs.
+    """
+    newest = {each.subject: each for each in sorted(bundle)}
+    used = [newest[name] for name in issuers if name in newest]
+    return chain_period(used or sorted(bundle)[-1:])
+
+
+def format_time(timestamp: float) -> str:
+    """Format a Unix time for the log."""
+    return datetime.fromtimestamp(timestamp, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
