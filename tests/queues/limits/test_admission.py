@@ -1,0 +1,121 @@
+"""A queue's limits hold on every path by which a message can reach it, wherever it is led.
+
+To test a new limit, add a row to LIMITS.
+"""
+
+import pytest
+from pamqp.commands import Tx
+
+from amqbroker.transfer.moves import Move
+from amqbroker.transfer.selection import Selection
+from tests.support.cluster.access import channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.links.sites import LOCAL, Sites
+from tests.support.messages import PERSISTENT
+from tests.support.node import MemoryNode, items
+from tests.support.queues.dead_letters import reject
+
+SMALL, LARGE = b"s", b"large"
+# Arguments with which a queue takes SMALL, and then has no room for LARGE.
+LIMITS = {
+    "length": {"x-max-length": 1},
+    "bytes": {"x-max-length-bytes": 5},
+    "never": {"x-max-length-bytes": 4},
+}
+
+
+def dead_letters_to(name):
+    return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": name}
+
+
+class Route:
+    """The queue `in`, the limited queue `out`, and the queue `overflow` for its dead letters."""
+
+    def __init__(self, place, arguments):
+        site = MemoryNode() if place == "single" else MemoryCluster()
+        self.sites, self.site = Sites(here=site), site
+        if place == "single":
+            self.broker = site.broker
+            self.ch = self.leader = site.channel()
+        else:
+            self.broker = site.nodes["a"].broker
+            self.ch, self.leader = channel(site, "a"), channel(site, "ab"[place == "remote"])
+        self.ch.declare_queue("in", durable=True, arguments=dead_letters_to("out"))
+        self.leader.declare_queue("overflow", durable=True)
+        self.leader.declare_queue(
+            "out", durable=True, arguments=arguments | dead_letters_to("overflow")
+        )
+        self.vhost = self.broker.vhosts["/"]
+        self.source, self.target = self.vhost.queues["in"], self.vhost.queues["out"]
+        assert (self.source.leader != self.target.leader) == (place == "remote")
+
+    def kept_count(self):
+        return self.source.ledger.expected_count()
+
+    def publish(self, bodies, ch=None):
+        for body in bodies:
+            (ch or self.ch).publish(body, key="out", properties=PERSISTENT)
+
+    def commit(self, bodies):
+        ch = self.ch.peer.open_channel()
+        ch.call(Tx.Select(), Tx.SelectOk)
+        self.publish(bodies, ch)
+        ch.send(Tx.Commit())
+        [reply] = items(ch)
+        assert isinstance(reply, Tx.CommitOk) or reply.reply_code == 406
+
+    def dead_letter(self, bodies):
+        reject(self.ch, bodies, "in")
+
+    def move(self, bodies):
+        self.ch.fill("in", *bodies, properties=PERSISTENT)
+        move = Move(self.broker, self.vhost, self.source, self.target, Selection({}))
+        move.send_batch(len(bodies), 1000)
+        self.site.run()
+        move.settle()
+        move.end()
+
+    def link(self, bodies):
+        self.ch.fill("in", *bodies, properties=PERSISTENT)
+        self.sites.push(dest_uri=LOCAL)
+
+    def outcome(self, path):
+        """Send both messages. Return how many `in` keeps, and the bodies in the other queues."""
+        getattr(self, path)([SMALL, LARGE])
+        self.sites.advance(0.2)
+        kept_count, overflow = self.kept_count(), self.leader.get_bodies("overflow")
+        count = self.leader.declare_queue("out", passive=True).message_count
+        return kept_count, [self.leader.must_get("out").body for _ in range(count)], overflow
+
+
+NACKED = 0, [SMALL], []
+ROLLED_BACK = 0, [], []
+KEPT = 1, [SMALL], []
+OVERFLOWED = 0, [SMALL], [LARGE]
+OUTCOMES = {
+    "publish": {"reject-publish": NACKED, "reject-publish-dlx": OVERFLOWED},
+    "commit": {"reject-publish": ROLLED_BACK, "reject-publish-dlx": ROLLED_BACK},
+    "dead_letter": {"reject-publish": KEPT, "reject-publish-dlx": OVERFLOWED},
+    "move": {"reject-publish": KEPT, "reject-publish-dlx": KEPT},
+    "link": {"reject-publish": KEPT, "reject-publish-dlx": KEPT},
+}
+everywhere = pytest.mark.parametrize("place", ["single", "local", "remote"])
+
+
+@everywhere
+@pytest.mark.parametrize("overflow", ["reject-publish", "reject-publish-dlx"])
+@pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("path", OUTCOMES)
+def test_a_message_over_a_limit_is_refused(path, limit, overflow, place):
+    expected = OUTCOMES[path][overflow]
+    is_unchecked = (path, overflow, place) == ("dead_letter", "reject-publish-dlx", "remote")
+    if is_unchecked and limit in ("length", "bytes"):
+        # GUARANTEES.md lists this exception: only the leader knows the queue's length.
+        expected = 0, [SMALL, LARGE], []
+    assert Route(place, LIMITS[limit] | {"x-overflow": overflow}).outcome(path) == expected
+
+
+@everywhere
+@pytest.mark.parametrize("path", OUTCOMES)
+def test_drop_head_makes_room(path, place):
+    assert Route(place, LIMITS["length"]).outcome(path) == (0, [LARGE], [SMALL])
