@@ -452,12 +452,6 @@ class ClusterGateway(ClusterApi):
         """
         self.new_leader.drop_claimed_consumer(node, client_id, number, tag)
 
-    def needs_capacity_grant(self, queue: Queue) -> bool:
-        """Return whether the queue's leader must confirm free capacity before dead letters are sent
-        to the queue.
-        """
-        return self.capacity_checks.applies_to(queue)
-
     def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of the dead letters in `messages` may be sent to `queue` now.
 

@@ -238,10 +238,6 @@ class ClusterApi(Forwarder):
         """
         raise NotImplementedError
 
-    def needs_capacity_grant(self, queue: Queue) -> bool:
-        """Return whether dead letters for this queue must wait for its leader to grant capacity."""
-        raise NotImplementedError
-
     def capacity_for(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of these dead letters may be sent to the queue now.
 

@@ -28,7 +28,7 @@ from amqbroker.queues.dead_letters.discard import DELIVERY_LIMIT, DROP_REASONS, 
 from amqbroker.queues.deduplication.cache import close_deduplication_log, create_deduplication_cache
 from amqbroker.queues.delayed_exchange import delays
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits import length_limits
+from amqbroker.queues.limits import admission, length_limits
 from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
 from amqbroker.queues.limits.delivery_rate import WHOLE_QUEUE, limit_for
 from amqbroker.queues.limits.idle_timeout import IdleTimeout
@@ -481,7 +481,7 @@ class Queue:
 
     def enqueue(self, message: Message, flags: i64 = IGNORE_LIMITS) -> i64:
         """Enqueue a message. Return the journal position that its confirm must wait for, 0 if it
-        need not wait, or REFUSED (queues/limits/length_limits.py) if the queue is full.
+        need not wait, or REFUSED if the queue is full.
 
         `flags` are those of queues/limits/admission.py. The sole replica of a local queue applies
         its limits despite IGNORE_LIMITS, because it can tell the caller of a refusal at once.
@@ -509,7 +509,7 @@ class Queue:
         if not self.is_scheduled:
             self.wake()
         if self.needs_message_checks:
-            return length_limits.enqueue(self, line, message, flags)
+            return admission.enqueue(self, line, message, flags)
         return line.append(message, 0)
 
     def admit_forwarded(self, message: Message, publisher: int, flags: i64) -> i64:
@@ -520,7 +520,7 @@ class Queue:
             position = self.admit(message, flags)
         else:
             return self.publish(message, publisher, flags)
-        if position != length_limits.REFUSED and flags & RESENT != 0:
+        if position != admission.REFUSED and flags & RESENT != 0:
             self.mark_redelivered(message)
         return position
 
@@ -530,7 +530,7 @@ class Queue:
             return delays.enqueue(self, message)
         if self.deduplication is not None and self.deduplication.drop_if_duplicate(message):
             return self.deduplication.confirm_position()
-        return length_limits.append(self, self.line_for(message), message)
+        return admission.append(self, self.line_for(message), message)
 
     def touch(self) -> None:
         """Note that the queue's figures may change in this turn (queues/statistics/totals.py)."""
@@ -832,12 +832,6 @@ class Queue:
         """Stop counting an entry as unacknowledged."""
         self.unacked_count -= 1
         entry.line.unacked_bytes -= entry.counted_bytes
-
-    def refuses(self, message: Message) -> bool:
-        """Return whether the queue is too full for a dead letter and its overflow mode rejects
-        publishes.
-        """
-        return self.needs_message_checks and length_limits.refuses(self, message, 0, 0)
 
     def requeue(self, entries: list[QueueEntry], failed: bool, is_attempt: bool = True) -> None:
         """Requeue unacknowledged entries as redelivered, either immediately or after a retry delay.

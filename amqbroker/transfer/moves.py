@@ -28,7 +28,7 @@ from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.delayed_exchange.delays import DEADLINE_HEADER, remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.length_limits import REFUSED
+from amqbroker.queues.limits.admission import REFUSED
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT

@@ -38,7 +38,7 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.management.search.collectors import IDS_MAX, Extent, RetryNow
 from amqbroker.management.search.walk import Search
 from amqbroker.management.session import queue_down_reason, queue_full_text
-from amqbroker.queues.limits.length_limits import REFUSED as NOT_TAKEN
+from amqbroker.queues.limits.admission import REFUSED as NOT_TAKEN
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.state_names import DELAYED, SCHEDULED

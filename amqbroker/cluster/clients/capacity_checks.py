@@ -21,8 +21,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT, REJECT_PUBLISH
 from amqbroker.sessions.transactions.buffer import ACCEPTED, QUEUE_FULL
 
 # A leader's reply to a capacity check is discarded after this many seconds.
@@ -79,18 +77,6 @@ class CapacityChecks:
         self._forwarding = forwarding
         # The latest check for each queue id.
         self._latest_checks: dict[int, CapacityCheck] = {}
-
-    def applies_to(self, queue: Queue) -> bool:
-        """Return whether the queue has a `reject-publish` limit and a remote leader.
-
-        Without a dead-letter exchange, `reject-publish-dlx` is such a limit too.
-        """
-        rules = queue.rules
-        if queue.role != REMOTE_LEADER or rules.overflow == DROP_HEAD:
-            return False
-        if rules.overflow != REJECT_PUBLISH and rules.dead_letter_exchange is not None:
-            return False
-        return rules.max_length != NO_LIMIT or rules.max_length_bytes != NO_LIMIT
 
     def sendable_count(self, queue: Queue, messages: list[Message]) -> int:
         """Return how many of the dead letters in `messages` may be sent to `queue` now.

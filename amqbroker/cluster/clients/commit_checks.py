@@ -28,6 +28,7 @@ from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
+from amqbroker.queues.limits.admission import fits
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.channel import Channel
@@ -193,7 +194,7 @@ class CommitChecks:
             return
         for key, request in list(self._awaiting_room.items()):
             node, queue = key
-            if queue.deleted or queue.role == REMOTE_LEADER or not queue.refuses(request[1]):
+            if queue.deleted or queue.role == REMOTE_LEADER or fits(queue, request[1], False):
                 del self._awaiting_room[key]
                 self._reply(node, request[0], UNDECIDED)
 

@@ -38,12 +38,16 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, TERM_BITS, Message
 from amqbroker.queues.deduplication.late_acks import LateAckGuards
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
-from amqbroker.queues.limits.admission import CAPACITY_CHECKED, FROM_LINK, IGNORE_LIMITS, RESENT
-from amqbroker.queues.limits.length_limits import (
+from amqbroker.queues.limits.admission import (
+    CAPACITY_CHECKED,
+    FROM_LINK,
+    IGNORE_LIMITS,
+    NEVER,
     REFUSED,
-    is_always_refused,
+    RESENT,
+    fits,
     refuse,
-    refuses_publish,
+    verdict,
 )
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
@@ -142,7 +146,12 @@ class Forwarding(ReplicaCountListener):
         """
         # A refusal by a remote leader would also refuse the publishes in flight behind this one.
         is_oversized = (
-            queue.role == REMOTE_LEADER and flags == 0 and is_always_refused(queue, message)
+            queue.role == REMOTE_LEADER
+            and flags == 0
+            and queue.rules.may_refuse()
+            and verdict(queue, message, 0, 0) == NEVER
+            and queue.deduplication is None
+            and not queue.rules.dead_letters_refusals()
         )
         if is_oversized or not self.can_have_leader(queue):
             record(queue, reasons.REFUSED, 1)
@@ -771,7 +780,7 @@ class Forwarding(ReplicaCountListener):
             if (
                 flags & RESENT != 0
                 and led.has_lagging_replica
-                and (led.is_below_min_in_sync or refuses_publish(queue, message))
+                and (led.is_below_min_in_sync or not fits(queue, message, is_published=True))
             ):
                 # Do not refuse the resent publish yet. A mirror that could become the next leader
                 # may have received the message from the previous leader.

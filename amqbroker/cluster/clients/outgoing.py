@@ -42,7 +42,6 @@ from amqbroker.core.cluster_api import Publisher
 from amqbroker.message import MOVED, Message
 from amqbroker.queues.limits.admission import RESENT
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
 from amqbroker.runtime.scheduler import Signal
 
 # The flags of PUBLISH, which also include those of queues/limits/admission.py.
@@ -121,8 +120,7 @@ class PendingPublish:
         A moved message can be refused for its id alone, which says nothing about the next. A
         publish that must be dead-lettered is kept, because a leader that resigns only skips it.
         """
-        rules = self.queue.rules
-        if rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None:
+        if self.queue.rules.dead_letters_refusals():
             return False
         is_plain = self.flags == 0 and self.message.bits & MOVED == 0
         return is_plain and self.sent_position != UNSENT and not self.is_refused

@@ -62,11 +62,9 @@ from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadL
 from amqbroker.queues.dead_letters.resumption import save_dead_letters
 from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
-from amqbroker.queues.limits.length_limits import REFUSED
+from amqbroker.queues.limits.admission import IGNORE_LIMITS, REFUSED, RESENT, fits
 from amqbroker.queues.limits.ttl import expect_expiry
 from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
-from amqbroker.queues.rules.effective import REJECT_PUBLISH_DLX
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import count_in
 from amqbroker.queues.statistics import reasons
@@ -302,7 +300,7 @@ class DeadLettering(TimerTarget):
         if (
             letters is not None
             and not self._needs_grant(queue)
-            and not queue.refuses(letters[0].message)
+            and fits(queue, letters[0].message, is_published=False)
         ):
             self.should_retry = True
 
@@ -761,13 +759,11 @@ class DeadLettering(TimerTarget):
                 target.catch_up()
             if not self._refuses(target, message):
                 return self._enqueue(letter)
-        rules = target.rules
-        dead_letters_overflow = (
-            rules.overflow == REJECT_PUBLISH_DLX and rules.dead_letter_exchange is not None
-        )
         # `reject-publish-dlx` applies only if the target is really full. A missing leader or a
         # backlog of earlier dead letters does not trigger it.
-        if dead_letters_overflow and (not may_wait or target.refuses(message)):
+        if target.rules.dead_letters_refusals() and not (
+            may_wait and fits(target, message, is_published=False)
+        ):
             record(target, reasons.REFUSED, 1)
             pending.copies_pending += 1
             self._overflowed_letters.append(letter)
@@ -781,8 +777,12 @@ class DeadLettering(TimerTarget):
 
     def _needs_grant(self, target: Queue) -> bool:
         """Return whether the target's remote leader must grant capacity for dead letters."""
-        cluster = self._broker.cluster
-        return cluster is not None and cluster.needs_capacity_grant(target)
+        rules = target.rules
+        return (
+            target.role == REMOTE_LEADER
+            and rules.may_refuse()
+            and not rules.dead_letters_refusals()
+        )
 
     def _is_under_replicated(self, target: Queue) -> bool:
         """Return whether some node can lead the queue but too few of its replicas are in sync."""
@@ -800,7 +800,7 @@ class DeadLettering(TimerTarget):
             and not cluster.can_have_leader(target)
         ):
             return True
-        return target.refuses(message)
+        return not fits(target, message, is_published=False)
 
     def _enqueue(self, letter: OutgoingLetter) -> i64:
         """Enqueue a dead letter in a target that has capacity, and return the journal position.
@@ -959,7 +959,7 @@ class DeadLettering(TimerTarget):
     def _granted_count(self, target: Queue, letters: list[OutgoingLetter]) -> int:
         """Return how many of these dead letters the target's leader has granted capacity for."""
         cluster = self._broker.cluster
-        if cluster is None or target.deleted or not cluster.needs_capacity_grant(target):
+        if cluster is None or target.deleted or not self._needs_grant(target):
             return len(letters)
         return cluster.capacity_for(
             target, [letter.message for letter in letters[:CAPACITY_REQUEST_MAX]]

@@ -1,14 +1,48 @@
-"""The flags that say how a queue admits one message.
+"""Decides whether a message fits a queue, and enqueues or refuses it.
 
-They are passed along with the message, because enqueueing can enqueue other messages, such as
-traces. Nodes send them in the flags of PUBLISH (cluster/clients/outgoing.py), which fixes their
-values.
+Publishes, commits, dead letters, moves and links all depend on `verdict`, but may skip it unless
+`Rules.may_refuse`. Requeued messages are never refused.
+
+With `reject-publish`, the length is checked before the message is enqueued, whether or not a
+consumer could take it. With `drop-head`, length_limits.py makes room afterwards.
+
+An `at-least-once` queue also counts its waiting dead letters against a publish, as RabbitMQ does.
+It does not count them against a dead letter, because two full queues could wait for each other.
+
+Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_deliver_or_enqueue`, `will_overflow`).
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
+from mypy_extensions import i64
+
+from amqbroker.message import MOVED
+from amqbroker.queues.dead_letters.discard import MAXLEN
+from amqbroker.queues.delayed_exchange import delays
+from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.limits.ttl import deadline_of
+from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
+from amqbroker.queues.state_names import DEAD_LETTERING
+from amqbroker.queues.states import bytes_in, count_in
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import record
+
+if TYPE_CHECKING:
+    from amqbroker.message import Message
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+
+# The verdicts. NEVER means that even the empty queue would refuse the message.
+FITS: Final = 0
+FULL: Final = 1
+NEVER: Final = 2
+UNLIMITED: Final = 1 << 62
+# Returned by `enqueue` instead of a journal position when the message is refused.
+REFUSED: Final = -1
+
+# The flags that accompany a message. PUBLISH (cluster/clients/outgoing.py) fixes their values.
 # The queue may have received the message before.
 RESENT: Final = 2
 # The queue's leader must accept the message regardless of its limits, because the message has no
@@ -22,3 +56,174 @@ FROM_LINK: Final = 128
 # (sessions/publish/republished_jobs.py). Only the queue's leader sets this flag, so it is never
 # sent.
 SUCCESSOR: Final = 256
+
+
+def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) -> i64:
+    """Return whether a message fits behind the ready ones and `ahead_count` others.
+
+    NEVER must depend only on the rules and the body's size: nodes without the queue's messages ask
+    too, and a leader learns only the sizes of another node's commit.
+    """
+    rules = queue.rules
+    body_bytes: i64 = len(message.body)
+    if rules.overflow != DROP_HEAD and NO_LIMIT < rules.max_length_bytes < body_bytes:
+        return NEVER
+    if queue.is_closed or _room(queue, body_bytes, ahead_count, ahead_bytes) <= 0:
+        return FULL
+    return FITS
+
+
+def _room(queue: Queue, body_bytes: i64, ahead_count: i64, ahead_bytes: i64) -> i64:
+    rules = queue.rules
+    count: i64 = UNLIMITED
+    if rules.overflow == DROP_HEAD:
+        return count
+    deliverable = _deliverable_count(queue)
+    if rules.max_length != NO_LIMIT:
+        count = rules.max_length - (queue.ready_count() - deliverable + ahead_count)
+    if rules.max_length_bytes != NO_LIMIT:
+        used = queue.ready_bytes() - _deliverable_bytes(queue, deliverable) + ahead_bytes
+        free = rules.max_length_bytes - used
+        count = min(count, free // body_bytes if body_bytes > 0 else i64(free >= 0))
+    return count
+
+
+def room(queue: Queue, body_bytes: i64) -> i64:
+    """Return how many messages of this size are worth publishing now, or UNLIMITED.
+
+    A byte limit allows one if the size is unknown (0). An empty queue also allows one that can
+    never fit, so that it is refused instead of awaited.
+    """
+    size: i64 = max(body_bytes, 1)
+    if queue.rules.max_length_bytes != NO_LIMIT:
+        size = min(size, queue.rules.max_length_bytes)
+    kept_count, kept_bytes = _kept_dead_letters(queue)
+    count: i64 = max(_room(queue, size, kept_count, kept_bytes), 0)
+    return count if body_bytes > 0 or count == 0 else _room(queue, 0, kept_count, kept_bytes)
+
+
+def fits(queue: Queue, message: Message, is_published: bool) -> bool:
+    """Return whether the queue accepts a publish, or else a dead letter, now."""
+    if not is_published:
+        return verdict(queue, message, 0, 0) == FITS
+    kept_count, kept_bytes = _kept_dead_letters(queue)
+    return verdict(queue, message, kept_count, kept_bytes) == FITS
+
+
+def all_fit(queue: Queue, messages: list[Message], are_published: bool) -> bool:
+    """Return whether the queue would accept all of these publishes or dead letters in sequence."""
+    queue.catch_up()
+    # Waiting consumers would take the first messages at once, except messages whose group is busy.
+    groups, deliverable = queue.groups, _deliverable_count(queue)
+    blocked: i64 = 0 if groups is None else groups.entries.count
+    claimed: dict[bytes, int] = {}
+    credit: i64 = 0
+    if queue.ready_count() == deliverable + blocked and not queue.is_suspended:
+        credit = queue.consumer_credit(deliverable + len(messages), True) - deliverable
+    count, size = _kept_dead_letters(queue) if are_published else (i64(0), i64(0))
+    for message in messages:
+        if verdict(queue, message, count, size) != FITS:
+            return False
+        if queue.schedule is not None and queue.schedule.time_of(message) > queue.context.wall_ms():
+            continue
+        if credit > 0 and (groups is None or groups.claim_slot(message, claimed)):
+            credit -= 1
+        else:
+            count += 1
+            size += len(message.body)
+    return True
+
+
+def _kept_dead_letters(queue: Queue) -> tuple[i64, i64]:
+    if not queue.rules.keeps_dead_letters:
+        return 0, 0
+    return count_in(queue, DEAD_LETTERING), bytes_in(queue, DEAD_LETTERING)
+
+
+def _deliverable_count(queue: Queue) -> i64:
+    """Return the number of ready messages that consumers have capacity for.
+
+    These messages wait only for their commit or for prefetch credit from another node, so they do
+    not count towards the length limits. The result is 0 for a queue with message groups, where any
+    of them may still become blocked.
+    """
+    count: i64 = 0 if queue.watermark is None else queue.watermark.count
+    if queue.consumers.undecided is not None:
+        count = queue.ready_count()
+    if count == 0 or queue.is_suspended or queue.groups is not None:
+        return 0
+    return queue.consumer_credit(min(count, queue.ready_count()), True)
+
+
+def _deliverable_bytes(queue: Queue, deliverable: i64) -> i64:
+    """Estimate the total body size of those messages from their average size."""
+    watermark = queue.watermark
+    if deliverable == 0:
+        return 0
+    if watermark is None or queue.consumers.undecided is not None:
+        return queue.ready_bytes() * deliverable // queue.ready_count()
+    return watermark.body_bytes * deliverable // watermark.count
+
+
+def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
+    """Enqueue a message, applying deduplication, length limits and TTLs. Return the journal
+    position that its confirm must wait for, or REFUSED.
+    """
+    if queue.is_delay_queue:
+        return delays.enqueue(queue, message)
+    if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message, flags):
+        return queue.deduplication.confirm_position()
+    must_check = queue.is_closed or (flags & CAPACITY_CHECKED == 0 and queue.rules.may_refuse())
+    is_published = flags & IGNORE_LIMITS == 0
+    if must_check and not fits(queue, message, is_published):
+        # Pending deliveries and expiry may free enough capacity.
+        queue.catch_up()
+        if not fits(queue, message, is_published):
+            refuse(queue, line, message, flags)
+            return REFUSED
+    return append(queue, line, message)
+
+
+def append(queue: Queue, line: Line, message: Message) -> i64:
+    """Append an accepted message with its expiry deadline, and record its deduplication id. Return
+    the journal position at which the message is durable, or 0 if it is not persisted.
+    """
+    cache = queue.deduplication
+    expires_at = deadline_of(queue, message)
+    if cache is None:
+        return _store(queue, line, message, expires_at)
+    message = cache.with_link_id(message)
+    index = line.next_index
+    position = _store(queue, line, message, expires_at)
+    cache.record(message, line.id - queue.id, index, expires_at)
+    return position
+
+
+def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
+    if queue.stream is not None:
+        return queue.stream.append(message)
+    position = line.append(message, expires_at)
+    if queue.schedule is not None and (entry := line.ready.last_appended()) is not None:
+        queue.schedule.arrived(entry)
+    return position
+
+
+def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
+    """Count a refused message, and dead-letter it if the overflow mode is `reject-publish-dlx`. A
+    message that an administrator or a link is moving is not dead-lettered, because it stays in its
+    source queue.
+    """
+    record(queue, reasons.REFUSED, 1)
+    if queue.context.traces is not None:
+        queue.context.traces.refused(queue, message, reasons.REFUSED)
+    if queue.rules.dead_letters_refusals() and message.bits & MOVED == 0 and flags & FROM_LINK == 0:
+        # The queue holds the message until its dead letter is stored.
+        queue.ledger.entered += 1
+        line.memory.hold(message)
+        entry = QueueEntry(message, line, line.next_index)
+        entry.delivery_tag = NEVER_ENQUEUED
+        # A refusal leaves no trace that would identify the publish when it is resent.
+        entry.redelivered = flags & RESENT != 0
+        if entry.redelivered:
+            line.doubt(entry.index)
+        queue.discard([entry], MAXLEN)

@@ -163,8 +163,12 @@ class Rules:
         return self.max_length != NO_LIMIT or self.max_length_bytes != NO_LIMIT
 
     def may_refuse(self) -> bool:
-        """Return whether the queue has a length limit at which it rejects publishes."""
+        """Return whether the queue has any limit that `verdict` checks (limits/admission.py)."""
         return self.overflow != DROP_HEAD and self.has_length_limit()
+
+    def dead_letters_refusals(self) -> bool:
+        """Return whether the queue dead-letters the messages that it refuses."""
+        return self.overflow == REJECT_PUBLISH_DLX and self.dead_letter_exchange is not None
 
     def needs_message_checks(self) -> bool:
         """Return whether each published message must be checked because of a TTL, a length limit,
@@ -177,6 +181,7 @@ class Rules:
             or self.delivery_rate is not None
             or self.message_ttl_ms != NO_LIMIT
             or self.has_length_limit()
+            or self.may_refuse()
             or self.queue_type.retains_messages
         )
 

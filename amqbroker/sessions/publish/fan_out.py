@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.limits.length_limits import REFUSED
+from amqbroker.queues.limits.admission import REFUSED
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,

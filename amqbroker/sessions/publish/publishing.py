@@ -39,8 +39,7 @@ from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.dead_letters.headers import demote_marker, has_dead_letter_marker
 from amqbroker.queues.deduplication.link_ids import may_have_link_id
 from amqbroker.queues.delayed_exchange.delay_headers import requested_delay_ms
-from amqbroker.queues.limits.admission import FROM_LINK
-from amqbroker.queues.limits.length_limits import REFUSED
+from amqbroker.queues.limits.admission import FROM_LINK, REFUSED
 from amqbroker.queues.limits.ttl import expect_expiry
 from amqbroker.queues.replication.placement import SOLE_REPLICA
 from amqbroker.queues.statistics import reasons

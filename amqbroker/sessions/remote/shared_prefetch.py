@@ -28,7 +28,6 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.rules.effective import DROP_HEAD
 from amqbroker.runtime.timers import TimerTarget
 from amqbroker.sessions.remote.prefetch_credit import (
     FULL,
@@ -93,7 +92,7 @@ class Share:
 
     def note_queue(self, queue: Queue) -> None:
         """Take account of a queue that the channel consumes on this node."""
-        self.may_refuse = self.may_refuse or queue.rules.overflow != DROP_HEAD
+        self.may_refuse = self.may_refuse or queue.rules.may_refuse()
 
     def on_report(self, spent: i64, waiting: i64, missed: i64) -> None:
         self.lent -= spent

@@ -19,7 +19,7 @@ from amqbroker.core.cluster_api import ClusterApi, CommitPart, Committer
 from amqbroker.errors import partial_commit_error, precondition_failed
 from amqbroker.message import ON_REMOTE_NODE, Message
 from amqbroker.queues.deduplication.message_ids import is_exempt
-from amqbroker.queues.limits.length_limits import has_capacity_for
+from amqbroker.queues.limits.admission import all_fit
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
@@ -114,8 +114,8 @@ def has_capacity_for_new(
         return True
     cache = queue.deduplication
     if cache is None:
-        return has_capacity_for(queue, messages, are_published)
-    return has_capacity_for(queue, _without_duplicates(cache, messages, channel), are_published)
+        return all_fit(queue, messages, are_published)
+    return all_fit(queue, _without_duplicates(cache, messages, channel), are_published)
 
 
 def _without_duplicates(

@@ -23,14 +23,14 @@ from amqbroker.errors import PRECONDITION_FAILED
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.consumers import LINK_ARGUMENT
 from amqbroker.queues.deduplication.link_ids import CONSUMER_ARGUMENT
+from amqbroker.queues.limits.admission import UNLIMITED, room
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
 from amqbroker.sessions.consume.ack_timeouts import TIMEOUT_ARGUMENT
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.scripts import RefusedError, Script
 from amqbroker.transfer.relay.spec import LinkDriver, LinkSpec, Peer, Subscription, local_queue
 from amqbroker.transfer.relay.stream_detection import detect_stream
-from amqbroker.transfer.relay.window import UNLIMITED, WINDOW_BYTES_MAX, Window
+from amqbroker.transfer.relay.window import WINDOW_BYTES_MAX, Window
 from amqbroker.wire import methods as m
 
 PREFETCH_MAX: Final = 0xFFFF
@@ -181,18 +181,9 @@ class Intake:
     def _room(self) -> int:
         """Return how many messages a destination queue on this node accepts now."""
         queue = local_queue(self._broker, self._spec.destination)
-        if queue is None or queue.role == REMOTE_LEADER or queue.rules.overflow == DROP_HEAD:
+        if queue is None or queue.role == REMOTE_LEADER:
             return UNLIMITED
-        rules, room, size = queue.rules, UNLIMITED, self._window.largest_body
-        if rules.max_length != NO_LIMIT:
-            room = rules.max_length - queue.ready_count()
-        if rules.max_length_bytes != NO_LIMIT:
-            free = rules.max_length_bytes - queue.ready_bytes()
-            # Allow one message while their size is unknown. Also allow one if the queue is empty,
-            # so that a message that can never fit is refused instead of awaited.
-            fitting = free // size if size else int(free > 0)
-            room = min(room, max(fitting, int(queue.ready_count() == 0)))
-        return max(room, 0)
+        return room(queue, self._window.largest_body)
 
     def _capacity(self) -> int:
         """Return how many unconfirmed messages the link should hold at most."""

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Final, final
 
 from amqbroker.errors import CONNECTION_FORCED, FRAME_ERROR, INTERNAL_ERROR, PRECONDITION_FAILED
+from amqbroker.queues.limits.admission import UNLIMITED
 from amqbroker.runtime import log
 from amqbroker.runtime.throttles import LogThrottle
 from amqbroker.transfer.relay.connection import OPEN, LinkConnection
@@ -31,7 +32,7 @@ from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.spec import DEFAULT_RECONNECT_DELAY_S, LinkSpec, Peer
 from amqbroker.transfer.relay.status import BLOCKED, RUNNING, STARTING, TERMINATED, LinkStatus
-from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, UNLIMITED, Window
+from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, Window
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Delivery
 

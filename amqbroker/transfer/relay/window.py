@@ -24,6 +24,7 @@ from mypy_extensions import i64, mypyc_attr
 
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
 from amqbroker.queues.deduplication.link_ids import without_link_id
+from amqbroker.queues.limits.admission import UNLIMITED
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.stream_position import StreamPosition
@@ -39,7 +40,6 @@ MESSAGE_CHANNEL: Final = 2
 WINDOW_BYTES_MAX: Final = 8 * 1024 * 1024
 # No more messages are encoded while a connection has this many bytes of unsent output.
 OUTBOX_BYTES_MAX: Final = 256 * 1024
-UNLIMITED: Final = 1 << 62
 
 UNSENT: Final = 0
 IN_FLIGHT: Final = 1

@@ -12,7 +12,7 @@ from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.management.queue_settings import change_queue
 from amqbroker.management.session import Session
 from amqbroker.message import Message
-from amqbroker.queues.limits.length_limits import has_capacity_for
+from amqbroker.queues.limits.admission import all_fit
 from amqbroker.queues.queue import DELIVERIES_PER_TURN
 from amqbroker.queues.rules.effective import Rules
 from amqbroker.queues.rules.policies import ALL, Policy
@@ -512,7 +512,7 @@ def test_waiting_consumers_make_room_in_a_full_queue_only_for_messages_of_unbloc
     ch.consume("q")
     headers = [encode_header(1, {"headers": {"customer": key}}) for key in f"{keys}d"]
     messages = [Message(1, b"", 0, header, b"m", False) for header in headers]
-    assert has_capacity_for(node.queue("q"), messages, are_published=True) == fits
+    assert all_fit(node.queue("q"), messages, are_published=True) == fits
 
 
 def test_an_evicted_message_without_a_group_waits_for_its_retry_delay():
