@@ -414,7 +414,7 @@ class Broker:
 
     def _try_again(self, view):
         """Retry the dead letters that a full queue has refused. Return whether one was accepted."""
-        firsts = {letter.route(): letter for letter in reversed(self.letters) if letter.target}
+        firsts = {letter.route(): letter for letter in reversed(self._in_line())}
         for first in self._arrange_routes(firsts.values(), view):
             target = first.target
             letter = self._next_in_line(first, view)
@@ -427,6 +427,9 @@ class Broker:
                 return self._arrive(letter, target)
         return False
 
+    def _in_line(self):
+        return [letter for letter in self.letters if letter.is_in_line()]
+
     def _arrange_routes(self, letters, view):
         return letters
 
@@ -436,7 +439,7 @@ class Broker:
         Normally that is `first` itself. After a restart, however, the order is unknown between dead
         letters that have already reached the `witness` queue and those that have not.
         """
-        waiting = [each for each in self.letters if each.route() == first.route()]
+        waiting = [each for each in self._in_line() if each.route() == first.route()]
         heads = {(each.source, each.message.was_witnessed): each for each in reversed(waiting)}
         for other in sorted(heads.values(), key=waiting.index)[1:]:
             is_unordered = first.message.was_witnessed or other.message.was_witnessed
@@ -525,7 +528,7 @@ class Broker:
         return target.must_refuse(letter.content)
 
     def _must_wait(self, letter, target):
-        return any(each.target is target for each in self.letters)
+        return any(each.target is target for each in self._in_line())
 
     def _is_refused(self, letter, target, view):
         if self._must_wait(letter, target) or self._must_refuse(letter, target):

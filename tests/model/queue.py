@@ -102,6 +102,13 @@ class Letter:
         """Return the node and the target. Refused dead letters keep their order on each route."""
         return self.source.leader, self.target
 
+    def is_in_line(self):
+        """Return whether it waits for room. One that can never fit delays no others."""
+        target = self.target
+        if not target or target.deleted:
+            return bool(target)
+        return not (target.rules.refuses and len(self.content.body) > target.rules.max_bytes)
+
     def may_wait(self):
         """Return whether the dead letter waits if its target queue refuses it.
 

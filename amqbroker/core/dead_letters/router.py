@@ -16,7 +16,8 @@ A persistent message leaves its source queue only once its targets have it on di
 while a full target rejects it (overflow `reject-publish`), it belongs to the source queue without
 being ready or unacknowledged, and a crash restores it there. A queue stops delivering if it has too
 many such messages (`Queue.is_suspended`) or too many that have not been routed yet
-(`DeadLetterBacklog.is_full`).
+(`DeadLetterBacklog.is_full`). Blocked dead letters keep their order, except that those which can
+never fit their target wait apart until its rules change.
 
 A rejected dead letter is dropped in two cases: if the source queue's strategy is `at-most-once`,
 and if a length limit discarded it, since keeping it would exceed the limit. RabbitMQ drops all
@@ -62,7 +63,7 @@ from amqbroker.queues.dead_letters.headers import NO_ATTEMPTS, DeadLetter, DeadL
 from amqbroker.queues.dead_letters.resumption import save_dead_letters
 from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.admission import IGNORE_LIMITS, REFUSED, RESENT, fits
+from amqbroker.queues.limits.admission import IGNORE_LIMITS, NEVER, REFUSED, RESENT, fits, verdict
 from amqbroker.queues.limits.ttl import expect_expiry
 from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.queues.state_names import DEAD_LETTERING
@@ -168,7 +169,7 @@ class OutgoingLetter:
     `may_be_duplicate` is set if the queue may have received the copy before.
     """
 
-    __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "target")
+    __slots__ = ("may_be_duplicate", "may_wait", "message", "pending", "sequence", "target")
 
     def __init__(
         self, pending: PendingDeadLetter, message: Message, target: Queue, may_wait: bool
@@ -178,6 +179,10 @@ class OutgoingLetter:
         self.target = target
         self.may_wait = may_wait
         self.may_be_duplicate = False
+        self.sequence: i64 = 0  # The order in which copies were blocked.
+
+    def is_oversized(self) -> bool:
+        return not self.target.deleted and verdict(self.target, self.message, 0, 0) == NEVER
 
 
 @final
@@ -221,6 +226,9 @@ class DeadLettering(TimerTarget):
         self._barrier = DeadLetterBarrier(broker)
         # Dead letters whose target queue is full or unreachable, keyed by the target's id.
         self.blocked_letters: dict[int, list[OutgoingLetter]] = {}
+        # Likewise, those that the target would refuse even if it were empty.
+        self._oversized_letters: dict[int, list[OutgoingLetter]] = {}
+        self._last_sequence: i64 = 0
         self._is_stopping = False
         self._timer_is_set = False
         self.unroutable = UnroutableLetters()
@@ -310,7 +318,7 @@ class DeadLettering(TimerTarget):
         if queue.blocked_dead_letters() > 0:
             # What the checkpoint records depends on the strategy.
             self._request_checkpoint(queue)
-        self.check_capacity(queue)
+        self._review_blocked(queue)
 
     def queue_deleted(self, queue: Queue) -> int:
         """Drop the waiting dead letters of a queue that is being deleted, and return their number.
@@ -325,7 +333,7 @@ class DeadLettering(TimerTarget):
         for entry in entries:
             entry.line.settle(entry, reasons.QUEUE_DELETED)
         store_record(queue, b"")
-        self.should_retry = self.should_retry or queue.id in self.blocked_letters
+        self._review_blocked(queue)
         return len(entries)
 
     def count_in_flight(self, queue: Queue) -> int:
@@ -363,7 +371,7 @@ class DeadLettering(TimerTarget):
         """Return the number of dead letters that `queue_deleted` would drop."""
         count = self.unroutable.count_of(queue)
         if queue.rules.keeps_dead_letters and queue.blocked_dead_letters() > 0:
-            letters = [each for blocked in self.blocked_letters.values() for each in blocked]
+            letters = self._all_blocked()
             count += len({each.pending for each in letters if each.pending.queue is queue})
         return count
 
@@ -423,8 +431,7 @@ class DeadLettering(TimerTarget):
         if self._fan_out is not None:
             entries.append(self._fan_out.pending.entry)
         entries.extend([letter.pending.entry for letter in self._overflowed_letters])
-        for letters in self.blocked_letters.values():
-            entries.extend([letter.pending.entry for letter in letters])
+        entries.extend([letter.pending.entry for letter in self._all_blocked()])
         return entries
 
     def route_refused(self, queue: Queue) -> None:
@@ -488,10 +495,11 @@ class DeadLettering(TimerTarget):
     def _take_blocked(self, queue: Queue) -> list[OutgoingLetter]:
         """Remove and return the blocked dead letters whose source is `queue`."""
         taken: list[OutgoingLetter] = []
-        for target_id, letters in list(self.blocked_letters.items()):
-            taken.extend(_take_letters(letters, queue))
-            if not letters:
-                del self.blocked_letters[target_id]
+        for by_target in (self.blocked_letters, self._oversized_letters):
+            for target_id, letters in list(by_target.items()):
+                taken.extend(_take_letters(letters, queue))
+                if not letters:
+                    del by_target[target_id]
         # The dead letters that waited behind the removed ones may fit now.
         self.should_retry = self.should_retry or bool(taken)
         return taken
@@ -499,6 +507,7 @@ class DeadLettering(TimerTarget):
     def release(self) -> None:
         """Drop all references to entries, so that a stopped broker can be garbage-collected."""
         self.blocked_letters = {}
+        self._oversized_letters = {}
         self._overflowed_letters = []
         self._fan_out = None
         self._unsynced_entries = []
@@ -527,10 +536,9 @@ class DeadLettering(TimerTarget):
             return
         checkpoints = {queue_id: self._new_checkpoint(queue) for queue_id, queue in queues.items()}
         blocked: dict[PendingDeadLetter, list[Queue]] = {}
-        for letters in self.blocked_letters.values():
-            for letter in letters:
-                if letter.pending.queue.id in checkpoints:
-                    blocked.setdefault(letter.pending, []).append(letter.target)
+        for letter in self._all_blocked():
+            if letter.pending.queue.id in checkpoints:
+                blocked.setdefault(letter.pending, []).append(letter.target)
         for pending, awaited in blocked.items():
             self._record_progress(pending, awaited, checkpoints[pending.queue.id])
         for queue_id, queue in queues.items():
@@ -550,8 +558,7 @@ class DeadLettering(TimerTarget):
         is_durable = exchange is None or exchange.durable
         blocked = [
             each.pending
-            for letters in self.blocked_letters.values()
-            for each in letters
+            for each in sorted(self._all_blocked(), key=_sequence_of)
             if not self._is_stopping or (is_durable and each.target.durable)
         ]
         stored = [e for e in blocked if e.queue is queue and e.entry.state in (PENDING, WRITTEN)]
@@ -902,7 +909,8 @@ class DeadLettering(TimerTarget):
             self._warnings.target_refuses(letters[0].pending.queue, target)
 
     def _warn_and_block(self, letter: OutgoingLetter) -> None:
-        self._warnings.target_refuses(letter.pending.queue, letter.target)
+        if not letter.is_oversized():
+            self._warnings.target_refuses(letter.pending.queue, letter.target)
         self._block(letter)
 
     def _begin_waiting(self, pending: PendingDeadLetter) -> None:
@@ -915,11 +923,30 @@ class DeadLettering(TimerTarget):
 
     def _block(self, letter: OutgoingLetter) -> None:
         queue = letter.pending.queue
-        target = letter.target
         self._begin_waiting(letter.pending)
         queue.ensure_dead_letters().block(letter.message)
-        self.blocked_letters.setdefault(target.id, []).append(letter)
-        self._set_timer()
+        self._last_sequence += 1
+        letter.sequence = self._last_sequence
+        self._add_blocked(letter)
+
+    def _add_blocked(self, letter: OutgoingLetter) -> None:
+        if letter.is_oversized():
+            self._warnings.too_large(letter.pending.queue, letter.target, len(letter.message.body))
+            self._oversized_letters.setdefault(letter.target.id, []).append(letter)
+        else:
+            self.blocked_letters.setdefault(letter.target.id, []).append(letter)
+            self._set_timer()
+
+    def _review_blocked(self, target: Queue) -> None:
+        """Decide again which dead letters can fit a changed or deleted target, and retry them."""
+        oversized = self._oversized_letters.pop(target.id, [])
+        for letter in sorted(self.blocked_letters.pop(target.id, []) + oversized, key=_sequence_of):
+            self._add_blocked(letter)
+            self.should_retry = True
+
+    def _all_blocked(self) -> list[OutgoingLetter]:
+        lists = [*self.blocked_letters.values(), *self._oversized_letters.values()]
+        return [letter for letters in lists for letter in letters]
 
     def _set_timer(self) -> None:
         if self.blocked_letters and not self._timer_is_set:
@@ -990,6 +1017,10 @@ class DeadLetterPhase(Phase):
 
     def has_work(self) -> bool:
         return self._router.has_work()
+
+
+def _sequence_of(letter: OutgoingLetter) -> int:
+    return letter.sequence
 
 
 def _has_lasting_id(queue: Queue) -> bool:

@@ -39,6 +39,15 @@ class DeadLetterWarnings:
                 "nodes of its replicas",
             )
 
+    def too_large(self, queue: Queue, target: Queue, body_bytes: int) -> None:
+        """Warn that a dead letter cannot fit its target."""
+        if self._is_due(queue, f"large {target.id}"):
+            queue.context.log(
+                log.WARNING,
+                f"dead letters of {_resource(queue)} are held, because {body_bytes} bytes are too "
+                f"many even for the empty {_resource(target)}. Raise that queue's limit",
+            )
+
     def no_route(self, queue: Queue, keys: list[str]) -> None:
         """Warn that a queue's dead letters wait for a route."""
         if self._is_due(queue, "unroutable"):

@@ -113,7 +113,7 @@ class ClusterBroker(Broker):
         return self.pages and needs_credit and self.order.deviates()
 
     def _must_wait(self, letter, target):
-        is_behind = any(each.route() == (letter.source.leader, target) for each in self.letters)
+        is_behind = any(each.route() == (letter.source.leader, target) for each in self._in_line())
         if letter.source.leader == target.leader or not target.rules.refuses:
             return is_behind
         return letter.may_wait() and (is_behind or self.order.deviates())

@@ -6,6 +6,7 @@ To test a new limit, add a row to LIMITS.
 import pytest
 from pamqp.commands import Tx
 
+from amqbroker.management.policies import set_policy
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import Selection
 from tests.support.cluster.access import channel
@@ -119,3 +120,36 @@ def test_a_message_over_a_limit_is_refused(path, limit, overflow, place):
 @pytest.mark.parametrize("path", OUTCOMES)
 def test_drop_head_makes_room(path, place):
     assert Route(place, LIMITS["length"]).outcome(path) == (0, [LARGE], [SMALL])
+
+
+def limit_bytes(route, limit):
+    controller = getattr(route.site, "administered", route.broker)
+    set_policy(controller, "/", "limit", "^out$", {"max-length-bytes": limit})
+    route.site.advance(0.2)
+
+
+@everywhere
+@pytest.mark.parametrize("remedy", ["raise the limit", "delete the target", "purge the source"])
+def test_a_dead_letter_that_can_never_fit_delays_no_others(place, remedy):
+    route = Route(place, {"x-overflow": "reject-publish"})
+    limit_bytes(route, 4)
+    route.dead_letter([LARGE, b"1", b"2"])
+    assert (route.leader.get_bodies("out"), route.kept_count()) == ([b"1", b"2"], 1)
+    if remedy == "raise the limit":
+        limit_bytes(route, 5)
+        assert route.leader.get_bodies("out") == [LARGE]
+    elif remedy == "delete the target":
+        route.leader.delete_queue("out")
+    else:
+        assert route.ch.purge("in") == 1
+    assert route.kept_count() == 0
+
+
+@everywhere
+def test_a_lower_limit_sets_a_waiting_dead_letter_aside(place):
+    route = Route(place, {"x-overflow": "reject-publish"})
+    limit_bytes(route, 5)
+    route.dead_letter([b"1", LARGE, b"2"])
+    assert route.kept_count() == 2
+    limit_bytes(route, 4)
+    assert (route.leader.get_bodies("out"), route.kept_count()) == ([b"1", b"2"], 1)
