@@ -34,6 +34,7 @@ from amqbroker.core.resources import full_disk
 from amqbroker.core.resources.compaction import Compaction
 from amqbroker.core.resources.memory_usage import MemoryUsage, UsageMeasurement, measure_usage
 from amqbroker.core.resources.page_out import page_out_long_waits, page_out_unacked, reduce_memory
+from amqbroker.core.serving import end_serving
 from amqbroker.core.topology.deletions import finish_deletions
 from amqbroker.errors import INTERNAL_ERROR, ConnectionException, journal_failed_error
 from amqbroker.message import Entry
@@ -43,7 +44,6 @@ from amqbroker.queues.paging.damage import report_repaired_journal
 from amqbroker.queues.paging.memory import FileRead, ReadRequest
 from amqbroker.queues.paging.page_in import messages_read
 from amqbroker.queues.queue import deliver_with_gets, last_served
-from amqbroker.queues.statistics.stored import save_statistics
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -650,8 +650,6 @@ class Node:
         self._broker.scheduler.finish_jobs()
         self._broker.notifications.flush()
         self._broker.dead_letters.finish_fan_out()
-        self._broker.dead_letters.save_checkpoints()
-        self._broker.context.state_writers.flush_all()
         if (leases := leases_of(self._broker)) is not None:
             leases.store()
         redelivered: list[Entry] = []
@@ -664,13 +662,11 @@ class Node:
             self._gateway.new_leader.handover_states.store_all()
             self._gateway.departure.stop()
         for queue in self._broker.all_queues():
-            save_statistics(queue)
-            self._broker.dead_letters.save_waiting(queue)
+            end_serving(self._broker, queue)
             if queue.dead_letters is not None:
                 redelivered.extend(queue.dead_letters.redelivered_entries())
-            if queue.stream is not None:
-                queue.stream.flush()
         self._journal.stop(redelivered)
+        self._update_cut_off()
         return True
 
     # Outputs.
@@ -727,9 +723,10 @@ class Node:
 
     def _is_cut_off(self) -> bool:
         """Return whether this node is cut off from the cluster. Its clients must then wait, because
-        other nodes may have taken over its queues.
+        other nodes may have taken over its queues. A stopped node could not record a delivery.
         """
-        return self._gateway is not None and self._gateway.is_cut_off()
+        gateway = self._gateway
+        return self._journal.is_stopping if gateway is None else gateway.is_cut_off()
 
     def must_yield(self, connection_id: int) -> bool:
         """Return whether this publishing connection should pause so that consumers can catch up.

@@ -71,8 +71,6 @@ class Departure:
         self._request_position: i64 = 0
         # Whether a running peer may have missed the acknowledgement of a publish.
         self._has_lost_peer = False
-        # Whether the final records are written, after which nothing may be delivered.
-        self.has_stopped = False
         record = broker.journal.state.get(WHOLE_NODE, ANSWERED_RECORD)
         self._has_answered_last_run = record != b""
         if record:
@@ -126,7 +124,6 @@ class Departure:
 
     def stop(self) -> None:
         """Record how this node has stopped."""
-        self.has_stopped = True
         if self._stage == FLUSHED and not self._has_lost_peer:
             ids = [int(line.id) for line in self._broker.all_lines() if _is_doubtful(line)]
             self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, json.dumps(ids).encode())

@@ -34,12 +34,12 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.events.audit import BROKER, LEADER_CHANGED, queue_event
 from amqbroker.core.recovery.orphans import adopt_orphans
+from amqbroker.core.serving import end_serving
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.horizon import forget_horizons
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, SOLE_REPLICA, Placement
 from amqbroker.queues.replication.replica import Replica, attach
-from amqbroker.queues.statistics.stored import save_statistics
 from amqbroker.sessions.remote import leader_changes
 
 
@@ -357,10 +357,7 @@ class Failover:
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         assert queue.placement is not None, queue.name
-        self._broker.dead_letters.save_checkpoints()
-        self._broker.dead_letters.save_waiting(queue)
-        queue.context.state_writers.flush(queue)
-        save_statistics(queue)
+        end_serving(self._broker, queue)
         self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])
         queue.touch()
         queue.role = REMOTE_LEADER

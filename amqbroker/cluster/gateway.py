@@ -238,7 +238,7 @@ class ClusterGateway(ClusterApi):
         """Return whether clients must wait because this node's definitions may be out of date."""
         if not self.nodes.is_ready or self.cluster.peers_with_unread_news:
             return True
-        return self.departure.has_stopped or self.nodes.election.is_cut_off(self._broker.now)
+        return self._broker.journal.is_stopping or self.nodes.election.is_cut_off(self._broker.now)
 
     def only_mirrors(self) -> bool:
         """Return whether this node has no clients, and leads neither the cluster nor a replicated

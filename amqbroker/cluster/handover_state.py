@@ -24,6 +24,7 @@ from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
+from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
 from amqbroker.message import TERM_BITS
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
@@ -31,7 +32,6 @@ from amqbroker.queues.record import QueueRecord
 from amqbroker.queues.replication.marks import Marks, marks_of
 from amqbroker.queues.replication.placement import REMOTE_LEADER, Placement
 from amqbroker.queues.replication.replica import attach
-from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
 from amqbroker.queues.waiting.schedule import Schedule
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.consume.ack_timeouts import AckWatch

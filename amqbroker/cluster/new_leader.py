@@ -26,30 +26,24 @@ from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
+from amqbroker.core.serving import begin_serving
 from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
-from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
 from amqbroker.queues.dead_letters.discard import REJECTED
-from amqbroker.queues.dead_letters.resumption import resume_dead_letters
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.horizon import forget_horizons, marks_from_horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.replication.succession import restore_succession, save_succession
-from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.statistics.stored import restore_statistics
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.stream import Stream
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.queues.waiting.due_times import restore_due_times
 from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.queues.waiting.header_times import NO_TIME, restore_eta
-from amqbroker.queues.waiting.schedule import restore_schedule
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
 from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
@@ -618,13 +612,7 @@ class NewLeader:
         led.early_resends = []
         entries = {} if queue.type.retains_messages else _promote(queue, takeover.term, held, marks)
         queue.role = LEADER
-        restore_statistics(
-            queue, held_count(queue) + len(entries), is_planned=inheritance is not None
-        )
-        resume_dead_letters(queue)
-        restore_tokens(queue)
-        restore_due_times(queue, is_paced=True)
-        restore_schedule(queue)
+        begin_serving(queue, len(entries), is_planned=inheritance is not None, is_paced=True)
         led.hold_inherited_messages()
         if inheritance is not None:
             inheritance.restore_leases(entries)
@@ -733,7 +721,6 @@ def _promote(
         for index, entry in found.items():
             entries[(int(line.id), index)] = entry
     forget_horizons(queue)
-    restore_checkpoint(queue)
     if queue.deduplication is not None:
         queue.deduplication.find_messages()
     return entries

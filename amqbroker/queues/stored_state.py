@@ -123,22 +123,14 @@ class StateWriters(Job):
 
     def flush(self, queue: Queue) -> None:
         """Save all changes of a queue now, because this node is about to stop serving it."""
-        self._flush(queue.id)
-
-    def flush_all(self) -> None:
-        """Save all changes now, because the node is stopping."""
-        for queue_id in list(self._by_queue):
-            self._flush(queue_id)
+        while queue.id in self._by_queue and self._write(queue.id, Budget()):
+            pass
 
     def forget(self, queue: Queue) -> None:
         """Drop the writers of a deleted queue."""
         self._by_queue.pop(queue.id, None)
         if not self._by_queue:
             self.cancel()
-
-    def _flush(self, queue_id: int) -> None:
-        while self._write(queue_id, Budget()):
-            pass
 
     def _write(self, queue_id: int, budget: Budget) -> bool:
         """Give each writer of a queue one step. Return whether any has more to write."""

@@ -25,11 +25,11 @@ from amqbroker.message import Message
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.held_messages import HeldMessage, decode_held, encode_held, take_ready
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.stored_state import load_state, owns_state, save_state
 from amqbroker.queues.unacked import ExternalHolder
-from amqbroker.queues.waiting.saved_state import HeldMessage, decode_held, encode_held, take_ready
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.access.permissions import locked_error
 from amqbroker.sessions.monitoring.firehose import trace_lease

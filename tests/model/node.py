@@ -99,10 +99,20 @@ class Node:
         """Restart one second later. A clean stop requires that all connections are closed."""
         if clean:
             self.node.stop(self.now)
-            self.memory_node.run()
+            self._write_last_batch_slowly()
         self.memory_node.restart(clean=False)
+        assert self.node.broker.journal.state.was_stopped_cleanly == clean, "the stop was not clean"
         self._configure()
         self._tick_at += 1.0
+
+    def _write_last_batch_slowly(self):
+        """Spend the restart's second on the last sync, while the timers keep running."""
+        node, stopped_at = self.memory_node, self.now
+        node.disk_is_slow = True
+        node.advance(1.0)
+        node.disk_is_slow = False
+        node.run()
+        node.now = stopped_at
 
     # Queries and commands.
 

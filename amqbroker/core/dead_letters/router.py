@@ -95,7 +95,7 @@ CAPACITY_REQUEST_MAX: Final = 256
 REMOVED: Final = -1
 # The delay between a change of the waiting dead letters and the saving of their checkpoint.
 CHECKPOINT_DELAY_S: Final = 0.25
-# The maximum number of a queue's unroutable dead letters that its checkpoint lists.
+# The maximum number of a queue's unroutable dead letters that a periodic checkpoint lists.
 CHECKPOINT_UNROUTABLE_MAX: Final = 16_384
 # The kinds of timers.
 RETRY_TIMER: Final = 0
@@ -333,7 +333,9 @@ class DeadLettering(TimerTarget):
         for entry in entries:
             entry.line.settle(entry, reasons.QUEUE_DELETED)
         store_record(queue, b"")
-        self._review_blocked(queue)
+        if oversized := self._oversized_letters.pop(queue.id, []):
+            self.blocked_letters.setdefault(queue.id, []).extend(oversized)
+        self.should_retry = self.should_retry or queue.id in self.blocked_letters
         return len(entries)
 
     def count_in_flight(self, queue: Queue) -> int:
@@ -517,7 +519,7 @@ class DeadLettering(TimerTarget):
     def on_timer(self, kind: int, now: float) -> None:
         """Save the checkpoints, or retry blocked dead letters in case a target has recovered."""
         if kind == CHECKPOINT_TIMER:
-            self.save_checkpoints()
+            self._save_checkpoints(None)
         else:
             self._timer_is_set = False
             self.should_retry = True
@@ -529,12 +531,15 @@ class DeadLettering(TimerTarget):
             self._broker.timers.set(self._broker.now + CHECKPOINT_DELAY_S, self, CHECKPOINT_TIMER)
         self._unsaved_queues[queue.id] = queue
 
-    def save_checkpoints(self) -> None:
-        """Save the checkpoint of each queue whose waiting dead letters have changed."""
+    def _save_checkpoints(self, ending: Queue | None) -> None:
+        """Save the checkpoints that are out of date. That of `ending` has no size limit."""
         queues, self._unsaved_queues = self._unsaved_queues, {}
         if not queues:
             return
-        checkpoints = {queue_id: self._new_checkpoint(queue) for queue_id, queue in queues.items()}
+        checkpoints = {
+            queue_id: self._new_checkpoint(queue, queue is ending)
+            for queue_id, queue in queues.items()
+        }
         blocked: dict[PendingDeadLetter, list[Queue]] = {}
         for letter in self._all_blocked():
             if letter.pending.queue.id in checkpoints:
@@ -546,11 +551,16 @@ class DeadLettering(TimerTarget):
                 store_record(queue, checkpoints[queue_id].encode())
 
     def save_waiting(self, queue: Queue) -> None:
-        """Save a queue's blocked dead letters, because this node is about to stop serving it.
+        """Save a queue's waiting dead letters, because this node is about to stop serving it.
 
         A stop may remove a transient exchange or target. Those letters would then be dropped as
         unroutable, so they become ready again instead.
         """
+        if self.unroutable.count_of(queue) > 0:
+            self._unsaved_queues[queue.id] = queue
+        if queue.id in self._unsaved_queues:
+            self._save_checkpoints(queue)
+            self._unsaved_queues.pop(queue.id, None)
         if queue.blocked_dead_letters() == 0 or queue.vhost is None:
             return
         exchanges = self._broker.vhosts[queue.vhost.name].exchanges
@@ -564,7 +574,7 @@ class DeadLettering(TimerTarget):
         stored = [e for e in blocked if e.queue is queue and e.entry.state in (PENDING, WRITTEN)]
         save_dead_letters(queue, {e.entry: e.reason for e in stored})
 
-    def _new_checkpoint(self, queue: Queue) -> DeadLetterCheckpoint:
+    def _new_checkpoint(self, queue: Queue, is_final: bool) -> DeadLetterCheckpoint:
         """Return a checkpoint of a queue's restored and unroutable dead letters."""
         backlog = queue.ensure_dead_letters()
         record = b""
@@ -576,7 +586,7 @@ class DeadLettering(TimerTarget):
         checkpoint = DeadLetterCheckpoint(record)
         kept = self.unroutable.by_queue.get(queue.id)
         if kept is not None:
-            kept.add_to(checkpoint, CHECKPOINT_UNROUTABLE_MAX)
+            kept.add_to(checkpoint, kept.entries.count if is_final else CHECKPOINT_UNROUTABLE_MAX)
         return checkpoint
 
     def _record_progress(
@@ -938,7 +948,7 @@ class DeadLettering(TimerTarget):
             self._set_timer()
 
     def _review_blocked(self, target: Queue) -> None:
-        """Decide again which dead letters can fit a changed or deleted target, and retry them."""
+        """Decide again which dead letters can fit a target with new rules, and retry them."""
         oversized = self._oversized_letters.pop(target.id, [])
         for letter in sorted(self.blocked_letters.pop(target.id, []) + oversized, key=_sequence_of):
             self._add_blocked(letter)

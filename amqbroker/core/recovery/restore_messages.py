@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+from amqbroker.core.recovery.carry_over import CarryOver, take_stored_record
+from amqbroker.core.serving import begin_serving
 from amqbroker.message import Entry
-from amqbroker.queues.dead_letters.checkpoint import restore_checkpoint
-from amqbroker.queues.dead_letters.resumption import resume_dead_letters
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.limits.stored_tokens import restore_tokens
 from amqbroker.queues.limits.ttl import trust_stored_deadline
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.damage import has_other_source
@@ -15,10 +14,6 @@ from amqbroker.queues.replication.horizon import restore_horizon
 from amqbroker.queues.replication.replica import restore_entries
 from amqbroker.queues.states import held_count
 from amqbroker.queues.statistics.ledger import open_ledger
-from amqbroker.queues.statistics.stored import restore_statistics
-from amqbroker.queues.waiting.due_times import restore_due_times
-from amqbroker.queues.waiting.saved_state import CarryOver, take_stored_record
-from amqbroker.queues.waiting.schedule import restore_schedule
 
 
 def restore_messages(
@@ -53,17 +48,11 @@ def restore_messages(
         if queue.needs_message_checks:
             queue.wake()
     if queue.placement is None:
-        restore_tokens(queue)
-        restore_due_times(queue, is_paced=False)
-        restore_schedule(queue)
-    carry_over.restore(delayed)
-    if queue.placement is not None:
-        open_ledger(queue, held_count(queue))
-    else:
         is_planned = was_clean and not may_have_lost_messages
-        restore_statistics(queue, held_count(queue), is_planned=is_planned)
-        restore_checkpoint(queue)
-        resume_dead_letters(queue)
+        begin_serving(queue, len(delayed), is_planned=is_planned, is_paced=False)
+        carry_over.restore(delayed)
+    else:
+        open_ledger(queue, held_count(queue))
     if queue.deduplication is not None:
         queue.deduplication.restore(messages.pop(-queue.id, []))
 

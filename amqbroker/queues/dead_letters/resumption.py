@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from amqbroker.queues.held_messages import decode_held, encode_held, take_ready
 from amqbroker.queues.stored_state import load_state, save_state
-from amqbroker.queues.waiting.saved_state import decode_held, encode_held, take_ready
 
 if TYPE_CHECKING:
     from amqbroker.queues.entry import QueueEntry

@@ -3,5 +3,5 @@
 A message can wait for a retry (retries.py, backoff.py), for an earlier message of its group
 (groups.py), or for the end of a move that has skipped it (skipped.py, move_scan.py). Each kind of
 list derives from the class in base.py, so it can be counted, purged and paged out like the others.
-due_times.py stores the delays, and saved_state.py reads those of release 0.5.
+due_times.py stores the delays.
 """

@@ -530,7 +530,10 @@ class Runner:
 
     def _start_batch(self, now: float) -> None:
         self._ack_wait.observe(now, self._batch is not None)
-        if self._batch is not None:
+        # Once `stop` waits, the next batch is the last. Timers could otherwise keep the disk busy.
+        if self._batch is not None or (
+            self.is_stopping and not self.node.broker.journal.is_stopping
+        ):
             return
         was_waiting = self._ack_wait.is_waiting
         if self._waits_for_acks(now):

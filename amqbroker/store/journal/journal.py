@@ -37,6 +37,7 @@ Invariants:
   written. These contain the settlements and deletions that free space.
 - After a failure, nothing is written, synced or confirmed again, because the disk may have dropped
   data.
+- Nothing is written after the record of a clean stop, which is valid only at the journal's end.
 - Journal files are deleted oldest first, because later files hold the settled ranges of earlier
   ones. A file is deleted only when it has no live entries and a snapshot covers its definitions.
 - Queue ids and indexes are never reused.
@@ -149,7 +150,8 @@ class Journal:
         self._is_atomic = False  # whether the next batch must be atomic
         self._settle_deadline = -1.0  # -1 until `due` starts the delay timer
         self._settles_are_due = False
-        self._is_stopping = False
+        self.is_stopping = False  # set by `stop`
+        self._has_ended = False  # whether the last batch has been taken
         self._redelivered_entries: list[Entry] = []
         self._rewrites: list[Entry] = []
         self.compaction_policy = CompactionPolicy()
@@ -385,7 +387,7 @@ class Journal:
         Of the entries in the journal, only those in `redelivered` will have the redelivered flag
         after the restart.
         """
-        self._is_stopping = True
+        self.is_stopping = True
         self._redelivered_entries = redelivered
         self.retry(tries_all=True)
         return self.position
@@ -414,14 +416,15 @@ class Journal:
             bool(self.appended or self._rewrites)
             or self._definitions_are_due
             or self._settles_are_due
-            or self._is_stopping
+            or self.is_stopping
             or self._mode == RETRY_ALL
             or self.segments.has_work()
         )
 
     def is_idle(self) -> bool:
         """Return whether `take_batch` may be called."""
-        return self._in_flight_position == 0 and self._hold_count == 0 and not self.broken
+        is_busy = self._in_flight_position != 0 or self._hold_count != 0
+        return not (is_busy or self.broken or self._has_ended)
 
     def writes_snapshot(self) -> bool:
         """Return whether the batch in flight replaces the snapshot."""
@@ -470,7 +473,7 @@ class Journal:
         free space.
         """
         assert self._in_flight_position == 0, f"batch {self._in_flight_position} is being written"
-        if self.broken:
+        if self.broken or self._has_ended:
             return None
         is_relief = self._mode >= RELIEF_ONLY
         if self.is_disk_full():
@@ -765,7 +768,7 @@ class Journal:
         compaction.encode(self._writer, self._rewrites, self.logs, number, in_flight)
         self._encode_segments(in_flight)
         self._encode_dependent(in_flight)
-        sync = not self._writer.is_empty() or self._is_stopping or in_flight.is_atomic
+        sync = not self._writer.is_empty() or self.is_stopping or in_flight.is_atomic
         if sync or not had_pending or self._settles_are_due or self.is_disk_full():
             self._ranges_to_retry = self._deferred_ranges + self._ranges_to_retry
             self._deferred_ranges = []
@@ -775,10 +778,10 @@ class Journal:
             self.state.encode(self._writer)
             self._encode_settled(in_flight, {})
             self._encode_segments(in_flight)
-        if self._is_stopping:
+        if self.is_stopping:
             in_flight.is_last = True
             encoding.encode_stop(self._writer, self._redelivered_entries, self.logs.values())
-            self._is_stopping = False
+            self._has_ended = True
             self._redelivered_entries = []
         return sync
 

@@ -157,10 +157,13 @@ class Network(MemoryCluster):
         """Stop nodes cleanly, and start them again. Meanwhile, packets have no delays."""
         self.run()
         self.has_delays = False
-        self.stop_cleanly(*names)
-        self.advance(self.random.choice([0, 0.3, 1]))
+        pause_s = self.random.choice([0, 0.3, 1])
+        self.stop_cleanly(*names, sync_s=0.6 * pause_s)
+        self.advance(0.4 * pause_s)
         for name in names:
             self.nodes[name].start()
+            state = self.nodes[name].broker.journal.state
+            assert state.was_stopped_cleanly, f"the stop of {name} was not clean"
         self.advance(0.5)
         self.until(self._is_whole)
         self.run()

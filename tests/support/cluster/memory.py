@@ -216,8 +216,10 @@ class MemoryCluster(Broker):
         broker.cleanup.dismiss([client.id for client in broker.local_clients()], "maintenance")
         self._await(broker.cleanup.is_idle)
 
-    def stop_cleanly(self, *names):
-        """Stop these nodes at the same time, without handing their queues over first."""
+    def stop_cleanly(self, *names, sync_s=0.0):
+        """Stop these nodes at the same time, without handing their queues over first. Their last
+        write takes `sync_s`.
+        """
         nodes = [self.nodes[name] for name in names]
         for node in nodes:
             node.node.shut_down("shutdown", self.now)
@@ -228,6 +230,10 @@ class MemoryCluster(Broker):
         self._await(lambda: sum(node.node.wind_down(self.now) for node in nodes) == len(nodes))
         for node in nodes:
             node.node.stop(self.now)
+        if sync_s:
+            self.slow_disks |= set(names)
+            self.advance(sync_s)
+            self.slow_disks -= set(names)
         self.run()
         for node in nodes:
             node.stop()
