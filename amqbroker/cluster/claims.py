@@ -20,14 +20,10 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.membership.nodes import Nodes
-from amqbroker.cluster.new_leader import (
-    NewLeader,
-    Settlement,
-    is_requeue,
-    pack_claim,
-    send_settlements_ignored,
-)
+from amqbroker.cluster.new_leader import NewLeader, send_settlements_ignored
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.messages.claim import RemoteClaim
+from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
@@ -89,7 +85,7 @@ class Claims:
             if count > 0 and count % nodes.pace.steps_per_turn == 0:
                 connection.split_packet()
             remote_sessions.attach_channel(channel.client, channel, queue.leader, claim.consumer)
-            nodes.send(queue.leader, protocol.CLAIM, pack_claim(claim, term_of(queue)))
+            nodes.send(queue.leader, protocol.CLAIM, _describe(own_id, claim).pack())
 
     def _drop_obsolete_settlements(self, claims: list[Claim]) -> None:
         """Drop the settlements of messages that have been requeued and delivered again."""
@@ -176,21 +172,28 @@ class Claims:
         already sent the settlement. If it has none, as after a failover, this method sends it.
         """
         queue = entry.line.queue
-        position = self._send_position_for(queue)
-        settlement = Settlement(
-            queue.id, client_id, number, outcome, entry.queue_id, entry.index, position
-        )
-        settlement.term = term_of(queue)
+        settlement = Settlement(queue.id, client_id, number, entry.queue_id)
+        settlement.index = entry.index
+        settlement.outcome = outcome
         settlement.deliveries = entry.counted_bytes
         settlement.group_key = entry.message.address
         settlement.eta_ms = entry.expires_at
         if queue.stream is not None and entry.consumer is not None:
             settlement.consumer_name = name_of(entry.consumer.arguments)
-        elif entry.consumer is not None and is_requeue(settlement):
+        elif entry.consumer is not None and settlement.is_requeue():
             settlement.consumer_name = entry.consumer.link_name
+        self._keep(queue, settlement, is_sent=entry.deliveries != 0)
+
+    def record_consumer_left(self, client_id: int, number: int, queue: Queue) -> None:
+        """Report that a consumer has left, until the queue's leader acknowledges it."""
+        self._keep(queue, ConsumerLeft(queue.id, client_id, number, queue.line.id), is_sent=False)
+
+    def _keep(self, queue: Queue, settlement: Settlement, *, is_sent: bool) -> None:
+        settlement.position = self._send_position_for(queue)
+        settlement.term = term_of(queue)
         if queue.id in self._ignored_settlements:
             self._ignored_settlements[queue.id][1].append(settlement)
-        elif entry.deliveries == 0:
+        elif not is_sent:
             self._send_settlement(settlement)
         else:
             self._unacked_settlements.setdefault(queue.leader, deque()).append(settlement)
@@ -273,5 +276,27 @@ class Claims:
         settlement.position = self._send_position_for(queue)
         if settlement.position != POSITION_MAX:
             settlement.term = term_of(queue)
-            self._nodes.send(leader, protocol.SETTLE, settlement.pack(settlement.term))
+            self._nodes.send(leader, protocol.SETTLE, settlement.pack())
         self._unacked_settlements.setdefault(leader, deque()).append(settlement)
+
+
+def _describe(own_id: str, claim: Claim) -> RemoteClaim:
+    """Return the message for a local client's claim."""
+    queue, channel, consumer = claim.queue, claim.channel, claim.consumer
+    sent = RemoteClaim(own_id, queue.id, term_of(queue), channel.client.id, channel.number)
+    if consumer is not None:
+        sent.consumer_tag, sent.arguments = consumer.tag, consumer.arguments
+        sent.no_ack, sent.exclusive = consumer.no_ack, consumer.exclusive
+        sent.priority, sent.prefetch = int(consumer.priority), int(consumer.prefetch)
+        sent.progress = consumer.progress
+        if consumer.progress is not None and consumer.progress.is_named:
+            sent.held_offsets = claim.held_offsets
+    sent.has_group_keys, sent.has_etas = queue.groups is not None, queue.rules.counts_deliveries
+    for entry in claim.deliveries:
+        key = (int(entry.queue_id), int(entry.index))
+        sent.message_keys.append(key)
+        if sent.has_group_keys:
+            sent.group_keys[key] = entry.message.address
+        if sent.has_etas:
+            sent.etas_ms[key] = entry.expires_at
+    return sent

@@ -21,21 +21,20 @@ from amqbroker.cluster.definitions.log import (
     NONE,
     DefinitionLog,
     Definitions,
-    read_version,
+    Version,
 )
 from amqbroker.cluster.membership.clock import ClockComparison
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.messages.hello import PROTOCOL, Hello
 from amqbroker.cluster.transport.packets import Packet
 from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import OLDEST_PEER_RELEASE, release_name, release_of
 from amqbroker.store.journal.journal import Journal
 
-# The inter-node protocol version. Nodes with a different version are refused.
-PROTOCOL: Final = 1
 # The maximum interval between packets on a connection.
 HEARTBEAT_S: Final = 0.5
 # The name of the on-disk record in which this node saves its latest copy of the membership
@@ -342,7 +341,7 @@ class Cluster:
             if kind == protocol.COMMITTED and connection.handshake_done:
                 is_done = self.commits.on_committed(connection, Unpacker(body))
             elif kind == protocol.HELLO:
-                is_done = self._on_hello(connection, Unpacker(body), now)
+                is_done = self._on_hello(connection, Hello.read(Unpacker(body)), now)
             elif kind < protocol.DELETE_REQUEST or kind in MEMBERSHIP_KINDS:
                 self._dispatch(connection, kind, Unpacker(body), now)
             elif connection.handshake_done:
@@ -410,22 +409,15 @@ class Cluster:
         if connection is None:
             return
         me = self.election.own_member
-        packer = Packer()
-        packer.number(PROTOCOL)
-        packer.text(self.version)
-        packer.text(self.election.cluster_id)
-        packer.text(me.name)
-        packer.text(me.address)
-        packer.number(self.election.incarnation)
-        packer.number(int(self._host.wall_time() * 1000))
-        packer.number(self.nodes.epoch)
-        self.commits.stored_version.pack(packer)
-        self.commits.log.applied_version.pack(packer)
-        # Older releases ignore the remaining fields.
-        packer.number(0 if self.commits.log.known_version().is_same(NONE) else 1)
-        for former in self.election.former_ids:
-            packer.text(former)
-        connection.send(protocol.HELLO, packer.take())
+        stored, applied = self.commits.stored_version, self.commits.log.applied_version
+        hello = Hello(PROTOCOL, self.version)
+        hello.cluster_id, hello.name, hello.address = self.election.cluster_id, me.name, me.address
+        hello.incarnation, hello.epoch = self.election.incarnation, self.nodes.epoch
+        hello.wall_ms = int(self._host.wall_time() * 1000)
+        hello.stored, hello.applied = (stored.epoch, stored.number), (applied.epoch, applied.number)
+        hello.has_definitions = not self.commits.log.known_version().is_same(NONE)
+        hello.former_ids = self.election.former_ids
+        connection.send(protocol.HELLO, hello.pack())
 
     def _send_unreachable(self, connection: PeerLink) -> None:
         packer = Packer()
@@ -447,20 +439,17 @@ class Cluster:
             unreachable.append(unpacker.text())
         self.election.neighbours[member_id].unreachable_members = frozenset(unreachable)
 
-    def _on_hello(self, connection: PeerLink, unpacker: Unpacker, now: float) -> bool:
+    def _on_hello(self, connection: PeerLink, hello: Hello, now: float) -> bool:
         """Accept or refuse a peer. Return False if the HELLO must be processed again later."""
-        protocol_version, version = unpacker.number(), unpacker.text()
-        if protocol_version != PROTOCOL:
+        name, version, epoch = hello.name, hello.version, hello.epoch
+        if hello.protocol != PROTOCOL:
             self._refuse(
                 connection,
                 f"node {connection.id} runs version {version}, which is incompatible with version "
                 f"{self.version}: upgrade through an intermediate version",
             )
             return True
-        cluster_id, name, address = unpacker.text(), unpacker.text(), unpacker.text()
-        incarnation, wall_s, epoch = unpacker.number(), unpacker.number() / 1000, unpacker.number()
-        stored, applied = read_version(unpacker), read_version(unpacker)
-        reason = self._refusal_reason(connection.id, cluster_id, name, address)
+        reason = self._refusal_reason(connection.id, hello.cluster_id, name, hello.address)
         if not reason and release_of(version) < OLDEST_PEER_RELEASE:
             self._refuse_older_release(connection, name, version)
             return True
@@ -474,24 +463,20 @@ class Cluster:
             self.election.record_contact(connection.id, now)
         if epoch > self.nodes.epoch:
             self.election.request_register_read()
-        member = Member(connection.id, name, address, 0, version)
+        member = Member(connection.id, name, hello.address, 0, version)
         neighbour = self.election.neighbour(member, now)
         neighbour.member = member
-        has_restarted = neighbour.is_other_incarnation(incarnation)
+        has_restarted = neighbour.is_other_incarnation(hello.incarnation)
         is_new_connection = not connection.handshake_done
         neighbour.is_connected = True
-        neighbour.incarnation = incarnation
+        neighbour.incarnation = hello.incarnation
         neighbour.version = version
         neighbour.lacks_register, neighbour.register_deadline = epoch == 0, 0.0
-        neighbour.has_definitions = not stored.is_same(NONE)
-        if unpacker.has_more():
-            neighbour.has_definitions = unpacker.number() == 1
-        neighbour.former_ids = []
-        while unpacker.has_more():
-            neighbour.former_ids.append(unpacker.text())
+        neighbour.has_definitions = hello.has_definitions
+        neighbour.former_ids = hello.former_ids
         connection.handshake_done = True
         if connection.id == self.nodes.followed_controller:
-            self._adopt_time(name, wall_s)
+            self._adopt_time(name, hello.wall_ms / 1000)
             # The peer may have become the controller since our last HELLO. If it was the controller
             # from the start of the connection, a second HELLO would only fetch a second snapshot.
             if not is_new_connection or epoch != self.nodes.epoch:
@@ -499,7 +484,7 @@ class Cluster:
             self._request_time()
         if has_restarted and self.nodes.is_controller:
             self._host.member_left(connection.id)
-        self.commits.on_handshake(connection, stored, applied)
+        self.commits.on_handshake(connection, Version(*hello.stored), Version(*hello.applied))
         if is_new_connection:
             self._host.connection_established(connection.id)
         else:

@@ -40,7 +40,9 @@ from amqbroker.cluster.replication.replica_states import ReplicaStates
 from amqbroker.cluster.replication.reports import ReplacedNodeReports, ReplicationReports
 from amqbroker.cluster.replication.upkeep import LeaderUpkeep
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.messages import queue_state
+from amqbroker.cluster.transport.messages.session import OpenSession
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
 from amqbroker.errors import LEADER_CHANGED
@@ -50,8 +52,8 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.sessions.remote import remote_sessions
-from amqbroker.store.journal.state_records import WHOLE_NODE
 from amqbroker.store.recovery.replay import Recovered
+from amqbroker.wire.handshake import ClientHello
 
 
 @final
@@ -220,11 +222,15 @@ class ClusterGateway(ClusterApi):
         }
 
     def _on_queue_state(self, node: str, unpacker: Unpacker) -> None:
-        queue_id = unpacker.number()
-        if queue_id == WHOLE_NODE:
-            on_horizon_report(self._broker, self.nodes, node, unpacker)
+        message = queue_state.read(unpacker)
+        if isinstance(message, queue_state.StateRecord):
+            self.mirrored_queues.on_state_record(node, message)
+        elif isinstance(message, queue_state.SyncRequest):
+            self.mirrored_queues.on_sync_request(node, message)
+        elif isinstance(message, queue_state.HorizonReport):
+            on_horizon_report(self._broker, message)
         else:
-            self.mirrored_queues.on_queue_state(node, queue_id, unpacker)
+            self.nodes.connections[node].is_peer_seal_revoked = True
 
     # Cluster state.
 
@@ -440,6 +446,9 @@ class ClusterGateway(ClusterApi):
     def is_publisher_paused(self, client_id: int) -> bool:
         return client_id in self.forwarding.paused_clients
 
+    def on_consumer_left(self, client_id: int, number: int, queue: Queue) -> None:
+        self.claims.record_consumer_left(client_id, number, queue)
+
     def on_delivery_settled(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
     ) -> None:
@@ -482,10 +491,7 @@ class ClusterGateway(ClusterApi):
 
         `delay_ms` is 0 if no command is waiting.
         """
-        packer = Packer()
-        packer.number(client_id)
-        packer.number(delay_ms)
-        self.nodes.send(node, protocol.SESSION_DELAY, packer)
+        self.nodes.send(node, protocol.SESSION_DELAY, pack_integers(client_id, delay_ms))
 
     def _on_session_delay(self, node: str, unpacker: Unpacker) -> None:
         proxy = self.sessions.proxy(node, unpacker.number())
@@ -500,16 +506,25 @@ class ClusterGateway(ClusterApi):
         self.sessions.reply(node, key, message)
 
     def dismiss_session(self, node: str, client_id: int) -> None:
-        packer = Packer()
-        packer.number(client_id)
-        self.nodes.send(node, protocol.SESSION_DISMISSED, packer)
+        self.nodes.send(node, protocol.SESSION_DISMISSED, pack_integers(client_id))
 
     def name_worker(self, node: str, client_id: int, name: str) -> None:
         self.sessions.name_worker(node, client_id, name)
 
-    def open_session(self, node: str, client_id: int, introduction: list[str]) -> None:
-        """Open a session in which `node` runs commands for a local client."""
-        self.sessions.open(node, client_id, introduction)
+    def open_session(
+        self,
+        node: str,
+        client_id: int,
+        name: str,
+        host: str,
+        user: str,
+        vhost: str,
+        hello: ClientHello | None,
+    ) -> None:
+        session = OpenSession(client_id, name, host, user, vhost)
+        if hello is not None:
+            session.describe_client(hello)
+        self.nodes.send(node, protocol.SESSION, session.pack())
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send a client's frames to its proxy on `node`."""
@@ -523,7 +538,7 @@ class ClusterGateway(ClusterApi):
         packer = Packer()
         for field in [client_id, number, *tags]:
             packer.number(field)
-        self.nodes.send(node, protocol.SESSION_UNCOMMITTED, packer)
+        self.nodes.send(node, protocol.SESSION_UNCOMMITTED, packer.take())
 
     def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         self.sessions.grant_prefetch(node, client_id, fields)

@@ -30,7 +30,7 @@ from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
 from amqbroker.cluster.replication.node_loads import Counts, NodeLoads
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
@@ -259,10 +259,9 @@ class Handovers:
         if handover.old_leader == self._nodes.own_id:
             self._add_resign_request(queue.id, placement.version)
             return
-        packer = Packer()
-        packer.number(queue.id)
-        packer.number(placement.version)
-        self._nodes.send(handover.old_leader, protocol.RESIGN, packer)
+        self._nodes.send(
+            handover.old_leader, protocol.RESIGN, pack_integers(queue.id, placement.version)
+        )
 
     def on_resigned(self, node: str, unpacker: Unpacker) -> None:
         """Appoint the next leader of a queue whose leader has resigned."""
@@ -430,10 +429,9 @@ class Handovers:
         if self._nodes.is_controller:
             self._add_resigned_leader(self._nodes.own_id, queue_id, version)
             return
-        packer = Packer()
-        packer.number(queue_id)
-        packer.number(version)
-        self._nodes.send(self._nodes.controller(), protocol.RESIGNED, packer)
+        self._nodes.send(
+            self._nodes.controller(), protocol.RESIGNED, pack_integers(queue_id, version)
+        )
 
 
 def _better_leader(

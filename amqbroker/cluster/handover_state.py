@@ -64,10 +64,7 @@ class HandoverState:
         packer.number(queue_id)
         packer.number(self.term)
         packer.blob(self.record)
-        packer.number(len(self.offered_indexes))
-        for line_id, index in self.offered_indexes.items():
-            packer.number(line_id)
-            packer.number(index)
+        packer.pairs(list(self.offered_indexes.items()))
         packer.number(len(self.leases))
         for lease in self.leases:
             packer.text(lease.name)
@@ -80,47 +77,32 @@ class HandoverState:
 
     def pack_history(self, packer: Packer) -> None:
         packer.number(self.exact_since_term)
-        _pack_pairs(packer, list(self.publish_numbers.items()))
+        packer.pairs(list(self.publish_numbers.items()))
         packer.number(len(self.marks))
         for line_id, marks in self.marks.items():
             packer.number(line_id)
-            _pack_pairs(packer, marks.held)
-            _pack_pairs(packer, marks.unmarked)
+            packer.pairs(marks.held)
+            packer.pairs(marks.unmarked)
             packer.number(marks.doubtful_until)
         packer.number(len(self.delivered_offsets))
         for name, offset in self.delivered_offsets.items():
             packer.text(name)
             packer.number(offset)
-        _pack_pairs(packer, list(self.delivery_ages_ms))
+        packer.pairs(list(self.delivery_ages_ms))
         for age_ms in self.delivery_ages_ms.values():
             packer.number(age_ms)
 
     def read_history(self, unpacker: Unpacker) -> None:
         self.exact_since_term = unpacker.number()
-        self.publish_numbers = dict(_read_pairs(unpacker))
+        self.publish_numbers = dict(unpacker.pairs())
         for _ in range(unpacker.number()):
-            line_id, held, unmarked = (
-                unpacker.number(),
-                _read_pairs(unpacker),
-                _read_pairs(unpacker),
-            )
+            line_id, held, unmarked = (unpacker.number(), unpacker.pairs(), unpacker.pairs())
             self.marks[line_id] = Marks(held, unmarked, unpacker.number())
         for _ in range(unpacker.number()):
             name = unpacker.text()
             self.delivered_offsets[name] = unpacker.number()
-        for key in _read_pairs(unpacker):
+        for key in unpacker.pairs():
             self.delivery_ages_ms[key] = unpacker.number()
-
-
-def _pack_pairs(packer: Packer, pairs: list[tuple[int, int]]) -> None:
-    packer.number(len(pairs))
-    for first, second in pairs:
-        packer.number(first)
-        packer.number(second)
-
-
-def _read_pairs(unpacker: Unpacker) -> list[tuple[int, int]]:
-    return [(int(unpacker.number()), int(unpacker.number())) for _ in range(unpacker.number())]
 
 
 def _ack_watches(broker: Broker, queue: Queue) -> list[AckWatch]:
@@ -137,9 +119,7 @@ def _stored_state(queue: Queue) -> QueueRecord:
 def _read_state(unpacker: Unpacker) -> HandoverState:
     state = HandoverState(unpacker.number())
     state.record = unpacker.blob()
-    for _ in range(unpacker.number()):
-        line_id = unpacker.number()
-        state.offered_indexes[line_id] = unpacker.number()
+    state.offered_indexes = dict(unpacker.pairs())
     for _ in range(unpacker.number()):
         name, remaining_ms, user = unpacker.text(), unpacker.number(), unpacker.text()
         expires_at_ms = unpacker.number()

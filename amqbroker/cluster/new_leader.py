@@ -22,12 +22,12 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import DELIVERIES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.messages.claim import RemoteClaim
+from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import encoding
 from amqbroker.core.serving import begin_serving
-from amqbroker.exchanges.base import Table
 from amqbroker.message import ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
@@ -41,8 +41,6 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.stream import Stream
-from amqbroker.queues.streams.subscription import name_of
-from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.queues.waiting.header_times import NO_TIME, restore_eta
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
@@ -50,95 +48,10 @@ from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_r
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.remote import leader_changes, proxies, remote_sessions, revoked
 from amqbroker.sessions.remote.leader_changes import Claim
-from amqbroker.sessions.remote.remote_sessions import CONSUMER_LEFT
-from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
-from amqbroker.wire.tables import decode_table
+from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT
 
 # A sentinel leader term, used when the queue is deleted or the term is unknown.
 NO_TERM: Final = 1 << 62
-# Flags for the optional fields of a CLAIM message. Earlier releases know only HAS_CONSUMER.
-HAS_CONSUMER: Final = 1
-HAS_GROUP_KEYS: Final = 2
-HAS_PROGRESS: Final = 4
-HAS_ETAS: Final = 8
-HAS_OFFSETS: Final = 16
-# The delivery count in a settlement from release 0.4, which does not send the group key either.
-UNKNOWN_COUNT: Final = -1
-
-
-@final
-class Settlement:
-    """A client's settlement of a message that another leader delivered."""
-
-    __slots__ = (
-        "channel_number",
-        "client_id",
-        "consumer_name",
-        "deliveries",
-        "eta_ms",
-        "group_key",
-        "index",
-        "line_id",
-        "outcome",
-        "position",
-        "queue_id",
-        "term",
-    )
-
-    def __init__(
-        self,
-        queue_id: i64,
-        client_id: int,
-        number: int,
-        outcome: int,
-        line_id: i64,
-        index: i64,
-        position: i64,
-    ) -> None:
-        self.queue_id: i64 = queue_id
-        self.client_id = client_id
-        self.channel_number = number
-        self.outcome = outcome
-        self.line_id: i64 = line_id
-        self.index: i64 = index
-        # The local journal position at which the settlement was sent.
-        self.position: i64 = position
-        # The leader term in which the settlement was sent. A leader of an earlier term must never
-        # receive the settlement.
-        self.term: i64 = 0
-        # The delivery count with which the client received the message.
-        self.deliveries: i64 = UNKNOWN_COUNT
-        self.group_key = NO_KEY
-        self.eta_ms: i64 = NO_TIME
-        # The name of a stream's consumer, or that of a link that requeues the message.
-        self.consumer_name = ""
-
-    def message_key(self) -> tuple[int, int]:
-        """Return the (line id, index) pair that identifies the message."""
-        return int(self.line_id), int(self.index)
-
-    def pack(self, term: i64) -> Packer:
-        """Encode the settlement for the leader of `term`."""
-        packer = Packer()
-        # Earlier releases stop reading after the index, so FAIL is sent as REQUEUE plus a flag.
-        outcome = REQUEUE if self.outcome == FAIL else self.outcome
-        for number in (self.queue_id, self.client_id, self.channel_number, outcome):
-            packer.number(number)
-        packer.number(self.line_id)
-        packer.number(self.index)
-        packer.number(int(self.outcome == FAIL))
-        packer.number(term)
-        packer.number(self.deliveries)
-        packer.blob(self.group_key)
-        packer.number(self.eta_ms)
-        if self.consumer_name:
-            packer.text(self.consumer_name)
-        return packer
-
-
-def is_requeue(settlement: Settlement) -> bool:
-    """Return whether the settlement requeues its message."""
-    return settlement.outcome in (REQUEUE, FAIL)
 
 
 def _precedence(settlement: Settlement) -> tuple[bool, int]:
@@ -146,14 +59,7 @@ def _precedence(settlement: Settlement) -> tuple[bool, int]:
 
     If one client requeued a message and another acked or rejected it, the requeue happened first.
     """
-    return is_requeue(settlement), -int(settlement.deliveries)
-
-
-def read_settlement(unpacker: Unpacker) -> Settlement:
-    """Decode the fields of a SETTLE message that precede the term. Raises PacketError."""
-    numbers = [unpacker.number() for _ in range(6)]
-    outcome = FAIL if unpacker.has_more() and unpacker.number() else numbers[3]
-    return Settlement(numbers[0], numbers[1], numbers[2], outcome, numbers[4], numbers[5], 0)
+    return settlement.is_requeue(), -int(settlement.deliveries)
 
 
 def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
@@ -165,112 +71,6 @@ def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
         protocol.SETTLEMENTS_IGNORED,
         pack_integers(queue.id, connection.seen_position, queue.placement.term),
     )
-
-
-def pack_claim(claim: Claim, term: i64) -> Packer:
-    """Encode a local client's claim for the queue's leader."""
-    packer = Packer()
-    for number in (claim.queue.id, term, claim.channel.client.id, claim.channel.number):
-        packer.number(number)
-    consumer = claim.consumer
-    has_keys = claim.queue.groups is not None
-    progress = None if consumer is None else consumer.progress
-    has_etas = claim.queue.rules.counts_deliveries
-    has_offsets = progress is not None and progress.is_named
-    packer.number(
-        (0 if consumer is None else HAS_CONSUMER)
-        + (HAS_GROUP_KEYS if has_keys else 0)
-        + (HAS_ETAS if has_etas else 0)
-        + (0 if progress is None else HAS_PROGRESS)
-        + (HAS_OFFSETS if has_offsets else 0)
-    )
-    if consumer is not None:
-        packer.text(consumer.tag)
-        for number in (consumer.no_ack, consumer.exclusive, consumer.priority, consumer.prefetch):
-            packer.number(int(number))
-        packer.blob(encoding.encode(consumer.arguments))
-    if progress is not None:
-        for number in (progress.resume_offset(), progress.next_offset, progress.since_ms):
-            packer.number(number)
-        packer.number(int(progress.is_active))
-        if has_offsets:
-            for offsets in (progress.unsettled(), claim.held_offsets):
-                packer.number(len(offsets))
-                for offset in offsets:
-                    packer.number(offset)
-    for entry in claim.deliveries:
-        packer.number(entry.queue_id)
-        packer.number(entry.index)
-        if has_keys:
-            packer.blob(entry.message.address)
-        if has_etas:
-            packer.number(entry.expires_at)
-    return packer
-
-
-def _read_progress(unpacker: Unpacker, arguments: Table) -> Progress:
-    """Decode the position of a stream's consumer in a CLAIM message."""
-    resume_offset, next_offset = unpacker.number(), unpacker.number()
-    progress = Progress(next_offset, unpacker.number(), name_of(arguments) != "")
-    if resume_offset < next_offset:
-        progress.delivered(resume_offset)
-    progress.is_active = unpacker.number() != 0
-    return progress
-
-
-@final
-class RemoteClaim:
-    """The consumer and unsettled messages of a client on another node, as reported to a new queue
-    leader.
-    """
-
-    __slots__ = (
-        "arguments",
-        "channel_number",
-        "client_id",
-        "consumer_settings",
-        "consumer_tag",
-        "etas_ms",
-        "group_keys",
-        "held_offsets",
-        "message_keys",
-        "node",
-        "progress",
-    )
-
-    def __init__(self, node: str, unpacker: Unpacker) -> None:
-        """Decode the fields of a CLAIM message that follow the queue id and the term. Raises
-        PacketError.
-        """
-        self.node = node
-        self.client_id = unpacker.number()
-        self.channel_number = unpacker.number()
-        self.consumer_tag: str | None = None
-        # The consumer's settings, in the order no_ack, exclusive, priority, prefetch.
-        self.consumer_settings: list[int] = []
-        self.arguments: Table = {}
-        parts = unpacker.number()
-        if parts & HAS_CONSUMER:
-            self.consumer_tag = unpacker.text()
-            self.consumer_settings = [unpacker.number() for _ in range(4)]
-            self.arguments = dict(decode_table(unpacker.blob(), 0))
-        self.progress = _read_progress(unpacker, self.arguments) if parts & HAS_PROGRESS else None
-        self.held_offsets: list[int] | None = None
-        if self.progress is not None and parts & HAS_OFFSETS:
-            for _ in range(unpacker.number()):
-                self.progress.delivered(unpacker.number())
-            self.held_offsets = [unpacker.number() for _ in range(unpacker.number())]
-        self.message_keys: list[tuple[int, int]] = []
-        # The group keys of the claimed messages, if the queue has message groups.
-        self.group_keys: dict[tuple[int, int], bytes] = {}
-        self.etas_ms: dict[tuple[int, int], int] = {}
-        while unpacker.has_more():
-            line_id = unpacker.number()
-            self.message_keys.append((line_id, unpacker.number()))
-            if parts & HAS_GROUP_KEYS:
-                self.group_keys[self.message_keys[-1]] = unpacker.blob()
-            if parts & HAS_ETAS:
-                self.etas_ms[self.message_keys[-1]] = unpacker.number()
 
 
 @final
@@ -377,8 +177,8 @@ class NewLeader:
 
     def on_claim(self, node: str, unpacker: Unpacker) -> None:
         """Record or apply the claim of a remote client."""
-        queue_id, term = unpacker.number(), unpacker.number()
-        claim = RemoteClaim(node, unpacker)
+        claim = RemoteClaim.read(node, unpacker)
+        queue_id, term = claim.queue_id, claim.term
         proxy = self._sessions.proxy(node, claim.client_id)
         if proxy is not None:
             proxies.prepare_claim(proxy, claim.channel_number)
@@ -422,17 +222,8 @@ class NewLeader:
 
     def on_settle(self, node: str, unpacker: Unpacker) -> None:
         """Settle a message on behalf of a remote client."""
-        settlement = read_settlement(unpacker)
-        # Earlier releases do not send the term.
-        term = unpacker.number() if unpacker.has_more() else NO_TERM
-        if unpacker.has_more():
-            settlement.deliveries = unpacker.number()
-            settlement.group_key = unpacker.blob()
-        if unpacker.has_more():
-            settlement.eta_ms = unpacker.number()
-        if unpacker.has_more():
-            settlement.consumer_name = unpacker.text()
-        self.settle(node, settlement, term)
+        settlement = Settlement.read(unpacker)
+        self.settle(node, settlement, settlement.term)
 
     def settle(self, node: str, settlement: Settlement, term: i64 = NO_TERM) -> None:
         """Settle a message that an earlier leader delivered to a client of `node`."""
@@ -449,7 +240,7 @@ class NewLeader:
                 # learns of the next leader.
                 send_settlements_ignored(self._nodes.connections[node], queue)
             return
-        if settlement.index == CONSUMER_LEFT:
+        if isinstance(settlement, ConsumerLeft):
             self._delete_if_unused(queue)
             return
         if queue.stream is not None:
@@ -595,7 +386,7 @@ class NewLeader:
         claims = self._take_remote_claims(queue.id, takeover.term)
         own = self._local_claims.pop(int(queue.id), [])
         reported = sorted(self._settlements.pop(int(queue.id), []), key=_precedence)
-        settlements = [each for each in reported if each.index != CONSUMER_LEFT]
+        settlements = [each for each in reported if not isinstance(each, ConsumerLeft)]
         has_lost_consumer = len(settlements) < len(reported) or any(each.has_left() for each in own)
         _remove_settled(own, claims, settlements)
         settlements = _without_guarded(queue, settlements)
@@ -660,15 +451,14 @@ class NewLeader:
         if claim.consumer_tag is not None and has_lost_access(channel.client, queue):
             channel.client.cancel_notifier.notify(channel, claim.consumer_tag)
         elif claim.consumer_tag is not None and claim.consumer_tag not in channel.consumers:
-            no_ack, exclusive, priority, prefetch = claim.consumer_settings
             consumer = ChannelConsumer(
                 channel,
                 queue,
                 claim.consumer_tag,
-                no_ack != 0,
-                exclusive != 0,
-                priority,
-                prefetch,
+                claim.no_ack,
+                claim.exclusive,
+                claim.priority,
+                claim.prefetch,
                 claim.arguments,
             )
             consumer.progress = claim.progress
@@ -744,7 +534,7 @@ def _resume_named_consumers(
 
 def _settle_offset(stream: Stream, settlement: Settlement) -> None:
     name = settlement.consumer_name
-    stream.settle_inherited(name, settlement.index, is_requeue=is_requeue(settlement))
+    stream.settle_inherited(name, settlement.index, is_requeue=settlement.is_requeue())
 
 
 def _revoke_ungranted(claim: Claim) -> None:
@@ -826,12 +616,11 @@ def _apply_settlement(queue: Queue, entry: QueueEntry, settlement: Settlement) -
     elif outcome == REJECT:
         queue.discard([entry], REJECTED)
     else:
-        is_detailed = settlement.deliveries != UNKNOWN_COUNT
         is_attempt = not settlement.consumer_name
-        if is_attempt and is_detailed and entry.deliveries > settlement.deliveries:
+        if is_attempt and entry.deliveries > settlement.deliveries:
             # This attempt has been counted already.
             entry.deliveries -= 1
-        _assign_slot(queue, entry, settlement.group_key if is_detailed else None)
+        _assign_slot(queue, entry, settlement.group_key)
         restore_eta(entry, settlement.eta_ms)
         queue.requeue([entry], outcome == FAIL, is_attempt)
 

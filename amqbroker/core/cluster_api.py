@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.queues.replication.placement import Placement
     from amqbroker.queues.rules.settings import Settings
+    from amqbroker.wire.handshake import ClientHello
 
 POSITION_MAX: Final = 1 << 62
 
@@ -195,6 +196,10 @@ class ClusterApi(Forwarder):
         """Handle a change in the policies that apply to a queue."""
         raise NotImplementedError
 
+    def on_consumer_left(self, client_id: int, number: int, queue: Queue) -> None:
+        """Tell the current or next leader of a replicated queue that a consumer has left."""
+        raise NotImplementedError
+
     def on_delivery_settled(
         self, client_id: int, number: int, entry: QueueEntry, outcome: int
     ) -> None:
@@ -312,12 +317,17 @@ class ClusterApi(Forwarder):
         """Tell `node` which Celery worker the client of an open session is."""
         raise NotImplementedError
 
-    def open_session(self, node: str, client_id: int, introduction: list[str]) -> None:
-        """Open a session on `node`, so that it can execute commands on behalf of a local client.
-
-        `introduction` is the connection's name, host, user and virtual host, followed by the
-        client properties in `SHARED_CLIENT_PROPERTIES`.
-        """
+    def open_session(
+        self,
+        node: str,
+        client_id: int,
+        name: str,
+        host: str,
+        user: str,
+        vhost: str,
+        hello: ClientHello | None,
+    ) -> None:
+        """Open a session on `node`, so that it can execute commands for a local client."""
         raise NotImplementedError
 
     def send(self, node: str, client_id: int, data: bytes) -> None:

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 WRITE_INTERVAL_S: Final = 0.5
 # The work of saving one record.
 RECORD_COST: Final = 8
-# In place of a record's name, this asks a mirror to sync its records.
-SYNC_REQUEST: Final = ""
 
 
 def load_state(queue: Queue, name: str) -> bytes:
@@ -65,7 +63,7 @@ def sync_state(queue: Queue) -> i64:
     if not log.journal.is_disk_full():
         sync_settlements(log.journal)
     if queue.replicator is not None:
-        queue.replicator.state_saved(SYNC_REQUEST, b"")
+        queue.replicator.request_state_sync()
     return log.journal.position
 
 

@@ -23,7 +23,7 @@ from amqbroker.cluster.clients.forwarding import NO_PUBLISHER
 from amqbroker.cluster.clients.remote_sessions import RemoteSessions
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.config.model import MESSAGE_SIZE_BYTES_CAP
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
@@ -136,7 +136,7 @@ class CommitChecks:
             for part in parts:
                 if part.queue.leader == node:
                     _pack_commit_part(packer, part)
-            self._nodes.send(node, protocol.CHECK_COMMIT, packer)
+            self._nodes.send(node, protocol.CHECK_COMMIT, packer.take())
 
     def on_check_reply(self, node: str, unpacker: Unpacker) -> None:
         """Process a leader's reply to a commit check. Raises PacketError if the reply is
@@ -199,10 +199,7 @@ class CommitChecks:
                 self._reply(node, request[0], UNDECIDED)
 
     def _reply(self, node: str, number: int, verdict: int) -> None:
-        packer = Packer()
-        packer.number(number)
-        packer.number(verdict)
-        self._nodes.send(node, protocol.COMMIT_CHECKED, packer)
+        self._nodes.send(node, protocol.COMMIT_CHECKED, pack_integers(number, verdict))
 
     def _decide_verdict(self, node: str, number: int, unpacker: Unpacker) -> int:
         client_id, channel_number = unpacker.number(), unpacker.number()

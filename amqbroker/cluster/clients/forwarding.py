@@ -501,7 +501,7 @@ class Forwarding(ReplicaCountListener):
             for queue_id, number in numbers.items():
                 packer.number(queue_id)
                 packer.number(number)
-            self._nodes.send(node, protocol.PUBLISHES_STORED, packer)
+            self._nodes.send(node, protocol.PUBLISHES_STORED, packer.take())
 
     def on_publishes_stored(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's acknowledgements for single queues."""
@@ -850,7 +850,7 @@ class Forwarding(ReplicaCountListener):
         packer = Packer()
         for number in numbers:
             packer.number(number)
-        self._nodes.send(node, kind, packer)
+        self._nodes.send(node, kind, packer.take())
 
 
 def _prepare_for(queue: Queue, message: Message) -> None:

@@ -22,7 +22,8 @@ from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import STEPS_PER_SESSION_END
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
+from amqbroker.cluster.transport.messages.session import OpenSession
+from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.errors import not_allowed
 from amqbroker.message import Message
@@ -34,7 +35,6 @@ from amqbroker.sessions.consume.reply_to import deliver_reply
 from amqbroker.sessions.remote import proxies, remote_sessions, revoked
 from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.wire import methods as m
-from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES
 
 
 @final
@@ -59,20 +59,12 @@ class RemoteSessions:
 
     # Outgoing messages.
 
-    def open(self, node: str, client_id: int, introduction: list[str]) -> None:
-        """Open a session on `node` for a client that this node has already authenticated."""
-        packer = Packer()
-        packer.number(client_id)
-        for text in introduction:
-            packer.text(text)
-        self._nodes.send(node, protocol.SESSION, packer)
-
     def name_worker(self, node: str, client_id: int, name: str) -> None:
         """Send the name of a Celery worker to its proxy."""
         packer = Packer()
         packer.number(client_id)
         packer.text(name)
-        self._nodes.send(node, protocol.SESSION_WORKER, packer)
+        self._nodes.send(node, protocol.SESSION_WORKER, packer.take())
 
     def send(self, node: str, client_id: int, data: bytes) -> None:
         """Send frames to a client's proxy, or from a proxy to its client."""
@@ -84,10 +76,7 @@ class RemoteSessions:
 
     def grant_credit(self, node: str, client_id: int, size: i64) -> None:
         """Grant a proxy credit for the bytes that its client has consumed."""
-        packer = Packer()
-        packer.number(client_id)
-        packer.number(size)
-        self._nodes.send(node, protocol.SESSION_CREDIT, packer)
+        self._nodes.send(node, protocol.SESSION_CREDIT, pack_integers(client_id, size))
 
     def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         """Grant prefetch credit to a proxy's channel."""
@@ -95,7 +84,7 @@ class RemoteSessions:
         packer.number(client_id)
         for field in fields:
             packer.number(field)
-        self._nodes.send(node, protocol.SESSION_PREFETCH, packer)
+        self._nodes.send(node, protocol.SESSION_PREFETCH, packer.take())
 
     def end(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
@@ -104,9 +93,7 @@ class RemoteSessions:
             connection.split_packet()
             steps = 0
         self._ending_steps[node] = steps + STEPS_PER_SESSION_END
-        packer = Packer()
-        packer.number(client_id)
-        self._nodes.send(node, protocol.SESSION_END, packer)
+        self._nodes.send(node, protocol.SESSION_END, pack_integers(client_id))
 
     def revoke_entries(
         self, node: str, client_id: int, number: int, entries: list[QueueEntry]
@@ -144,7 +131,7 @@ class RemoteSessions:
         for delivery in deliveries:
             for field in delivery:
                 packer.number(field)
-        self._nodes.send(node, protocol.REVOKED, packer)
+        self._nodes.send(node, protocol.REVOKED, packer.take())
 
     def end_turn(self) -> None:
         """Send the frames that each proxy produced in this turn to the node of the proxy's
@@ -174,28 +161,23 @@ class RemoteSessions:
         packer.text(key)
         for part in (message.address, message.header, message.body):
             packer.blob(part)
-        self._nodes.send(node, protocol.REPLY, packer)
+        self._nodes.send(node, protocol.REPLY, packer.take())
 
     # Incoming messages.
 
     def on_session(self, node: str, unpacker: Unpacker) -> None:
         """Open a proxy for another node's client."""
-        client_id = unpacker.number()
-        name, host = unpacker.text(), unpacker.text()
-        user, vhost = unpacker.text(), unpacker.text()
-        # Nodes before release 0.5 neither send nor read the client properties.
-        properties: dict[str, str] = {}
-        for key in SHARED_CLIENT_PROPERTIES:
-            properties[key] = unpacker.text() if unpacker.has_more() else ""
+        session = OpenSession.read(unpacker)
+        client_id, name, host, user = session.client_id, session.name, session.host, session.user
         proxy = proxies.open_proxy(
-            self._broker, node, client_id, name, host, user, vhost, properties
+            self._broker, node, client_id, name, host, user, session.vhost, session.properties
         )
         if proxy is None:
             self._refuse_if_external(node, client_id, user)
             self.end(node, client_id)
             return
-        if proxy.hello is not None and unpacker.has_more():
-            proxy.hello.consumer_cancel_notify = unpacker.text() == ""
+        if proxy.hello is not None:
+            proxy.hello.consumer_cancel_notify = session.consumer_cancel_notify
         self._proxies.setdefault(node, {})[client_id] = proxy
 
     def _refuse_if_external(self, node: str, client_id: int, qualified_name: str) -> None:

@@ -6,7 +6,6 @@ from typing import final
 
 from amqbroker.cluster.membership.election import Election, Neighbour
 from amqbroker.cluster.pace import Pace
-from amqbroker.cluster.transport.packing import Packer
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.releases import OLDEST_PEER_RELEASE, release_of
 
@@ -182,10 +181,10 @@ class Nodes:
             found.incarnation if found is not None and self.connection_to(node) is not None else 0
         )
 
-    def send(self, node: str, kind: int, packer: Packer) -> None:
+    def send(self, node: str, kind: int, body: bytes) -> None:
         """Send a message at the end of the turn, or drop the message if there is no connection to
         `node`.
         """
         connection = self.connections.get(node)
         if connection is not None:
-            connection.send(kind, packer.take())
+            connection.send(kind, body)

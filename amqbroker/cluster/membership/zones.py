@@ -25,7 +25,7 @@ class Zones:
         """Send this node's zone to a peer."""
         packer = Packer()
         packer.text(self.zone_of(self._nodes.own_id))
-        self._nodes.send(node, protocol.ZONE, packer)
+        self._nodes.send(node, protocol.ZONE, packer.take())
 
     def update(self, node: str, zone: str) -> bool:
         """Record a peer's zone, and return whether it has changed."""

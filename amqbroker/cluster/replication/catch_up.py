@@ -17,6 +17,9 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_append
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.messages.queue_state import (
+    StateRecord,
+)
 from amqbroker.cluster.transport.packing import Packer, pack_integers, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS, Message
@@ -116,15 +119,6 @@ def pack_id_records(queue_id: i64, records: bytes) -> bytes:
     return packer.take()
 
 
-def pack_state(queue_id: i64, name: str, data: bytes) -> bytes:
-    """Encode a QUEUE_STATE message."""
-    packer = Packer()
-    packer.number(queue_id)
-    packer.text(name)
-    packer.blob(data)
-    return packer.take()
-
-
 def announce_id_records(mirror: CatchUpTarget) -> None:
     """Tell a mirror that a snapshot of the deduplication cache follows."""
     body = pack_id_records(mirror.queue_id, b"") + pack_integers(1)
@@ -206,7 +200,7 @@ class StateTransfer(Transfer):
         sent: i64 = 0
         while self._names and sent < STEP_BYTES_MAX:
             name = self._names.popleft()
-            body = pack_state(self.mirror.queue_id, name, load_state(self._queue, name))
+            body = StateRecord(self.mirror.queue_id, name, load_state(self._queue, name)).pack()
             self.mirror.connection.send(protocol.QUEUE_STATE, body)
             sent += len(body)
         return sent

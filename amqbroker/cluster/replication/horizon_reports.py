@@ -9,12 +9,16 @@ from __future__ import annotations
 
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.messages.queue_state import (
+    HorizonReport,
+    SealRevoked,
+    StateRecord,
+)
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.horizon import is_from_term
 from amqbroker.queues.stored_state import load_state, state_names
-from amqbroker.store.journal.state_records import HORIZON_PREFIX, WHOLE_NODE
+from amqbroker.store.journal.state_records import HORIZON_PREFIX
 
 
 def report_revoked_seal(nodes: Nodes) -> None:
@@ -22,7 +26,7 @@ def report_revoked_seal(nodes: Nodes) -> None:
     for connection in nodes.connections.values():
         if not connection.knows_seal_is_revoked:
             connection.knows_seal_is_revoked = True
-            connection.send(protocol.QUEUE_STATE, pack_integers(WHOLE_NODE))
+            connection.send(protocol.QUEUE_STATE, SealRevoked().pack())
 
 
 def report_horizons(nodes: Nodes, queues: dict[int, Queue]) -> None:
@@ -32,20 +36,12 @@ def report_horizons(nodes: Nodes, queues: dict[int, Queue]) -> None:
             record, placement = load_state(queue, name), queue.placement
             connection = nodes.connection_to(queue.leader)
             if connection and placement and is_from_term(record, placement.term - 1):
-                packer = Packer()
-                packer.number(WHOLE_NODE)
-                packer.number(queue.id)
-                packer.text(name)
-                packer.blob(record)
-                connection.send(protocol.QUEUE_STATE, packer.take())
+                report = HorizonReport(StateRecord(queue.id, name, record))
+                connection.send(protocol.QUEUE_STATE, report.pack())
 
 
-def on_horizon_report(broker: Broker, nodes: Nodes, node: str, unpacker: Unpacker) -> None:
-    """Handle either kind of report."""
-    if not unpacker.has_more():
-        nodes.connections[node].is_peer_seal_revoked = True
-        return
-    queue_id = int(unpacker.number())
-    key = (queue_id, unpacker.text())
+def on_horizon_report(broker: Broker, report: HorizonReport) -> None:
+    """Keep a second opinion on a horizon that this node has recovered from its disk."""
+    key = (report.record.queue_id, report.record.name)
     if key in broker.journal.state.recovered_horizons:
-        broker.context.horizons.second_opinions[key] = unpacker.blob()
+        broker.context.horizons.second_opinions[key] = report.record.data

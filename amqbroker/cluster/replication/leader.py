@@ -30,16 +30,19 @@ from amqbroker.cluster.replication.catch_up import (
     MissingMessages,
     announce_id_records,
     pack_id_records,
-    pack_state,
     send_withdrawn,
 )
-from amqbroker.cluster.replication.follow import FollowReply
 from amqbroker.cluster.replication.placement import Placements
 from amqbroker.cluster.replication.policies import required_in_sync, required_without_demoted
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.recent_origins import PublishOrigins, RecentOrigins
 from amqbroker.cluster.replication.spread import movable_count
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.messages.follow import FollowReply, FollowRequest
+from amqbroker.cluster.transport.messages.queue_state import (
+    StateRecord,
+    SyncRequest,
+)
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers, pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
@@ -325,8 +328,12 @@ class QueueLeader(Replicator):
         packer.blob(record)
         connection.send(protocol.CHECKPOINT, packer.take())
 
+    def request_state_sync(self) -> None:
+        for connection in self._connections:
+            connection.send(protocol.QUEUE_STATE, SyncRequest(self.queue.id).pack())
+
     def state_saved(self, name: str, data: bytes) -> None:
-        body = pack_state(self.queue.id, name, data)
+        body = StateRecord(self.queue.id, name, data).pack()
         for connection in self._connections:
             connection.send(protocol.QUEUE_STATE, body)
 
@@ -650,7 +657,7 @@ class QueueLeader(Replicator):
             return False
         version: i64 = 0 if node in self.placement.in_sync else self.placement.version
         follow_round = self.follow_rounds.get(node, 0)
-        request = pack_integers(self.queue.id, self.placement.term, follow_round, version)
+        request = FollowRequest(self.queue.id, self.placement.term, follow_round, version).pack()
         if self.placement.term == 0 and self.first_missing_position == 0:
             # The request can be deferred, because a new queue needs no mirrors until its first
             # publish.
@@ -955,11 +962,11 @@ class QueueLeaders:
 
     def on_mirror_ranges(self, node: str, unpacker: Unpacker) -> None:
         """Process a mirror's list of index ranges."""
-        reply = FollowReply(unpacker)
+        reply = FollowReply.read(unpacker)
         led, connection = self.queues.get(reply.queue_id), self.nodes.connection_to(node)
         if led is None or connection is None or node not in led.placement.replicas:
             return
-        if reply.answers(led.placement.term, led.follow_rounds.get(node, 0)):
+        if reply.term == led.placement.term and reply.round == led.follow_rounds.get(node, 0):
             led.add_mirror(node, connection, reply.ranges)
 
     def on_not_following(self, node: str, unpacker: Unpacker) -> None:

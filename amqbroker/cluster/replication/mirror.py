@@ -15,13 +15,17 @@ from mypy_extensions import i64
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import APPENDS_PER_STEP
 from amqbroker.cluster.replication.append import Append
-from amqbroker.cluster.replication.follow import FollowRequest
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.replication.publish_numbers import PublishNumbers
 from amqbroker.cluster.replication.repair import Repairs, has_damaged_segment
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.changes import read_run
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.messages.follow import FollowRequest
+from amqbroker.cluster.transport.messages.queue_state import (
+    StateRecord,
+    SyncRequest,
+)
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.queues.dead_letters.checkpoint import store_record
 from amqbroker.queues.deduplication.cache import DeduplicationCache
@@ -31,7 +35,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.replication.replica import NO_INDEX, Replica, attach
 from amqbroker.queues.replication.segment_gaps import HoleReader
-from amqbroker.queues.stored_state import SYNC_REQUEST, save_state, state_names, sync_state
+from amqbroker.queues.stored_state import save_state, state_names, sync_state
 from amqbroker.store.journal.local_records import sync_settlements
 from amqbroker.store.journal.state_records import HORIZON_PREFIX
 
@@ -113,9 +117,7 @@ class MirroredQueues:
         self._pending_terms = {}
 
     def _send_not_following(self, node: str, queue_id: i64) -> None:
-        packer = Packer()
-        packer.number(queue_id)
-        self._nodes.send(node, protocol.NOT_FOLLOWING, packer)
+        self._nodes.send(node, protocol.NOT_FOLLOWING, pack_integers(queue_id))
 
     def _stop_following(self, queue_id: i64) -> None:
         """Make the leader, if there is one, start a new catch-up."""
@@ -143,7 +145,9 @@ class MirroredQueues:
 
     def on_follow(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's request for this node's index ranges."""
-        self._follow(FollowRequest(node, unpacker, self._broker.now))
+        request = FollowRequest.read(unpacker)
+        request.leader, request.received_at = node, self._broker.now
+        self._follow(request)
 
     def _follow(self, request: FollowRequest) -> None:
         node, queue_id, term = request.leader, request.queue_id, request.term
@@ -180,7 +184,7 @@ class MirroredQueues:
             queue.deduplication.begin_sync()
         for line in queue.lines():
             attach(line, None).leader_next_index = 0
-        self._nodes.send(node, protocol.MIRROR_RANGES, request.reply(queue))
+        self._nodes.send(node, protocol.MIRROR_RANGES, request.reply(queue).pack())
 
     def _must_scan_segments(self, queue: Queue) -> bool:
         """Return whether segments must still be scanned to find out which messages this node
@@ -353,17 +357,16 @@ class MirroredQueues:
         else:
             store_record(queue, unpacker.blob())
 
-    def on_queue_state(self, node: str, queue_id: i64, unpacker: Unpacker) -> None:
-        """Apply a state record from the leader, or its request for a sync."""
-        replica = self._followed_replica(node, queue_id, 0)
-        if replica is None:
-            return
-        queue, name = replica.line.queue, unpacker.text()
-        if name == SYNC_REQUEST:
-            sync_state(queue)
-        else:
-            self._store_state(queue, name, unpacker.blob())
-            self._unconfirmed_state.get(queue.id, {}).pop(name, None)
+    def on_sync_request(self, node: str, request: SyncRequest) -> None:
+        replica = self._followed_replica(node, request.queue_id, 0)
+        if replica is not None:
+            sync_state(replica.line.queue)
+
+    def on_state_record(self, node: str, record: StateRecord) -> None:
+        replica = self._followed_replica(node, record.queue_id, 0)
+        if replica is not None:
+            self._store_state(replica.line.queue, record.name, record.data)
+            self._unconfirmed_state.get(record.queue_id, {}).pop(record.name, None)
             if self._broker.journal.is_disk_full():
                 # The leader may wait for this node to see a horizon.
                 self._nodes.connections[node].ack_due = True

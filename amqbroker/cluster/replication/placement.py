@@ -42,7 +42,7 @@ from amqbroker.cluster.replication.replacements import Replacements, single_repl
 from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
 from amqbroker.cluster.replication.succession import Succession
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.topology.delay_queues import create_shared_delay_queues
@@ -295,7 +295,7 @@ class Placements:
         packer.number(version)
         for node in in_sync:
             packer.text(node)
-        self._nodes.send(self._nodes.controller(), protocol.IN_SYNC, packer)
+        self._nodes.send(self._nodes.controller(), protocol.IN_SYNC, packer.take())
 
     def on_in_sync(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's proposal for a queue's in-sync set."""
@@ -353,10 +353,9 @@ class Placements:
         if self._nodes.is_controller:
             self._decide_offsets(queue.id, limit)
             return
-        packer = Packer()
-        packer.number(queue.id)
-        packer.number(limit)
-        self._nodes.send(self._nodes.controller(), protocol.RESERVE_OFFSETS, packer)
+        self._nodes.send(
+            self._nodes.controller(), protocol.RESERVE_OFFSETS, pack_integers(queue.id, limit)
+        )
 
     def on_reserve_offsets(self, _node: str, unpacker: Unpacker) -> None:
         """Handle a leader's request for more offsets."""

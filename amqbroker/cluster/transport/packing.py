@@ -29,6 +29,18 @@ class Packer:
         """Write a signed 64-bit integer."""
         write_i64_be(self.out, value)
 
+    def numbers(self, values: list[int]) -> None:
+        """Write several integers, without their count."""
+        for value in values:
+            write_i64_be(self.out, value)
+
+    def pairs(self, values: list[tuple[int, int]]) -> None:
+        """Write a count, and that many pairs of integers."""
+        self.number(len(values))
+        for first, second in values:
+            self.number(first)
+            self.number(second)
+
     def blob(self, value: bytes) -> None:
         """Write a length-prefixed byte string."""
         write_i32_be(self.out, i32(len(value)))
@@ -81,6 +93,13 @@ class Unpacker:
     def number(self) -> int:
         """Read a signed 64-bit integer."""
         return read_i64_be(self._data, self._skip(8))
+
+    def pair(self) -> tuple[int, int]:
+        return self.number(), self.number()
+
+    def pairs(self) -> list[tuple[int, int]]:
+        """Read a count, and that many pairs of integers."""
+        return [self.pair() for _ in range(self.number())]
 
     def blob(self) -> bytes:
         """Read a length-prefixed byte string."""

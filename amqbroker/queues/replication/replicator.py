@@ -54,6 +54,10 @@ class Replicator:
         """
         raise NotImplementedError
 
+    def request_state_sync(self) -> None:
+        """Ask the mirrors to sync the state records."""
+        raise NotImplementedError
+
     def state_saved(self, name: str, data: bytes) -> None:
         """Handle a changed state record (queues/stored_state.py)."""
         raise NotImplementedError

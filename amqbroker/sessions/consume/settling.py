@@ -18,7 +18,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.unacked import clear_global_prefetch_flags
 from amqbroker.runtime.scheduler import TurnExhausted
 from amqbroker.sessions.consume.ack_timeouts import report_uncommitted
-from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote import remote_sessions, signals
 from amqbroker.sessions.remote.barriers import reply_after_leaders
 from amqbroker.sessions.remote.shared_prefetch import share_prefetch
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE, Transaction
@@ -58,8 +58,7 @@ def nack(channel: Channel, frame: Frame) -> None:
     """Handle basic.nack."""
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
-    if method.multiple and channel.client.proxy_for:
-        # See `RemoteSession.requeue`.
+    if channel.client.proxy_for and signals.is_listed_tag(method):
         if channel.listed_tags is None:
             channel.listed_tags = []
         channel.listed_tags.append(method.delivery_tag)

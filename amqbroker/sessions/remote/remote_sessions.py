@@ -11,8 +11,7 @@ session is lost, the command is retried after the next change in the cluster.
 
 Nodes can briefly disagree, for example when two clients declare the same queue at once. A proxy
 never forwards a command a second time. Instead, once its node's changes have been applied
-everywhere, it bounces the command by replying with channel.flow, which has no other use between
-nodes.
+everywhere, it bounces the command back (signals.py).
 """
 
 from __future__ import annotations
@@ -41,6 +40,7 @@ from amqbroker.runtime.scheduler import (
 )
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.monitoring.celery_names import share_name
+from amqbroker.sessions.remote import signals
 from amqbroker.sessions.remote.barriers import Barrier, LeadersWait
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.remote.prefetch_credit import Grant
@@ -50,7 +50,6 @@ from amqbroker.sessions.transactions.buffer import ACK, FAIL, REJECT, REQUEUE
 from amqbroker.sessions.waits import Wait
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method
-from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, string_field
 from amqbroker.wire.replies import Content, CreditReport, StreamStart, read_replies
 from amqbroker.wire.writer import append_ack, write_get_ok
 
@@ -62,8 +61,6 @@ if TYPE_CHECKING:
 # The minimum amount of flow control credit to return to a proxy at a time. The proxy does not stall
 # in the meantime, because its window is much larger (1 MiB, see proxies.py).
 CREDIT_STEP_BYTES: Final = 64 * 1024
-# In place of an index, this makes a settlement report that a consumer has left the queue.
-CONSUMER_LEFT: Final = -1
 
 
 @final
@@ -203,7 +200,8 @@ class RemoteSession:
         self._stream_start = StreamStart(0, 0)
         # Bytes received for which flow control credit has not been returned yet.
         self.uncredited_bytes: i64 = 0
-        cluster.open_session(node, client.id, _introduction(client))
+        user, vhost = client.user.qualified_name(), client.vhost_name
+        cluster.open_session(node, client.id, client.name, client.host, user, vhost, client.hello)
         share_name(client, node)
 
     def remote_channel(self, channel: Channel) -> RemoteChannel:
@@ -396,7 +394,7 @@ class RemoteSession:
             if command is None or channel.wait is not command:
                 return
             command.is_in_flight = False
-            if isinstance(frame, m.ChannelFlow):
+            if signals.is_bounce(frame):
                 self._retry_bounced(channel, command)
             elif command.is_outdated():
                 if isinstance(frame, m.BasicConsumeOk):
@@ -473,12 +471,8 @@ class RemoteSession:
             self.send_method(number, _refusal(int(tag), outcome))
 
     def requeue(self, number: int, tags: list[int], outcome: int) -> None:
-        """Requeue deliveries in one step, so that a length limit applies to all of them at once.
-
-        A range of the other node's tags could include deliveries that the client keeps. Between
-        nodes, `multiple` therefore means that the tag is settled together with the next one.
-        """
-        frames: list[Frame] = [m.BasicNack(tag, True, True) for tag in tags[:-1]]
+        """Requeue deliveries in one step, so that a length limit applies to all at once."""
+        frames = [signals.listed_tag(tag) for tag in tags[:-1]]
         frames.append(_refusal(tags[-1], outcome))
         self.send_acks()
         data = b"".join([m.encode_method(number, frame) for frame in frames])
@@ -612,7 +606,7 @@ def forward_command(client: Client, method: Method, redirect: Redirect) -> None:
     channel = client.channels[int(method.channel)]
     assert cluster is not None
     if client.proxy_for:
-        channel.reply_when_durable(int(client.broker.journal.position), m.ChannelFlow(False))
+        channel.reply_when_durable(int(client.broker.journal.position), signals.bounce())
         return
     queue = redirect.queue
     node = cluster.controller() if redirect.node == CONTROLLER else redirect.node
@@ -767,8 +761,7 @@ def close_channel(channel: Channel) -> None:
 def report_left(consumer: ChannelConsumer | None) -> None:
     """Tell the leader of a replicated auto-delete queue that a consumer has left.
 
-    During a leader change, no leader sees the cancel or the close. The report travels as a
-    settlement, because settlements are resent until a serving leader has applied them.
+    During a leader change, no leader sees the cancel or the close.
     """
     if consumer is None or not consumer.queue.auto_delete or consumer.queue.placement is None:
         return
@@ -776,8 +769,7 @@ def report_left(consumer: ChannelConsumer | None) -> None:
     client, cluster = channel.client, channel.client.broker.cluster
     assert cluster is not None
     if not (queue.deleted or client.is_dismissed):
-        entry = QueueEntry(RELEASED_MESSAGE, queue.line, CONSUMER_LEFT)
-        cluster.on_delivery_settled(client.id, int(channel.number), entry, ACK)
+        cluster.on_consumer_left(client.id, int(channel.number), queue)
         await_leader(channel, queue)
 
 
@@ -907,13 +899,3 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
         elif channel.transaction is None:
             await_leader(channel, queue)
     return position
-
-
-def _introduction(client: Client) -> list[str]:
-    """Return the texts with which a session introduces a client to another node."""
-    texts = [client.name, client.host, client.user.qualified_name(), client.vhost_name]
-    hello = client.hello
-    if hello is not None:
-        texts.extend([string_field(hello.properties, key) for key in SHARED_CLIENT_PROPERTIES])
-        texts.append("" if hello.consumer_cancel_notify else "no cancel")
-    return texts

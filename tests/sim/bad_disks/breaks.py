@@ -3,8 +3,9 @@
 from amqbroker.cluster.clients import forwarding, outgoing
 from amqbroker.cluster.definitions import disk_versions, log
 from amqbroker.cluster.membership import election, register, witnesses
-from amqbroker.cluster.replication import catch_up, follow, mirror, placement, repair, succession
+from amqbroker.cluster.replication import catch_up, mirror, placement, repair, succession
 from amqbroker.cluster.replication.replica_states import UNVERIFIED
+from amqbroker.cluster.transport.messages import follow
 from amqbroker.queues.paging import damage, page_in
 from amqbroker.queues.streams import stream
 from amqbroker.store.journal import journal

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from amqbroker.cluster import new_leader
+from amqbroker.cluster.transport.messages import claim
 from amqbroker.queues.replication.placement import OffsetRange
 from amqbroker.queues.streams import cursors, progress, stream
 from tests.sim.streams import runs
@@ -15,12 +15,12 @@ def _deliver_uncommitted(patch):
 
 def _claim_without_start(patch):
     """After a failover, a consumer restarts from its original `x-stream-offset`."""
-    read = new_leader._read_progress
+    read = claim._read_progress
 
     def discard(unpacker, arguments):
         read(unpacker, arguments)
 
-    patch(new_leader, "_read_progress", discard)
+    patch(claim, "_read_progress", discard)
 
 
 def _remove_acknowledged(patch):

@@ -9,10 +9,12 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from amqbroker.cluster.clients.outgoing import PendingPublish, PublishBuffer
 from amqbroker.cluster.handover import Handover, Resignation
-from amqbroker.cluster.new_leader import RemoteClaim, Settlement, Takeover
+from amqbroker.cluster.new_leader import Takeover
 from amqbroker.cluster.rebalance import Move
 from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
+from amqbroker.cluster.transport.messages.claim import RemoteClaim
+from amqbroker.cluster.transport.messages.settle import Settlement
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.discard import DiscardBatch
 from amqbroker.queues.replication.placement import REMOTE_LEADER
