@@ -175,14 +175,14 @@ class Claims:
         settlement = Settlement(queue.id, client_id, number, entry.queue_id)
         settlement.index = entry.index
         settlement.outcome = outcome
-        settlement.deliveries = entry.counted_bytes
-        settlement.group_key = entry.message.address
-        settlement.eta_ms = entry.expires_at
+        settlement.deliveries = entry.remote_delivery_count()
+        settlement.group_key = entry.remote_group_key()
+        settlement.eta_ms = entry.remote_eta_ms()
         if queue.stream is not None and entry.consumer is not None:
             settlement.consumer_name = name_of(entry.consumer.arguments)
         elif entry.consumer is not None and settlement.is_requeue():
             settlement.consumer_name = entry.consumer.link_name
-        self._keep(queue, settlement, is_sent=entry.deliveries != 0)
+        self._keep(queue, settlement, is_sent=entry.leader_tag() != 0)
 
     def record_consumer_left(self, client_id: int, number: int, queue: Queue) -> None:
         """Report that a consumer has left, until the queue's leader acknowledges it."""
@@ -296,7 +296,7 @@ def _describe(own_id: str, claim: Claim) -> RemoteClaim:
         key = (int(entry.queue_id), int(entry.index))
         sent.message_keys.append(key)
         if sent.has_group_keys:
-            sent.group_keys[key] = entry.message.address
+            sent.group_keys[key] = entry.remote_group_key()
         if sent.has_etas:
-            sent.etas_ms[key] = entry.expires_at
+            sent.etas_ms[key] = entry.remote_eta_ms()
     return sent

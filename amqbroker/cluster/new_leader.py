@@ -29,19 +29,20 @@ from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.serving import begin_serving
 from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.celery import restore_eta
 from amqbroker.queues.dead_letters.discard import REJECTED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.consumer_order import restore_consumer_order, save_consumer_order
 from amqbroker.queues.replication.horizon import forget_horizons, marks_from_horizon
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from amqbroker.queues.replication.replica import attach
-from amqbroker.queues.replication.succession import restore_succession, save_succession
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import open_ledger
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.stream import Stream
-from amqbroker.queues.waiting.header_times import NO_TIME, restore_eta
+from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume import settling
 from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_restored_deliveries
@@ -196,7 +197,7 @@ class NewLeader:
             self._apply_remote_claim(queue, claim, entries)
             for entry in entries.values():
                 queue.requeue([entry], True)
-            save_succession(queue)
+            save_consumer_order(queue)
             queue.wake()
             return
         if queue_id in self.takeovers or term > own_term:
@@ -249,7 +250,7 @@ class NewLeader:
         proxy = self._sessions.proxy(node, settlement.client_id)
         channel = None if proxy is None else proxy.channels.get(settlement.channel_number)
         key = settlement.message_key()
-        tag = None if channel is None else channel.claimed_tags.pop(key, None)
+        tag = None if channel is None else channel.in_cluster().claimed_tags.pop(key, None)
         if channel is not None and tag is not None:
             entry = channel.unacked.take(tag)
             if entry is not None:
@@ -481,7 +482,7 @@ class NewLeader:
             entry.consumer = consumer
             channel.add_source(entry.line.queue)
             channel.unacked.add(entry)
-            channel.claimed_tags[key] = int(tag)
+            channel.in_cluster().claimed_tags[key] = int(tag)
             queue.add_unacked(entry)
             _assign_slot(queue, entry, claim.group_keys.get(key))
             restore_eta(entry, claim.etas_ms.get(key, NO_TIME))
@@ -640,4 +641,4 @@ def _restore_active_consumer(queue: Queue) -> None:
     for each in consumers.all:
         if each.link_name:
             consumers.choose_link_consumer(each.link_name)
-    restore_succession(queue)
+    restore_consumer_order(queue)

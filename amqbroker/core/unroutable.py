@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from amqbroker.core.names import REPLY_PREFIX
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
+from amqbroker.queues.celery import CELERY_CONTROL_SUFFIX, CELERY_EVENT_EXCHANGE
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.wire.addresses import split_address
-
-# Every Celery worker publishes events and control messages, whether or not anyone listens.
-CELERY_EVENT_EXCHANGE: Final = "celeryev"
-CELERY_CONTROL_SUFFIX: Final = ".pidbox"
 
 
 def record_unroutable(

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64, mypyc_attr
 
-from amqbroker.message import TERM_BITS, Entry, Message
+from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, TERM_BITS, Entry, Message
 from amqbroker.queues.deduplication.link_ids import was_delivered_elsewhere, with_outgoing_link_id
 from amqbroker.queues.hidden_headers import as_seen_by_links, without_hidden_headers
 from amqbroker.wire.properties import find_header, with_edited_headers
@@ -22,9 +22,7 @@ DELIVERY_COUNT_HEADER: Final = "x-delivery-count"
 # RabbitMQ 4.3 counts every requeue in this header, but only failures in `x-delivery-count`. This
 # broker counts every requeue in both.
 ACQUIRED_COUNT_HEADER: Final = "x-acquired-count"
-# The `delivery_tag` of an entry that a full queue refused and dead-lettered. Such an entry has the
-# same index as the next message that the queue accepts.
-NEVER_ENQUEUED: Final = -1
+_NEVER_ENQUEUED: Final = -1
 
 
 @final
@@ -36,12 +34,10 @@ class QueueEntry(Entry):
     its recipient, or None for `basic.get`. `counts_in_global_prefetch` is true if it counts towards
     the channel's global prefetch limit. `outstanding` is cleared when it is settled or requeued.
     `counted_bytes` is its contribution to the line's `unacked_bytes` or `dead_letter_bytes`, stored
-    because the message may no longer be in memory when it is subtracted. In the placeholder for a
-    delivery from another node, it holds the message's delivery count instead.
-
-    Outside a channel, `delivery_tag` is reused: it holds the group number of a blocked entry, the
-    due time of a delayed one, and the route number of an unroutable dead letter.
+    because the message may no longer be in memory when it is subtracted.
     `is_dead_lettering` marks an entry that is being dead-lettered.
+
+    To save memory, the facts of other states share these slots. Only the accessors below know how.
 
     `acyclic` exempts entries from cyclic garbage collection, which saves 16 bytes and 80
     instructions each. An entry and its queue do form a cycle, but deleting the queue breaks it.
@@ -95,6 +91,83 @@ class QueueEntry(Entry):
         return Message(
             message.channel, message.address, 0, header, message.body, message.persistent
         )
+
+    # An entry that no channel holds is in at most one of the following states.
+
+    def group_number(self) -> i64:
+        """Return the number of the group for which a blocked entry waits."""
+        return self.delivery_tag
+
+    def set_group_number(self, number: i64) -> None:
+        self.delivery_tag = number
+
+    def due_ms(self) -> i64:
+        """Return the Unix time at which a scheduled entry is due or expires."""
+        return self.delivery_tag
+
+    def set_due_ms(self, time_ms: i64) -> None:
+        self.delivery_tag = time_ms
+
+    def retry_at_us(self) -> i64:
+        """Return the end of a retry delay, on the clock of the queue's `Retries`."""
+        return self.delivery_tag
+
+    def set_retry_at_us(self, time_us: i64) -> None:
+        self.delivery_tag = time_us
+
+    def route_number(self) -> i64:
+        """Return the number of the route for which an unroutable dead letter waits."""
+        return self.delivery_tag
+
+    def set_route_number(self, number: i64) -> None:
+        self.delivery_tag = number
+
+    def waiting_key(self) -> i64:
+        """Return whichever of these four applies, for containers that serve several states."""
+        return self.delivery_tag
+
+    def set_waiting_key(self, key: i64) -> None:
+        self.delivery_tag = key
+
+    def is_refused(self) -> bool:
+        """Return whether a full queue has dead-lettered the entry instead of enqueuing it.
+
+        Such an entry has the same index as the next message that the queue accepts.
+        """
+        return self.delivery_tag == _NEVER_ENQUEUED
+
+    def set_refused(self) -> None:
+        self.delivery_tag = _NEVER_ENQUEUED
+
+    # The facts of a `remote_delivery`, which the queue's next leader may need.
+
+    def leader_tag(self) -> i64:
+        """Return the delivery's tag on the leader, or 0 if that session or term has ended."""
+        return self.deliveries
+
+    def set_leader_tag(self, tag: i64) -> None:
+        self.deliveries = tag
+
+    def remote_delivery_count(self) -> i64:
+        return self.counted_bytes
+
+    def remote_eta_ms(self) -> i64:
+        return self.expires_at
+
+    def remote_group_key(self) -> bytes:
+        return self.message.address
+
+
+def remote_delivery(
+    line: Line, index: i64, group_key: bytes, delivery_count: i64, eta_ms: i64
+) -> QueueEntry:
+    """Return the placeholder that a channel keeps for a message that is stored on another node."""
+    message = Message(0, group_key, 0, b"", b"", False) if group_key else RELEASED_MESSAGE
+    entry = QueueEntry(message, line, index)
+    entry.file = ON_REMOTE_NODE
+    entry.counted_bytes = delivery_count
+    entry.expires_at = eta_ms
+    return entry
 
 
 def delivery_count_in(header: bytes) -> i64:

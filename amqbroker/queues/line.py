@@ -32,7 +32,7 @@ from amqbroker.message import (
     Message,
     index_of,
 )
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.memory import (
     NOTHING_TO_SPILL,
     READ_BYTES,
@@ -301,7 +301,7 @@ class Line:
                 log.settle(entry)
         if self.queue.groups is not None:
             self.queue.groups.free_slot(entry)
-        if self.message_indexes is not None and entry.delivery_tag != NEVER_ENQUEUED:
+        if self.message_indexes is not None and not entry.is_refused():
             self.message_indexes.remove(entry.index)
 
     def add_dead_letter(self, entry: QueueEntry) -> None:

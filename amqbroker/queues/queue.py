@@ -402,7 +402,7 @@ class Queue:
             return self.stream.storage.count()
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
         if self.schedule is not None:
-            count -= self.schedule.marks.count
+            count -= self.schedule.stubs.count
         if self.priority_lines is None:
             count += self.line.ready.count
             return count if self.groups is None else count + self.groups.entries.count
@@ -416,7 +416,7 @@ class Queue:
             return self.stream.storage.body_bytes()
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
         if self.schedule is not None:
-            size -= self.schedule.marked_bytes
+            size -= self.schedule.stub_bytes
         if self.priority_lines is None:
             size += self.line.body_bytes()
             return size if self.groups is None else size + self.groups.body_bytes

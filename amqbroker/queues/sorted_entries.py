@@ -185,7 +185,7 @@ class SortedEntries:
     def _primary_key(self, entry: QueueEntry) -> i64:
         if self._order == BY_DELIVERY_ORDER:
             return 0
-        return entry.expires_at if self._order == BY_EXPIRY else entry.delivery_tag
+        return entry.expires_at if self._order == BY_EXPIRY else entry.waiting_key()
 
     def _is_before(self, entry: QueueEntry, rank: i64, line_id: i64, index: i64) -> bool:
         entry_rank = self._primary_key(entry)

@@ -113,7 +113,7 @@ def bytes_in(queue: Queue, state: str) -> int:
         waiting = _waiting_messages(queue, state)
         size = 0 if waiting is None else waiting.body_bytes
         if state == SCHEDULED and queue.schedule is not None:
-            size += queue.schedule.marked_bytes
+            size += queue.schedule.stub_bytes
     return int(size)
 
 
@@ -173,7 +173,7 @@ def _oldest_index(line: Line, state: str) -> i64:
     oldest = line.first_index() if state == READY else line.next_index
     lists = entry_lists(line.queue, state)
     if state == SCHEDULED and line.queue.schedule is not None:
-        lists.append(line.queue.schedule.marks)
+        lists.append(line.queue.schedule.stubs)
     for entries in lists:
         entry = entries.first_from(line.id, 0)
         if entry is not None and entry.line is line:

@@ -21,7 +21,7 @@ from mypy_extensions import i64
 from pamqp.base import Frame
 
 from amqbroker.auth.users import LINK_USER
-from amqbroker.core.cluster_api import Publisher, require_controller
+from amqbroker.core.cluster_api import require_controller
 from amqbroker.core.vhost import Route, VirtualHost
 from amqbroker.errors import journal_failed_error, not_found
 from amqbroker.message import Message
@@ -38,8 +38,8 @@ from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.publish.confirms import Confirms
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.barriers import LeadersWait
+from amqbroker.sessions.remote.channel_state import ClusterChannelState
 from amqbroker.sessions.remote.prefetch_credit import PrefetchCredit
-from amqbroker.sessions.remote.shared_prefetch import SharedPrefetch
 from amqbroker.sessions.teardown import LEFT_QUEUE_COST, RequeueJob
 from amqbroker.sessions.transactions.buffer import Transaction
 from amqbroker.sessions.waits import Wait
@@ -71,22 +71,17 @@ class Channel(Holder):
     __slots__ = (
         "_source_id",
         "ack_watches",
-        "awaited_queues",
         "blocked_consumers",
-        "claimed_tags",
         "client",
         "closing",
+        "cluster_state",
         "confirms",
         "confirms_await_journal",
         "confirms_due",
         "consumers",
-        "credit",
         "deferred_bytes",
         "deferred_commands",
-        "deletion_position",
         "delivery_times",
-        "detached_consumers",
-        "effects_position",
         "examined_tag",
         "fair_shares",
         "global_prefetch_used",
@@ -94,22 +89,18 @@ class Channel(Holder):
         "last_queue",
         "last_route",
         "last_routing_version",
-        "listed_tags",
         "next_delivery_tag",
         "number",
         "prefetch_default",
         "prefetch_global",
-        "publisher",
         "recover_last_tag",
         "repeated_frame",
         "reply_consumer",
         "revoked_tags",
-        "shared_prefetch",
         "stalled_queues",
         "traffic",
         "transaction",
         "unacked",
-        "uncommitted_tags",
         "vhost",
         "wait",
     )
@@ -119,6 +110,7 @@ class Channel(Holder):
         self.number: i64 = number
         self.vhost = vhost
         self.closing = False
+        self.cluster_state = None if client.broker.cluster is None else ClusterChannelState()
         self.traffic = Traffic()
         self.next_delivery_tag: i64 = 1
         self.unacked = UnackedDeliveries()
@@ -126,19 +118,10 @@ class Channel(Holder):
         self.delivery_times: ArrivalTimes | None = None
         self.examined_tag: i64 = 0  # The position of sessions/monitoring/old_deliveries.py.
         self.consumers: dict[str, ChannelConsumer] = {}
-        # Consumers whose queue has no reachable leader (sessions/remote/leader_changes.py).
-        self.detached_consumers: dict[str, ChannelConsumer] = {}
         # The id of the only queue from which the channel has ever consumed or fetched.
         self._source_id: i64 = NO_SOURCE
-        # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
-        # keyed by (line id, message index).
-        self.claimed_tags: dict[tuple[int, int], int] = {}
         # The trackers that enforce consumer timeouts: by consumer, and by queue for basic.get.
         self.ack_watches: dict[Consumer | Queue, AckWatch] = {}
-        # On a proxy channel: the deliveries that the client has settled in a transaction.
-        self.uncommitted_tags: set[int] | None = None
-        # On a proxy channel: the deliveries that the next nack or reject also covers.
-        self.listed_tags: list[int] | None = None
         # The tags of deliveries that the broker has revoked. A late ack or nack is ignored.
         self.revoked_tags: dict[int, None] = {}
         # The highest delivery tag that an unfinished basic.recover must requeue; 0 if none is
@@ -149,14 +132,6 @@ class Channel(Holder):
         # The prefetch limit for the whole channel (basic.qos with global=true).
         self.prefetch_global: i64 = 0
         self.global_prefetch_used: i64 = 0
-        # If other nodes use that limit too: the part for this node's queues, and on the client's
-        # node the object that divides it.
-        self.credit: PrefetchCredit | None = None
-        self.shared_prefetch: SharedPrefetch | None = None
-        # The journal positions, and the ids of the queues, that close-ok awaits (remote/closes.py).
-        self.effects_position: i64 = 0
-        self.deletion_position: i64 = 0
-        self.awaited_queues: dict[int, None] | None = None
         # Queues that could not deliver because the channel's prefetch limit was reached.
         self.stalled_queues: dict[int, Queue] = {}
         self.fair_shares: FairShares | None = None
@@ -165,8 +140,6 @@ class Channel(Holder):
         self.confirms: Confirms | None = None
         self.confirms_due = False
         self.confirms_await_journal = False
-        # The object that other nodes' results for this channel's publishes are reported to.
-        self.publisher: Publisher | None = None
         self.transaction: Transaction | None = None
         # The name of the most recently declared queue, used when a command's queue name is empty.
         self.last_queue = ""
@@ -186,6 +159,15 @@ class Channel(Holder):
     def send(self, frame: Frame) -> None:
         """Send a method frame on this channel."""
         self.client.send(self.number, frame)
+
+    def in_cluster(self) -> ClusterChannelState:
+        """Return `cluster_state`, for code that never runs on a single broker."""
+        assert self.cluster_state is not None
+        return self.cluster_state
+
+    def credit(self) -> PrefetchCredit | None:
+        """Return this node's part of the prefetch limit, if other nodes use that limit too."""
+        return None if self.cluster_state is None else self.cluster_state.credit
 
     def add_source(self, queue: Queue) -> None:
         """Note that the channel has a consumer of `queue`, or an unacknowledged message from it."""
@@ -229,8 +211,8 @@ class Channel(Holder):
         if nowait:
             if self.confirms is not None:
                 self.wait_until_replicated(position, is_durable)
-            elif broker.cluster is not None:
-                self.effects_position = max(self.effects_position, position)
+            elif self.cluster_state is not None:
+                self.cluster_state.await_effects(position)
         elif is_durable or broker.journal.broken:
             self.reply_when_durable(position, frame)
         elif broker.is_applied(position):
@@ -242,11 +224,12 @@ class Channel(Holder):
         """Suspend the channel if `frame` could be answered before earlier no-wait commands have
         been committed. Return whether it is suspended.
         """
-        if self.effects_position == 0 or self.confirms is not None:
+        state = self.cluster_state
+        if state is None or state.effects_position == 0 or self.confirms is not None:
             return False
         if isinstance(frame, m.ConfirmSelect) or not getattr(frame, "nowait", False):
-            self.wait_until_replicated(self.effects_position)
-            self.effects_position = 0
+            self.wait_until_replicated(state.effects_position)
+            state.effects_position = 0
         return self.wait is not None
 
     def wait_until_replicated(self, position: i64, is_durable: bool = True) -> None:
@@ -375,17 +358,18 @@ class Channel(Holder):
         self.global_prefetch_used -= count
         if self.client.remote_sessions:
             remote_sessions.relay_held_deliveries(self)
-        if self.shared_prefetch is not None:
-            self.shared_prefetch.distribute()
-        elif was_full and self.credit is None and not self.is_full():
+        state = self.cluster_state
+        if state is not None and state.shared_prefetch is not None:
+            state.shared_prefetch.distribute()
+        elif was_full and self.credit() is None and not self.is_full():
             self.resume_deliveries()
 
     def prefetch_room(self) -> i64:
         """Return how many deliveries the channel's prefetch limit allows this node's queues."""
         if self.prefetch_global == 0:
             return UNLIMITED
-        if self.credit is not None:
-            return self.credit.available
+        if (credit := self.credit()) is not None:
+            return credit.available
         return self.prefetch_global - self.global_prefetch_used
 
     def is_full(self) -> bool:
@@ -539,10 +523,9 @@ class Channel(Holder):
         # Drop pending confirms. No frame may follow close-ok, and the channel number may have been
         # reused by the time the journal is flushed.
         self.confirms = None
-        self.publisher = None
-        if self.credit is not None:
-            self.credit.cancel_timer()
-            self.credit = self.shared_prefetch = None
+        state = self.cluster_state
+        if state is not None:
+            state.close()
         if self.transaction is not None and not self.transaction.commit_started:
             self.roll_back(self.transaction)
             self.transaction = None
@@ -550,9 +533,10 @@ class Channel(Holder):
             watch.end()
         consumers = list(self.consumers.values())
         self.consumers = {}
-        for consumer in self.detached_consumers.values():
-            remote_sessions.report_left(consumer)
-        self.detached_consumers = {}
+        if state is not None:
+            for consumer in state.detached_consumers.values():
+                remote_sessions.report_left(consumer)
+            state.detached_consumers = {}
         # The newest consumer of a queue leaves it in constant time.
         for consumer in reversed(consumers):
             consumer.leave()
@@ -561,7 +545,8 @@ class Channel(Holder):
         count = self.client.broker.budget.take_share(len(consumers), LEFT_QUEUE_COST)
         for consumer in consumers[:count]:
             deletion = self.client.broker.on_consumer_removed(self.vhost, consumer.queue)
-            self.deletion_position = max(self.deletion_position, deletion)
+            if state is not None:
+                state.deletion_position = max(state.deletion_position, deletion)
         if self.client.remote_sessions:
             remote_sessions.close_channel(self)
         if self.unacked.count > 0:

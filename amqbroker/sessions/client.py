@@ -162,6 +162,8 @@ class Client(TimerTarget):
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
+        # Whether deliveries are suspended because the connection is about to end.
+        self.is_ending = False
         self.has_output = False
         # Whether any consumer is waiting for space in the output buffer.
         self.awaits_buffer_space = False
@@ -194,19 +196,19 @@ class Client(TimerTarget):
     # Output.
 
     def has_buffer_space(self) -> bool:
-        """Return whether the output buffer is below its size limit."""
-        return self.output.size() < self.output_size_max
+        """Return whether the output buffer is below its size limit, and accepts deliveries."""
+        return self.output.size() < self.output_size_max and not self.is_ending
 
     def suspend_deliveries(self, is_suspended: bool) -> None:
         """Treat the output buffer as full, because the connection is ending, or stop doing so."""
-        self.output_size_max = 0 if is_suspended else self.broker.config.limits.outbox_bytes_max
+        self.is_ending = is_suspended
         if not is_suspended:
             # Commands for its exclusive queues may have waited for the teardown.
             self.broker.cleanup.progressed.notify()
 
     def awaits_teardown(self) -> bool:
         """Return whether the connection is ending, but `tear_down` is left to a later turn."""
-        return self.output_size_max == 0 and self.vhost is not None and not self.is_draining()
+        return self.is_ending and self.vhost is not None and not self.is_draining()
 
     def consumer_blocked(self) -> None:
         """Record that a consumer was blocked.
@@ -690,7 +692,7 @@ class Client(TimerTarget):
         for channel in channels:
             channel.tear_down()
             events.channel_closed(channel)
-            if self._closes is not None:
+            if self._closes is not None and channel.cluster_state is not None:
                 self._closes.on_channel_closed(channel, None)
         assert self.vhost is not None or not channels
         self.broker.cleanup.progressed.notify()

@@ -12,6 +12,7 @@ from amqbroker.exchanges.base import QUEUE, Destination, Exchange, Table
 from amqbroker.exchanges.headers import BOUND_FROM, MATCH
 from amqbroker.exchanges.registry import HEADERS, TOPIC, make_exchange
 from amqbroker.message import REF_BODY_BYTES, Message
+from amqbroker.queues.celery import TASK_ID_HEADER
 from amqbroker.queues.dead_letters.headers import DeadLetterOrigin, origin_of
 from amqbroker.queues.hidden_headers import may_have_hidden_headers, without_hidden_headers
 from amqbroker.queues.line import Line
@@ -35,8 +36,6 @@ AGE_TOLERANCE: Final = 1.2
 # The reasons why a filter cannot tell whether a message matches.
 UNDATED: Final = "messages were skipped because their age is unknown, as after a crash"
 COMPRESSED: Final = "compressed bodies were not examined: select such messages by id or by header"
-# The header that has the id of a Celery task.
-ID_HEADER: Final = "id"
 
 
 @final
@@ -192,7 +191,7 @@ class Selection:
             return False
         if not self._id or self._id in [message_id, correlation_id]:
             return True
-        return (properties.headers_of(header) or {}).get(ID_HEADER) == self._id
+        return (properties.headers_of(header) or {}).get(TASK_ID_HEADER) == self._id
 
 
 def visible_header(message: Message) -> bytes:

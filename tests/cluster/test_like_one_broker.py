@@ -141,7 +141,7 @@ def test_a_leader_forgets_the_suspended_timeouts_of_committed_acks(cluster):
         ch.call(Tx.Commit(), Tx.CommitOk)
     clients = broker(cluster, "b").clients.values()
     channels = [each for client in clients for each in client.channels.values()]
-    assert 0 < sum(len(each.uncommitted_tags or ()) for each in channels) <= 3
+    assert 0 < sum(len(each.in_cluster().uncommitted_tags or ()) for each in channels) <= 3
 
 
 @pytest.mark.parametrize("node", "bc")

@@ -66,7 +66,7 @@ class PendingCheck:
 
 
 @final
-class Barrier:
+class ProxyBarrier:
     """A request whose reply waits for the commands that a proxy has received but not executed."""
 
     def __init__(self, proxy: Client, channel_number: int, terms: dict[Queue, int]) -> None:
@@ -108,7 +108,7 @@ class CommitChecks:
         # The refused requests for one dead letter: their number and message, by node and queue.
         self._awaiting_room: dict[tuple[str, Queue], tuple[int, Message]] = {}
         # The barriers that have not been reached, by node and request number.
-        self._barriers: dict[tuple[str, int], Barrier] = {}
+        self._barriers: dict[tuple[str, int], ProxyBarrier] = {}
 
     # Commits of local clients.
 
@@ -226,7 +226,7 @@ class CommitChecks:
             elif not check_capacity(queue, messages, channel):
                 return QUEUE_FULL
         if proxy is not None and not tags and not has_messages:
-            barrier = Barrier(proxy, channel_number, terms)
+            barrier = ProxyBarrier(proxy, channel_number, terms)
             if not barrier.is_reached():
                 self._barriers[(node, number)] = barrier
         is_held = not tags or (channel is not None and exempt_from_timeout(channel, tags))
@@ -239,7 +239,7 @@ def _pack_commit_part(packer: Packer, part: CommitPart) -> None:
     packer.number(term_of(queue))
     packer.number(len(part.deliveries))
     for entry in part.deliveries:
-        for number in (entry.deliveries, entry.queue_id, entry.index):
+        for number in (entry.leader_tag(), entry.queue_id, entry.index):
             packer.number(number)
     reads_headers = (
         queue.deduplication is not None or queue.groups is not None or queue.schedule is not None
@@ -261,7 +261,7 @@ def _read_tags(unpacker: Unpacker, channel: Channel | None) -> list[int]:
         tag = unpacker.number()
         message_key = (unpacker.number(), unpacker.number())
         if tag == 0 and channel is not None:
-            tag = channel.claimed_tags.get(message_key, 0)
+            tag = channel.in_cluster().claimed_tags.get(message_key, 0)
         tags.append(tag)
     return tags
 

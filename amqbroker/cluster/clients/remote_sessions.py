@@ -108,7 +108,7 @@ class RemoteSessions:
             tag, message_key = int(entry.delivery_tag), (int(entry.queue_id), int(entry.index))
             # The client's node does not know the tag of a message reclaimed after a failover, so
             # send 0.
-            is_claimed = channel.claimed_tags.get(message_key) == tag
+            is_claimed = channel.in_cluster().claimed_tags.get(message_key) == tag
             deliveries.append((0 if is_claimed else tag, message_key[0], message_key[1]))
         self.revoke(node, client_id, number, entries[0].line.queue, deliveries)
 

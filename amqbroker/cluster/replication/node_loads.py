@@ -9,12 +9,11 @@ the node that has them would otherwise get none of the queues that do the work.
 
 from __future__ import annotations
 
-from typing import Final, final
+from typing import final
 
 from amqbroker.core.broker import Broker
+from amqbroker.queues.celery import CELERY_DELAY_PREFIX
 from amqbroker.queues.queue import Queue
-
-CELERY_DELAY_PREFIX: Final = "celery_delayed_"
 
 
 @final

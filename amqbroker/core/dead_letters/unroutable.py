@@ -84,7 +84,7 @@ class FailedRoute:
 
 @final
 class KeptLetters(WaitingMessages):
-    """The unroutable dead letters of one queue. An entry's `delivery_tag` is its route's number."""
+    """The unroutable dead letters of one queue."""
 
     def __init__(self, queue: Queue, vhost: VirtualHost) -> None:
         super().__init__()
@@ -111,7 +111,7 @@ class KeptLetters(WaitingMessages):
             route.number = self._last_number
             self._routes[route.number] = route
         route.count += 1
-        entry.delivery_tag = route.number
+        entry.set_route_number(route.number)
         self.add_entry(entry)
 
     def is_sweeping(self) -> bool:
@@ -160,7 +160,7 @@ class KeptLetters(WaitingMessages):
                 return
             self._line_id, self._index = entry.queue_id, entry.index + 1
             self._examined_count += 1
-            route = self._routes[entry.delivery_tag]
+            route = self._routes[entry.route_number()]
             if route.may_work:
                 self._take(entry, route)
                 backlog.route([entry], route.reason)
@@ -175,7 +175,7 @@ class KeptLetters(WaitingMessages):
     def add_to(self, checkpoint: DeadLetterCheckpoint, count_max: i64) -> None:
         """Add up to `count_max` dead letters to a checkpoint, with the reasons for their deaths."""
         for entry in self.entries.first_n(count_max):
-            checkpoint.add(DIED, entry, self._routes[entry.delivery_tag].reason)
+            checkpoint.add(DIED, entry, self._routes[entry.route_number()].reason)
 
     def release_entries(self) -> None:
         self.remove_all_entries()

@@ -25,6 +25,7 @@ from amqbroker.management.listings.statistics import (
 )
 from amqbroker.message import Message
 from amqbroker.queues import state_names, states
+from amqbroker.queues.celery import TASK_ID_HEADER
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.line import Line
 from amqbroker.queues.queue import Queue
@@ -36,7 +37,7 @@ from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.consumer import ChannelConsumer
-from amqbroker.transfer.selection import ID_HEADER, ref_of
+from amqbroker.transfer.selection import ref_of
 from amqbroker.wire.properties import headers_of
 
 # The period over which a queue's growth, idleness and blocking are measured.
@@ -247,7 +248,7 @@ def _filter_for(line: Line, index: int, message: Message | None) -> str:
     """Return a search filter that finds a message, or "" if the message is not in memory."""
     if message is None or message.is_evicted():
         return ""
-    task_id = (headers_of(message.header) or {}).get(ID_HEADER)
+    task_id = (headers_of(message.header) or {}).get(TASK_ID_HEADER)
     if isinstance(task_id, str) and _PLAIN_ID.fullmatch(task_id):
         return f"id:{task_id}"
     return f"ref:{ref_of(line, index, message)}"

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, final
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.values import to_json
 from amqbroker.message import Message
+from amqbroker.queues.celery import TASK_ID_HEADER, eta_of
 from amqbroker.queues.dead_letters.headers import origin_of
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
@@ -17,9 +18,8 @@ from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state
 from amqbroker.queues.unacked import Holder
-from amqbroker.queues.waiting.header_times import eta_of
 from amqbroker.store.ranges import Ranges
-from amqbroker.transfer.selection import ID_HEADER, visible_header
+from amqbroker.transfer.selection import visible_header
 from amqbroker.wire.addresses import split_address
 from amqbroker.wire.properties import (
     CORRELATION_ID,
@@ -256,6 +256,6 @@ class RetryNow(Collector):
 def _ids_of(message: Message) -> list[str]:
     """Return the id by which an operator knows a message, if it has one."""
     header = message.header
-    task_id = (headers_of(header) or {}).get(ID_HEADER)
+    task_id = (headers_of(header) or {}).get(TASK_ID_HEADER)
     ids = [task_id, property_text(header, MESSAGE_ID), property_text(header, CORRELATION_ID)]
     return [each[:ID_LENGTH_MAX] for each in ids if isinstance(each, str) and each][:1]

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import MESSAGE_COLUMNS, message_row
 from amqbroker.management.findings.idle_consumers import (
@@ -14,17 +12,18 @@ from amqbroker.management.findings.idle_consumers import (
 from amqbroker.management.findings.queue_purposes import is_for_delays
 from amqbroker.management.listings.listing import channel_name, describe_client
 from amqbroker.management.search.collectors import Match
+from amqbroker.queues.celery import ETA_HEADER
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.queues.waiting.groups import NO_KEY, format_key, key_of
+from amqbroker.queues.waiting.header_times import time_in
 from amqbroker.sessions.channel import Channel
 from amqbroker.transfer.leases import Leases
 from amqbroker.transfer.moves import Move
 from amqbroker.transfer.selection import age_s, ref_of
-from amqbroker.wire.properties import headers_of
 
 
 def describe(broker: Broker, match: Match, body_bytes_max: int) -> dict[str, object]:
@@ -114,9 +113,9 @@ def _due_in_s(broker: Broker, match: Match) -> float | None:
         return _seconds(remaining_delay_ms(match.message, broker.context))
     if match.state == SCHEDULED and queue.schedule is not None:
         found = queue.schedule.find(match.line.id, match.position[1])
-        if found is None or 0 < found.expires_at < found.delivery_tag:
+        if found is None or 0 < found.expires_at < found.due_ms():
             return 0.0
-        return _seconds(int(found.delivery_tag - broker.wall_ms()))
+        return _seconds(int(found.due_ms() - broker.wall_ms()))
     retries = queue.retries
     if match.state != DELAYED or retries is None or entry is None:
         return _until_eta_s(match)
@@ -126,12 +125,7 @@ def _due_in_s(broker: Broker, match: Match) -> float | None:
 
 def _until_eta_s(match: Match) -> float | None:
     """Return the time until the `eta` of a Celery task, or None unless that is in the future."""
-    eta = (headers_of(match.message.header) or {}).get("eta")
-    try:
-        due = datetime.fromisoformat(str(eta))
-    except ValueError:
-        return None
-    due_ms = 1000 * due.replace(tzinfo=due.tzinfo or UTC).timestamp()
+    due_ms = int(time_in(match.message.header, ETA_HEADER, True))
     return _seconds(due_ms - int(match.line.queue.context.wall_ms())) or None
 
 

@@ -34,8 +34,8 @@ class LineSource:
             if state != UNACKNOWLEDGED and states.reported_state(line.queue, state) in wanted
         ]
         # The ready list has the scheduled messages that have not reached its head.
-        has_marks = line.queue.schedule is not None and line.queue.schedule.marks.count > 0
-        self._wants_ready_list = READY in self._states or (has_marks and SCHEDULED in wanted)
+        has_stubs = line.queue.schedule is not None and line.queue.schedule.stubs.count > 0
+        self._wants_ready_list = READY in self._states or (has_stubs and SCHEDULED in wanted)
 
     def state_of(self, index: int, listed_state: str) -> str:
         """Return the state of a message that is in a list for `listed_state`."""

@@ -30,7 +30,7 @@ from amqbroker.management.search.sources import (
     source_of,
 )
 from amqbroker.message import Message
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.line import Line
 from amqbroker.queues.paging.lookup import EvictedMessageReader
 from amqbroker.queues.queue import Queue
@@ -300,7 +300,7 @@ class Search:
         for state, entry, captured_message in captured:
             line, index = entry.line, entry.index
             position = (-rank_of(entry.queue_id), index, 0)
-            if state == DEAD_LETTERING and entry.delivery_tag == NEVER_ENQUEUED:
+            if state == DEAD_LETTERING and entry.is_refused():
                 serial = previous[2] + 1 if previous[:2] == position[:2] else 1
                 position = previous = (position[0], index, serial)
             if self._is_wanted(position):

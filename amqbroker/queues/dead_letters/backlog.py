@@ -27,7 +27,7 @@ from mypy_extensions import i64
 from amqbroker.queues.dead_letters.checkpoint import DIED, DeadLetterCheckpoint
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN, DiscardBatch
 from amqbroker.queues.dead_letters.loader import DeadLetterLoader, any_paged_out
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 
 if TYPE_CHECKING:
     from amqbroker.message import Message
@@ -121,8 +121,8 @@ class DeadLetterBacklog:
         refused: list[QueueEntry] = []
         batches = self.queue.context.dead_letters.postponed.get(self.queue.id, [])
         for batch in batches:
-            refused.extend([each for each in batch.entries if each.delivery_tag == NEVER_ENQUEUED])
-            batch.entries = [each for each in batch.entries if each.delivery_tag != NEVER_ENQUEUED]
+            refused.extend([each for each in batch.entries if each.is_refused()])
+            batch.entries = [each for each in batch.entries if not each.is_refused()]
         batches[:] = [batch for batch in batches if batch.entries]
         self.postponed_count -= len(refused)
         return refused
@@ -136,7 +136,7 @@ class DeadLetterBacklog:
             if line.dead_letters is not None:
                 entries.extend([e for e in line.dead_letters.entries() if e not in untouched])
         # A refused publish never becomes ready, and its index belongs to another message.
-        return [each for each in entries if each.delivery_tag != NEVER_ENQUEUED]
+        return [each for each in entries if not each.is_refused()]
 
     def stop_draining(self) -> None:
         """Resume deliveries and routing, because the handover was cancelled."""

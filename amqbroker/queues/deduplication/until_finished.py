@@ -57,7 +57,7 @@ from amqbroker.queues.deduplication.records import (
     split_records,
     write_record,
 )
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import may_be_overdue
 from amqbroker.queues.replication.replica import sole_owner
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, READY, SCHEDULED
@@ -367,7 +367,7 @@ def _is_dead(line: Line, index: i64) -> bool:
     if line.dead_letters is not None:
         # Refused messages share their index with the next accepted one.
         same = line.dead_letters.between(line.id, index, index + 1, line.dead_letters.count)
-        if any(entry.delivery_tag != NEVER_ENQUEUED for entry in same):
+        if any(not entry.is_refused() for entry in same):
             return True
     backlog = line.queue.dead_letters
     return backlog is not None and backlog.will_resume(line.id, index)
@@ -381,7 +381,7 @@ def _entries_not_ready(queue: Queue) -> list[QueueEntry]:
         for waiting in entry_lists(queue, state)
         for chunk in waiting.chunks()
         for entry in chunk
-        if state != DEAD_LETTERING or entry.delivery_tag != NEVER_ENQUEUED
+        if state != DEAD_LETTERING or not entry.is_refused()
     ]
     for holder in queue.context.holders.all() if queue.unacked_count > 0 else []:
         held = [] if isinstance(holder, WaitingMessages) else holder.held_entries()

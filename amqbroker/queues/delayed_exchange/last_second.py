@@ -87,7 +87,7 @@ class FinalWaits(Retries):
     def has_any_due(self, time_ms: i64) -> bool:
         """Return whether a deadline is at or before this time."""
         first = self._by_due_time.first()
-        return first is not None and first.delivery_tag <= time_ms
+        return first is not None and first.due_ms() <= time_ms
 
     def make_all_due(self) -> None:
         """Do nothing, because a message is never routed before its deadline."""
@@ -110,5 +110,5 @@ def _remaining_ms(entry: QueueEntry, wall_ms: i64) -> i64:
     If the clock has been set back, the wait ends. Routing then finds that the message is not due,
     and moves it to another delay queue.
     """
-    remaining_ms = entry.delivery_tag - wall_ms
+    remaining_ms = entry.due_ms() - wall_ms
     return remaining_ms if remaining_ms <= FINAL_WAIT_MS_MAX else 0

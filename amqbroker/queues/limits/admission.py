@@ -21,7 +21,7 @@ from mypy_extensions import i64
 from amqbroker.message import MOVED
 from amqbroker.queues.dead_letters.discard import MAXLEN
 from amqbroker.queues.delayed_exchange import delays
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.ttl import deadline_of
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.state_names import DEAD_LETTERING
@@ -221,7 +221,7 @@ def refuse(queue: Queue, line: Line, message: Message, flags: i64) -> None:
         queue.ledger.entered += 1
         line.memory.hold(message)
         entry = QueueEntry(message, line, line.next_index)
-        entry.delivery_tag = NEVER_ENQUEUED
+        entry.set_refused()
         # A refusal leaves no trace that would identify the publish when it is resent.
         entry.redelivered = flags & RESENT != 0
         if entry.redelivered:

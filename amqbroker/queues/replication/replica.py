@@ -29,7 +29,7 @@ from amqbroker.message import (
     evicted_message,
     index_of,
 )
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.line import Line
 from amqbroker.queues.replication.direct_writes import DirectWrites, write_mirrored
@@ -337,7 +337,7 @@ class Replica(LogObserver):
         log = line.log
         assert log is not None, line.id
         for entry in [*line.ready.take_all(), *outstanding]:
-            is_kept = entry.index in self.entries and entry.delivery_tag != NEVER_ENQUEUED
+            is_kept = entry.index in self.entries and not entry.is_refused()
             if is_kept or entry.file == IN_STREAM:
                 continue
             if entry.message.is_evicted():

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.states import ALL, held_count, oldest_index
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
@@ -72,7 +71,7 @@ def _count_refused_in_flight(queue: Queue) -> int:
     count = 0
     for line in queue.lines():
         if line.dead_letters is not None:
-            count += sum([e.delivery_tag == NEVER_ENQUEUED for e in line.dead_letters.entries()])
+            count += sum([e.is_refused() for e in line.dead_letters.entries()])
     return count
 
 

@@ -15,7 +15,7 @@ from mypy_extensions import i64
 from amqbroker.config.model import Tracing
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE, Message
 from amqbroker.queues.dead_letters import discard
-from amqbroker.queues.entry import NEVER_ENQUEUED, QueueEntry
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.queues.traces import records
@@ -155,7 +155,7 @@ class TracedLine:
         """End the current stage for one of the reasons in queues/dead_letters/discard.py, and begin
         dead-lettering.
         """
-        stage = None if entry.delivery_tag == NEVER_ENQUEUED else self._find_or_adopt(entry)
+        stage = None if entry.is_refused() else self._find_or_adopt(entry)
         if stage is None:
             return
         self._recorder.rate_limit.remember(trace_id_of(stage.subject.traceparent))
@@ -183,7 +183,7 @@ class TracedLine:
 
     def settled(self, entry: QueueEntry, reason: Reason) -> None:
         """End the last stage of a message."""
-        if entry.delivery_tag == NEVER_ENQUEUED:
+        if entry.is_refused():
             return
         if reason is reasons.EXPIRED or reason is reasons.OVERFLOW:
             self._find_or_adopt(entry)

@@ -214,7 +214,7 @@ class DueTimes(StateWriter):
         if schedule is None:
             return []
         set_aside = schedule.entries.between(page[0], first, first + PAGE_INDEXES, PAGE_INDEXES)
-        return set_aside + schedule.marks.between(
+        return set_aside + schedule.stubs.between(
             page[0], first, first + PAGE_INDEXES, PAGE_INDEXES
         )
 
@@ -235,7 +235,7 @@ class DueTimes(StateWriter):
         for entry in self._scheduled_in(page):
             if entry.state != VOLATILE:
                 flags = IS_SCHEDULED | (0 if entry.redelivered else IS_UNDELIVERED)
-                _write_row(out, entry, entry.delivery_tag, b"", flags)
+                _write_row(out, entry, entry.due_ms(), b"", flags)
         save_state(queue, _name_of(page), out.getvalue() if len(out) > PAGE_HEADER_BYTES else b"")
 
 
@@ -351,7 +351,7 @@ def _restore_scheduled(line: Line, row: Row, wall_ms: i64) -> bool:
     entry.expires_at = row.expires_at
     entry.deliveries = row.deliveries
     entry.redelivered = is_redelivered or not row.is_undelivered
-    schedule.add(entry, row.due_ms, is_mark=taken is None)
+    schedule.add(entry, row.due_ms, is_stub=taken is None)
     return entry.redelivered != row.is_undelivered
 
 

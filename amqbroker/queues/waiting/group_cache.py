@@ -22,7 +22,7 @@ MEMORY_DIVISOR: Final = 8
 
 @final
 class GroupCache:
-    """The cached messages of one queue. The `delivery_tag` of an entry identifies its group."""
+    """The cached messages of one queue."""
 
     __slots__ = ("_bytes_by_group", "_memory", "_messages")
 
@@ -37,11 +37,11 @@ class GroupCache:
             return True
         memory = self._memory
         limit = memory.bytes_max // MEMORY_DIVISOR
-        size = message.cost + self._bytes_by_group.get(entry.delivery_tag, 0)
+        size = message.cost + self._bytes_by_group.get(entry.group_number(), 0)
         if size > limit // group_count or memory.group_cache_bytes + message.cost > limit:
             return False
         self._messages[entry.index] = message
-        self._bytes_by_group[entry.delivery_tag] = size
+        self._bytes_by_group[entry.group_number()] = size
         memory.group_cache_bytes += message.cost
         return True
 
@@ -50,9 +50,9 @@ class GroupCache:
         message = self._messages.pop(entry.index, None)
         if message is not None:
             self._memory.group_cache_bytes -= message.cost
-            size = self._bytes_by_group.pop(entry.delivery_tag) - message.cost
+            size = self._bytes_by_group.pop(entry.group_number()) - message.cost
             if size > 0:
-                self._bytes_by_group[entry.delivery_tag] = size
+                self._bytes_by_group[entry.group_number()] = size
         return message
 
     def clear(self) -> None:

@@ -38,9 +38,8 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.terms import term
-from amqbroker.message import RELEASED_MESSAGE, Message
+from amqbroker.message import Message
 from amqbroker.queues.deduplication.message_ids import find_value
-from amqbroker.queues.entry import NEVER_ENQUEUED
 from amqbroker.queues.limits.delivery_rate import Rate, RateLimit, limit_for
 from amqbroker.queues.limits.stored_tokens import GROUP_RATE
 from amqbroker.queues.paging.memory import LONG_WAIT_BYTES
@@ -145,15 +144,6 @@ def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | No
     if header and queue.retries is not None and not return_gradually(queue, queue.retries):
         queue.make_ready(queue.retries.take_all())
     return MessageGroups(queue, header) if header else None
-
-
-def key_placeholder(key: bytes) -> Message:
-    """Create the placeholder for a message that a local client received from another node.
-
-    The placeholder stores only the group key, in its `address` field, because the queue's next
-    leader will need the key.
-    """
-    return RELEASED_MESSAGE if key == NO_KEY else Message(0, key, 0, b"", b"", False)
 
 
 @final
@@ -442,7 +432,7 @@ class MessageGroups(WaitingMessages):
         """Free the in-flight slot of a message that will not be requeued, and unblock the next
         message of its group.
         """
-        if entry.delivery_tag == NEVER_ENQUEUED:
+        if entry.is_refused():
             return
         group = self._slot_holders.pop(entry.index, None)
         if group is not None:
@@ -532,7 +522,7 @@ class MessageGroups(WaitingMessages):
         after this time, or the line's next index. Only `groups_max` groups are examined.
         """
         first, groups = self.entries.first(), self._groups_by_number
-        if first is not None and not self._has_countdown(groups[first.delivery_tag], due_after):
+        if first is not None and not self._has_countdown(groups[first.group_number()], due_after):
             return first.index
         oldest = self._line.next_index
         for group in islice(groups.values(), groups_max):
@@ -583,7 +573,7 @@ class MessageGroups(WaitingMessages):
         oldest = self.entries.first()
         if oldest is None:
             return False
-        return self.is_throttled(self._groups_by_number[oldest.delivery_tag].key)
+        return self.is_throttled(self._groups_by_number[oldest.group_number()].key)
 
     def _room(self, key: bytes, in_flight: i64) -> i64:
         """Return for how many messages a group has both a slot and a token."""
@@ -745,7 +735,7 @@ class MessageGroups(WaitingMessages):
         context = self._queue.context
         if self.entries.count == 0:
             context.holders.add(self)
-        entry.delivery_tag = group.number
+        entry.set_group_number(group.number)
         blocked.add(entry)
         self.add_entry(entry)
         if entry.expires_at != 0:
@@ -762,7 +752,7 @@ class MessageGroups(WaitingMessages):
 
     def _unblock(self, entry: QueueEntry) -> MessageGroup:
         """Remove a message from the blocked lists, and return its group."""
-        group = self._groups_by_number[entry.delivery_tag]
+        group = self._groups_by_number[entry.group_number()]
         if self._blocked.is_packed(entry):
             group.packed_count -= 1
         else:
@@ -826,14 +816,14 @@ class MessageGroups(WaitingMessages):
             self._pack_job.entries.append(entry)
 
     def _is_worth_packing(self, entry: QueueEntry) -> bool:
-        group = self._groups_by_number.get(entry.delivery_tag)
+        group = self._groups_by_number.get(entry.group_number())
         return group is not None and group.blocked_count() >= self._line.memory.packed_group_min
 
     def pack(self, entries: list[QueueEntry], is_last: bool) -> None:
         """Pack those of the entries that are blocked and paged out."""
         for entry in entries:
             if self._blocked.holds_object(entry) and self._blocked.pack(entry):
-                group = self._groups_by_number[entry.delivery_tag]
+                group = self._groups_by_number[entry.group_number()]
                 self._unlist(group, entry)
                 group.packed_count += 1
         self._update_quota()
@@ -855,10 +845,10 @@ class MessageGroups(WaitingMessages):
             if not numbers:
                 return
             blocked = self._blocked.find(self._line.id, index)
-            if blocked is None or blocked.delivery_tag not in numbers:
+            if blocked is None or blocked.group_number() not in numbers:
                 continue
             if not self._cache.add(blocked, message, len(self._groups_by_number)):
-                del numbers[blocked.delivery_tag]
+                del numbers[blocked.group_number()]
 
     # Removing all messages.
 

@@ -139,7 +139,7 @@ class QueueScan(ReadHandler):
         elif scanned.state == SCHEDULED:
             listed = queue.ensure_schedule().find(entry.queue_id, entry.index)
             assert listed is not None, queue.name
-            scanned.scheduled_ms = listed.delivery_tag
+            scanned.scheduled_ms = listed.due_ms()
             queue.ensure_schedule().remove(listed)
             if listed is not entry:
                 entry.line.pick(entry)
@@ -182,7 +182,7 @@ class QueueScan(ReadHandler):
             if scanned.state == DELAYED:
                 delay_again(self._queue, entry, scanned.due_at)
             elif scanned.state == SCHEDULED:
-                self._queue.ensure_schedule().mark(entry, scanned.scheduled_ms)
+                self._queue.ensure_schedule().add_stub(entry, scanned.scheduled_ms)
                 self._queue.needs_message_checks = True
                 ready.append(entry)
             else:

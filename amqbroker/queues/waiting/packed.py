@@ -84,7 +84,7 @@ class Page:
         ):
             self.expires_in_order = False
         self.rows.insert(position, row)
-        self.tags.insert(position, entry.delivery_tag)
+        self.tags.insert(position, entry.waiting_key())
         deadlines.insert(position, deadline)
 
     def remove(self, index: int) -> None:
@@ -103,7 +103,7 @@ class Page:
 @final
 class PackedEntries(SortedEntries):
     """Outstanding entries of one line in delivery order. `count` includes the packed ones, which
-    can also be found by their `delivery_tag` and by their deadline.
+    can also be found by their `waiting_key` and by their deadline.
     """
 
     __slots__ = (
@@ -148,7 +148,7 @@ class PackedEntries(SortedEntries):
             page = self._pages[start] = Page(start)
             insort(self._starts, start)
             size += PAGE_BYTES
-        starts = self._starts_by_tag.setdefault(entry.delivery_tag, [])
+        starts = self._starts_by_tag.setdefault(entry.waiting_key(), [])
         position = bisect_left(starts, start)
         if position == len(starts) or starts[position] != start:
             # All lists share one integer object.
@@ -163,7 +163,7 @@ class PackedEntries(SortedEntries):
         if not self.is_packed(entry):
             super().remove(entry)
             return
-        start, size, tag = _start_of(entry.index), ROW_BYTES, int(entry.delivery_tag)
+        start, size, tag = _start_of(entry.index), ROW_BYTES, int(entry.waiting_key())
         page = self._pages[start]
         page.remove(entry.index)
         if entry.expires_at == page.earliest:
@@ -289,7 +289,7 @@ class PackedEntries(SortedEntries):
         entry.state = WRITTEN if row & IS_DURABLE != 0 else VOLATILE
         entry.redelivered = row & IS_REDELIVERED != 0
         entry.expires_at = 0 if deadline == NEVER else deadline
-        entry.delivery_tag = page.tags[position]
+        entry.set_waiting_key(page.tags[position])
         entry.outstanding = True
         return entry
 

@@ -64,27 +64,27 @@ class Preloader(Job):
     def step(self, budget: Budget) -> bool:
         context, first = self._queue.context, self._by_due_time.first()
         wall_ms = context.wall_ms()
-        if first is None or first.delivery_tag > wall_ms + LEAD_MS:
+        if first is None or first.due_ms() > wall_ms + LEAD_MS:
             self._is_walking = False
             self._cursor = (0, self._queue.id, 0)
             if first is not None:
-                self.expect(first.delivery_tag + 1 - wall_ms)
+                self.expect(first.due_ms() + 1 - wall_ms)
             return False
         self._is_walking = True
-        if first.delivery_tag <= wall_ms + DUE_STEP_MS:
+        if first.due_ms() <= wall_ms + DUE_STEP_MS:
             for line in self._queue.lines():
                 if line.horizon is not None:
                     line.horizon.expect_due(wall_ms + DUE_STEP_MS)
         while len(self.reads) < READS_MAX:
             due_ms, line_id, index = self._cursor
             entry = self._by_due_time.first_from(line_id, index, due_ms)
-            if entry is None or entry.delivery_tag > wall_ms + LEAD_MS:
+            if entry is None or entry.due_ms() > wall_ms + LEAD_MS:
                 break
             if not budget.take_one(VISIT_COST):
                 return True
             if entry.outstanding and entry not in self.messages and not self._add(entry):
                 break
-            self._cursor = (entry.delivery_tag, entry.queue_id, entry.index + 1)
+            self._cursor = (entry.due_ms(), entry.queue_id, entry.index + 1)
         self.schedule_at(context.now + INTERVAL_S)
         return False
 

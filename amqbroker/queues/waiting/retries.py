@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.celery import eta_of
 from amqbroker.queues.dead_letters.discard import (
     DELIVERY_LIMIT,
     EXPIRED,
@@ -24,7 +25,7 @@ from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import due_times_of, ignores_backoff
-from amqbroker.queues.waiting.header_times import NO_TIME, eta_of
+from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import (
     Budget,
@@ -176,7 +177,7 @@ class Retries(WaitingMessages):
     def __init__(self, queue: Queue) -> None:
         super().__init__()
         self._queue = queue
-        # An entry's `delivery_tag` holds its due time in microseconds, on a clock that is
+        # An entry's `retry_at_us` holds its due time in microseconds, on a clock that is
         # `_clock_offset_s` seconds ahead of the monotonic clock.
         self._by_due_time = SortedEntries(BY_TAG)
         self._clock_offset_s = 0.0
@@ -204,7 +205,7 @@ class Retries(WaitingMessages):
 
     def add_with_tag(self, entry: QueueEntry, tag: i64) -> None:
         """Delay a message until the time that `due_at` derives from this tag."""
-        entry.delivery_tag = tag
+        entry.set_retry_at_us(tag)
         self.add_entry(entry)
         self._by_due_time.add(entry)
         self._queue.context.delayed_quota.count += 1
@@ -213,7 +214,7 @@ class Retries(WaitingMessages):
         """Return the monotonic time at which a message's delay ends."""
         if self._is_hastened(entry):
             return self._hastened_at
-        return float(entry.delivery_tag) / MICROSECONDS_PER_SECOND - self._clock_offset_s
+        return float(entry.retry_at_us()) / MICROSECONDS_PER_SECOND - self._clock_offset_s
 
     def update_timer(self, not_before: float = 0.0) -> None:
         """Set the timer for the next due message. If no delayed messages remain, remove this object

@@ -2,20 +2,20 @@
 
 A scheduled message is enqueued, stored and replicated like any other. It leaves the ready list only
 at the head, because a gap elsewhere would count as settled once that part of the list is paged out.
-Until then a *mark* stands in for it, so that it counts as scheduled from its arrival. For example,
+Until then a *stub* stands in for it, so that it counts as scheduled from its arrival. For example,
 with s for scheduled and r for ready messages:
 
-                        ready list      marks    set aside
+                        ready list      stubs    set aside
     published           s1 r2 s3 r4     s1 s3
     after the turn      r2 s3 r4        s3       s1
     r2 is delivered     r4                       s1 s3
     s3 is due           s3 r4                    s1
 
-A message that becomes due while it is marked only loses its mark. Whoever takes a message from the
+A message that becomes due in the ready list only loses its stub. Whoever takes a message from the
 head must call `clear_heads` first.
 
 The due times are stored (due_times.py), so that a restart or a failover reads no message. They are
-only an index: the header of each unmarked message is checked again at the head. That also covers
+only an index: the header of a message without a stub is checked at the head. That also covers
 the messages that were enqueued before the queue had the option. The exceptions, which an operator
 has *released*, have a state record of their own (early_releases.py).
 """
@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import TERM_BITS, Message
+from amqbroker.queues.celery import eta_of, scheduled_time
 from amqbroker.queues.dead_letters.discard import EXPIRED
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.paging.lookup import take_unread, unread_segment_of
@@ -39,7 +40,7 @@ from amqbroker.queues.stored_state import save_state
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.due_times import due_times_of, is_restoring
 from amqbroker.queues.waiting.early_releases import NOT_RELEASED, RELEASED_RECORD, EarlyReleases
-from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE, eta_of, time_in
+from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE
 from amqbroker.queues.waiting.preload import Preloader, page_in
 from amqbroker.runtime.log import WARNING
 from amqbroker.runtime.scheduler import Budget, Job, JobQueue
@@ -78,8 +79,8 @@ def restore_schedule(queue: Queue) -> None:
 class Schedule(WaitingMessages):
     """The scheduled messages of one queue. `entries` holds those that are set aside.
 
-    The `delivery_tag` of such an entry or of a mark is its due time in Unix milliseconds, or its
-    deadline if that is earlier. A mark is an entry that has no message and is not `outstanding`.
+    The `due_ms` of such an entry or of a stub is its due time in Unix milliseconds, or its
+    deadline if that is earlier. A stub is an entry that has no message and is not `outstanding`.
     """
 
     __slots__ = (
@@ -92,17 +93,17 @@ class Schedule(WaitingMessages):
         "_preloader",
         "_queue",
         "_unpaged_bytes",
-        "marked_bytes",
-        "marks",
         "released",
+        "stub_bytes",
+        "stubs",
         "unreadable_count",
     )
 
     def __init__(self, queue: Queue) -> None:
         super().__init__()
         self._queue = queue
-        self.marks = SortedEntries()
-        self.marked_bytes: i64 = 0
+        self.stubs = SortedEntries()
+        self.stub_bytes: i64 = 0
         self._by_due_time = SortedEntries(BY_TAG)
         self.released = EarlyReleases()
         # By line id: when the waiting messages became due. One that overtakes an earlier one counts
@@ -119,46 +120,46 @@ class Schedule(WaitingMessages):
         self.unreadable_count: i64 = 0
 
     def count(self) -> i64:
-        return self.entries.count + self.marks.count
+        return self.entries.count + self.stubs.count
 
     def find(self, line_id: i64, index: i64) -> QueueEntry | None:
-        """Return the entry or the mark of a message, if it is scheduled."""
-        return self.marks.find(line_id, index) or self.entries.find(line_id, index)
+        """Return the entry or the stub of a message, if it is scheduled."""
+        return self.stubs.find(line_id, index) or self.entries.find(line_id, index)
 
     # Arrivals.
 
     def arrived(self, entry: QueueEntry) -> None:
-        """Mark a message that has just been enqueued, if its time is in the future."""
+        """Add a stub for a message that has just been enqueued, if its time is in the future."""
         due_ms = self.time_of(entry.message)
         if due_ms == UNREADABLE:
             self._count_unreadable()
         elif due_ms != NO_TIME and due_ms > self._queue.context.wall_ms():
-            self.mark(entry, due_ms)
+            self.add_stub(entry, due_ms)
 
     def time_of(self, message: Message) -> i64:
         """Return the time in a message's header, NO_TIME or UNREADABLE."""
         name = self._queue.rules.schedule_header
-        time_ms = time_in(message.header, name) if name and message.header else NO_TIME
+        time_ms = scheduled_time(message.header, name) if name and message.header else NO_TIME
         return self._queue.context.wall_clock.from_system_ms(time_ms) if time_ms > 0 else time_ms
 
-    def mark(self, entry: QueueEntry, due_ms: i64) -> None:
+    def add_stub(self, entry: QueueEntry, due_ms: i64) -> None:
         """Schedule a message that is in the ready list, or is about to return there."""
         line = entry.line
-        mark = QueueEntry(line.memory.placeholder(entry.message.body_bytes()), line, entry.index)
-        mark.state = entry.state
-        mark.expires_at = entry.expires_at
-        mark.deliveries = entry.deliveries
-        mark.redelivered = entry.redelivered
-        self.add(mark, due_ms, is_mark=True)
-        self._store(mark)
+        stub = QueueEntry(line.memory.placeholder(entry.message.body_bytes()), line, entry.index)
+        stub.state = entry.state
+        stub.expires_at = entry.expires_at
+        stub.deliveries = entry.deliveries
+        stub.redelivered = entry.redelivered
+        self.add(stub, due_ms, is_stub=True)
+        self._store(stub)
 
-    def add(self, entry: QueueEntry, due_ms: i64, *, is_mark: bool) -> None:
-        """Add a mark, or an entry that has left the ready list, without storing its time."""
+    def add(self, entry: QueueEntry, due_ms: i64, *, is_stub: bool) -> None:
+        """Add a stub, or an entry that has left the ready list, without storing its time."""
         context = self._queue.context
-        entry.delivery_tag = entry.expires_at if 0 < entry.expires_at < due_ms else due_ms
-        if is_mark:
-            self.marks.add(entry)
-            self.marked_bytes += entry.message.body_bytes()
+        entry.set_due_ms(entry.expires_at if 0 < entry.expires_at < due_ms else due_ms)
+        if is_stub:
+            self.stubs.add(entry)
+            self.stub_bytes += entry.message.body_bytes()
         else:
             self.add_entry(entry)
             self._note(entry)
@@ -173,7 +174,7 @@ class Schedule(WaitingMessages):
     def mark_redelivered(self, line: Line, first: i64, last: i64) -> None:
         """Flag the scheduled messages with these indexes as possible duplicates."""
         found = self.entries.between(line.id, first, last + 1, self.entries.count)
-        found += self.marks.between(line.id, first, last + 1, self.marks.count)
+        found += self.stubs.between(line.id, first, last + 1, self.stubs.count)
         is_few = len(found) <= self._queue.context.budget.size
         for entry in found:
             entry.redelivered = True
@@ -217,21 +218,21 @@ class Schedule(WaitingMessages):
         changed.
         """
         is_loaded = line.is_head_loaded()
-        mark = self.marks.first_from(line.id, 0)
-        if mark is not None and (mark.line is not line or mark.index > line.first_index()):
-            mark = None
-        if mark is not None and mark.index < line.first_index():
+        stub = self.stubs.first_from(line.id, 0)
+        if stub is not None and (stub.line is not line or stub.index > line.first_index()):
+            stub = None
+        if stub is not None and stub.index < line.first_index():
             # The message has expired with its whole segment, or has been lost to damage.
-            self.remove(mark)
+            self.remove(stub)
             return True
         if line.ready.count == 0 or line.is_head_uncommitted():
             return False
-        if mark is not None:
-            entry = line.ready.take() if is_loaded else _take_marked_from_disk(mark)
+        if stub is not None:
+            entry = line.ready.take() if is_loaded else _take_from_disk(stub)
             if entry is not None:
-                entry.expires_at = mark.expires_at
-                self._unlist(mark)
-                self._set_aside(entry, mark.delivery_tag)
+                entry.expires_at = stub.expires_at
+                self._unlist(stub)
+                self._set_aside(entry, stub.due_ms())
             else:
                 # Otherwise the age of this message would pass for that of a backlog.
                 self._queue.ensure_pruner().needs_head_read = True
@@ -240,14 +241,14 @@ class Schedule(WaitingMessages):
             # The message may be older than the option, or its stored time may have been lost.
             self._queue.ensure_pruner().needs_head_read = True
             return False
-        due_ms = self._unmarked_time(line.ready.head())
+        due_ms = self._time_without_stub(line.ready.head())
         if due_ms == NO_TIME:
             return False
         self._store(line.ready.head())
         self._set_aside(line.ready.take(), due_ms)
         return True
 
-    def _unmarked_time(self, entry: QueueEntry) -> i64:
+    def _time_without_stub(self, entry: QueueEntry) -> i64:
         due_ms = self.time_of(entry.message)
         if due_ms <= NO_TIME:
             return NO_TIME
@@ -294,7 +295,7 @@ class Schedule(WaitingMessages):
         return entry.expires_at == 0 or entry.expires_at > deadline_ms
 
     def _correct_deadline(self, entry: QueueEntry, due_ms: i64, own_ttl_ms: i64) -> None:
-        """Start the queue's TTL when an unmarked message is due, if it is older than the option or
+        """Start the queue's TTL when a stubless message is due, if it is older than the option or
         was released. Paging and restarts bring back the stored deadline, so this is repeated.
         """
         deadline_ms, ttl_ms = entry.expires_at, self._queue.rules.message_ttl_ms
@@ -314,7 +315,7 @@ class Schedule(WaitingMessages):
 
     def _set_aside(self, entry: QueueEntry, due_ms: i64) -> None:
         queue, line = self._queue, entry.line
-        self.add(entry, due_ms, is_mark=False)
+        self.add(entry, due_ms, is_stub=False)
         line.stop_timing(entry)
         if queue.groups is not None:
             queue.groups.free_slot(entry)
@@ -339,7 +340,7 @@ class Schedule(WaitingMessages):
             context.holders.remove(self)
         else:
             # The extra millisecond covers rounding errors between the two clocks.
-            sleep_ms = min(max(first.delivery_tag + 1 - context.wall_ms(), 0), SLEEP_MS_MAX)
+            sleep_ms = min(max(first.due_ms() + 1 - context.wall_ms(), 0), SLEEP_MS_MAX)
             job.schedule_at(context.now + float(sleep_ms) / 1000)
             self._preloader.expect(sleep_ms)
 
@@ -351,13 +352,13 @@ class Schedule(WaitingMessages):
         due: list[QueueEntry] = []
         expired: list[QueueEntry] = []
         while (entry := self._first_due(wall_ms)) is not None and budget.take_one(DUE_COST):
-            has_expired = entry.delivery_tag == entry.expires_at
+            has_expired = entry.due_ms() == entry.expires_at
             if entry.outstanding:
                 (expired if has_expired else due).append(entry)
             elif has_expired:
                 # It can leave only at the head, and must not count as ready until then.
                 self._by_due_time.remove(entry)
-                entry.delivery_tag = NEVER
+                entry.set_due_ms(NEVER)
                 self._by_due_time.add(entry)
                 continue
             message = self._unlist(entry)
@@ -365,7 +366,7 @@ class Schedule(WaitingMessages):
                 self._store(entry)
                 continue
             if entry.line.horizon is not None:
-                entry.line.horizon.became_due(entry.delivery_tag)
+                entry.line.horizon.became_due(entry.due_ms())
             if message is not None:
                 page_in(entry, message)
             self.note_due(entry.line, entry.index, queue.context.now)
@@ -383,7 +384,7 @@ class Schedule(WaitingMessages):
 
     def _first_due(self, wall_ms: i64) -> QueueEntry | None:
         entry = self._by_due_time.first()
-        return entry if entry is not None and entry.delivery_tag <= wall_ms else None
+        return entry if entry is not None and entry.due_ms() <= wall_ms else None
 
     def note_due(self, line: Line, index: i64, time: float) -> None:
         """Note that a message has waited for a consumer only since this monotonic time."""
@@ -473,14 +474,14 @@ class Schedule(WaitingMessages):
         self.update_timer()
 
     def _unlist(self, entry: QueueEntry) -> Message | None:
-        """Remove an entry or a mark, and return its message if that is preloaded."""
+        """Remove an entry or a stub, and return its message if that is preloaded."""
         self._by_due_time.remove(entry)
         if entry.outstanding:
             self.remove_entry(entry)
             self._notable.pop(entry, None)
         else:
-            self.marks.remove(entry)
-            self.marked_bytes -= entry.message.body_bytes()
+            self.stubs.remove(entry)
+            self.stub_bytes -= entry.message.body_bytes()
         return None if self._preloader is None else self._preloader.take(entry)
 
     def _store(self, entry: QueueEntry) -> None:
@@ -489,7 +490,7 @@ class Schedule(WaitingMessages):
             times.changed(entry)
 
     def detach_entries(self) -> SortedEntries:
-        """Return the entries that are set aside. The marked messages count as ready afterwards."""
+        """Return the entries that are set aside. Those with a stub count as ready afterwards."""
         self._clear_indexes()
         if self._queue.due_times is not None:
             self._queue.due_times.all_changed()
@@ -500,11 +501,11 @@ class Schedule(WaitingMessages):
         self.remove_all_entries()
 
     def _clear_indexes(self) -> None:
-        chunks = self._by_due_time.chunks() + self.marks.chunks()
+        chunks = self._by_due_time.chunks() + self.stubs.chunks()
         self._queue.context.disposal.add(chunks, self.count())
         self._by_due_time = SortedEntries(BY_TAG)
-        self.marks = SortedEntries()
-        self.marked_bytes = 0
+        self.stubs = SortedEntries()
+        self.stub_bytes = 0
         self._notable = {}
         self._due_since = {}
         self.update_timer()
@@ -517,15 +518,15 @@ def _is_notable(entry: QueueEntry) -> bool:
     return entry.redelivered and not backlog.redelivered.contains(entry.index)
 
 
-def _take_marked_from_disk(mark: QueueEntry) -> QueueEntry | None:
-    """Take a marked message without reading it, if its segment allows that."""
-    segment = unread_segment_of(mark.line, mark.index)
+def _take_from_disk(stub: QueueEntry) -> QueueEntry | None:
+    """Take a stub's message without reading it, if its segment allows that."""
+    segment = unread_segment_of(stub.line, stub.index)
     if segment is None or segment.readable_bytes < segment.size or not segment.knows_holes():
         return None
-    entry = take_unread(mark.line, mark.index, mark.message.body_bytes())
+    entry = take_unread(stub.line, stub.index, stub.message.body_bytes())
     if entry is not None:
-        entry.deliveries = mark.deliveries
-        entry.redelivered = entry.redelivered or mark.redelivered
+        entry.deliveries = stub.deliveries
+        entry.redelivered = entry.redelivered or stub.redelivered
     return entry
 
 

@@ -101,9 +101,9 @@ def report_uncommitted(channel: Channel, entries: list[QueueEntry]) -> None:
     tags: dict[str, list[int]] = {}
     for entry in entries:
         queue = entry.line.queue
-        is_remote = entry.file == ON_REMOTE_NODE and entry.deliveries != 0
+        is_remote = entry.file == ON_REMOTE_NODE and entry.leader_tag() != 0
         if is_remote and timeout_ms(channel, queue, entry.consumer) != NO_LIMIT:
-            tags.setdefault(queue.leader, []).append(int(entry.deliveries))
+            tags.setdefault(queue.leader, []).append(int(entry.leader_tag()))
     client = channel.client
     for node, session in client.remote_sessions.items():
         if node in tags:
@@ -118,14 +118,14 @@ def report_rollback(channel: Channel) -> None:
 
 def note_uncommitted(channel: Channel, tags: list[int]) -> None:
     """Apply one of these reports to a proxy's channel."""
-    known = channel.uncommitted_tags
+    known = channel.in_cluster().uncommitted_tags
     if known is None or not tags:
         known = set()
     elif len(known) > 2 * channel.unacked.count:
         # Forget the deliveries of earlier commits.
         known &= {int(entry.delivery_tag) for entry in channel.unacked.entries()}
     known.update(tags)
-    channel.uncommitted_tags = known
+    channel.in_cluster().uncommitted_tags = known
 
 
 def _start_watch(channel: Channel, queue: Queue, consumer: ChannelConsumer | None) -> None:
@@ -269,7 +269,8 @@ class AckWatch(TimerTarget):
         has_successor = self.queue.consumers.is_single_active and self._is_subscribed()
         overdue: list[QueueEntry] = []
         uncommitted: list[QueueEntry] = []
-        uncommitted_tags = self.channel.uncommitted_tags or set()
+        state = self.channel.cluster_state
+        uncommitted_tags = (None if state is None else state.uncommitted_tags) or set()
         for entry in self.channel.unacked.entries():
             if entry.delivery_tag >= limit and not (has_successor and overdue):
                 break

@@ -12,7 +12,7 @@ from amqbroker.message import Message
 from amqbroker.queues.consumers import UNLIMITED, Consumer
 from amqbroker.queues.deduplication import link_ids
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.replication.succession import save_succession
+from amqbroker.queues.replication.consumer_order import save_consumer_order
 from amqbroker.queues.statistics import reasons
 from amqbroker.sessions.consume.ack_timeouts import unwatch_if_finished, watch_consumer
 from amqbroker.sessions.monitoring import events
@@ -53,15 +53,16 @@ class ChannelConsumer(Consumer):
     def join(self) -> None:
         """Register the consumer with its queue."""
         self.queue.consumers.add(self)
-        save_succession(self.queue)
-        if self.channel.shared_prefetch is not None:
-            self.channel.shared_prefetch.distribute()
+        save_consumer_order(self.queue)
+        state = self.channel.cluster_state
+        if state is not None and state.shared_prefetch is not None:
+            state.shared_prefetch.distribute()
         events.consumer_created(self)
 
     def leave(self) -> None:
         """Remove the consumer from its queue, after it has been removed from its channel."""
         self.queue.consumers.remove(self)
-        save_succession(self.queue)
+        save_consumer_order(self.queue)
         unwatch_if_finished(self.channel, self)
         # Emit the event last, because publishing the event may trigger a delivery from this queue.
         events.consumer_deleted(self)
@@ -88,7 +89,7 @@ class ChannelConsumer(Consumer):
         return min(credit, self.channel.prefetch_room()) if credit > 0 else 0
 
     def expected_credit(self) -> i64:
-        channel, credit = self.channel, self.channel.credit
+        channel, credit = self.channel, self.channel.credit()
         if credit is None or channel.prefetch_global == 0:
             return self.available_credit()
         if self.is_standby or not channel.client.has_buffer_space():
@@ -129,8 +130,8 @@ class ChannelConsumer(Consumer):
             if channel.prefetch_global != 0:
                 entry.counts_in_global_prefetch = True
                 channel.global_prefetch_used += 1
-                if channel.credit is not None:
-                    channel.credit.spend()
+                if (credit := channel.credit()) is not None:
+                    credit.spend()
                 if channel.fair_shares is not None:
                     channel.fair_shares.count_delivery(self.queue)
             self.queue.add_unacked(entry)
@@ -183,8 +184,8 @@ class ChannelConsumer(Consumer):
         if channel.prefetch_room() <= 0 and not self.is_full():
             channel.stalled_queues[self.queue.id] = self.queue
             self.queue.consumers.shares_prefetch = True
-            if channel.credit is not None:
-                channel.credit.request(self)
+            if (credit := channel.credit()) is not None:
+                credit.request(self)
         elif self.awaits_barrier and not (self.is_full() or channel.client.proxy_for):
             self.queue.consumers.keep_turn(self)
         channel.client.consumer_blocked()

@@ -192,7 +192,8 @@ def cancel(channel: Channel, frame: Frame) -> None:
     may_wait = not (method.nowait and channel.client.proxy_for)
     if consumer is not None and may_wait and defer_until_committed(channel, consumer.queue, frame):
         return
-    remote_sessions.report_left(channel.detached_consumers.pop(tag, None))
+    if channel.cluster_state is not None:
+        remote_sessions.report_left(channel.cluster_state.detached_consumers.pop(tag, None))
     deletion: i64 = 0
     if consumer is not None:
         del channel.consumers[tag]

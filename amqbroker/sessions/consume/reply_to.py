@@ -95,7 +95,7 @@ def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
     """
     channel = consumer.channel
     client = channel.client
-    if client.output.size() <= client.output_size_max * BACKLOG_FACTOR:
+    if client.output.size() <= (0 if client.is_ending else client.output_size_max * BACKLOG_FACTOR):
         write_deliver(
             client.output,
             channel.number,

@@ -59,9 +59,10 @@ def nack(channel: Channel, frame: Frame) -> None:
     method = cast("m.BasicNack", frame)
     outcome = REQUEUE if method.requeue else REJECT
     if channel.client.proxy_for and signals.is_listed_tag(method):
-        if channel.listed_tags is None:
-            channel.listed_tags = []
-        channel.listed_tags.append(method.delivery_tag)
+        state = channel.in_cluster()
+        if state.listed_tags is None:
+            state.listed_tags = []
+        state.listed_tags.append(method.delivery_tag)
     elif method.multiple:
         method.delivery_tag = int(_begin_multiple(channel, method.delivery_tag, outcome))
         _settle_multiple(channel, method.delivery_tag, outcome)
@@ -80,10 +81,11 @@ def _settle_one(channel: Channel, delivery_tag: i64, outcome: int) -> None:
     transaction = channel.transaction
     if transaction is not None and delivery_tag in channel.revoked_tags:
         transaction.settle_revoked(outcome)
-    listed, channel.listed_tags = channel.listed_tags, None
-    if listed is None:
+    state = channel.cluster_state
+    if state is None or state.listed_tags is None:
         entries = take_deliveries(channel, delivery_tag, False)
     else:
+        listed, state.listed_tags = state.listed_tags, None
         entries = _take_listed(channel, [*listed, int(delivery_tag)])
     _settle(channel, entries, outcome, transaction)
 

@@ -1,4 +1,4 @@
-"""Recognizes the tasks that a Celery worker returns when it is stopped, as in a deployment.
+"""Counts no attempt for the tasks that a stopped Celery worker returns, as in a deployment.
 
 Such a worker cancels its consumers before it disconnects, which a crashed worker does not. The
 tasks that it has prefetched then cost no attempt. Celery also stops in this way after an
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.queues.deduplication.message_ids import find_value
+from amqbroker.queues.celery import is_task
 from amqbroker.queues.entry import QueueEntry
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ TASKS_MAX: Final = 4_096
 
 def take_free_return(client: Client, entry: QueueEntry) -> bool:
     """Return whether a delivery of a channel that has closed without consumers costs no attempt."""
-    if not entry.line.queue.rules.counts_deliveries or not _is_task(client, entry):
+    if not entry.line.queue.rules.counts_deliveries or not _is_workers_task(client, entry):
         return False
     counts, key = client.broker.cleanup.free_returns, (int(entry.queue_id), int(entry.index))
     count = counts[key] = counts.pop(key, 0) + 1
@@ -32,9 +32,9 @@ def take_free_return(client: Client, entry: QueueEntry) -> bool:
     return count <= FREE_RETURNS_MAX
 
 
-def _is_task(client: Client, entry: QueueEntry) -> bool:
+def _is_workers_task(client: Client, entry: QueueEntry) -> bool:
     if client.hello is not None and client.hello.worker_name:
         return True
     if entry.consumer is None or entry.message.is_evicted():
         return False
-    return find_value(entry.message.header, "task") >= 0
+    return is_task(entry.message.header)

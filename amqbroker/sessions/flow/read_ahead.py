@@ -424,7 +424,8 @@ class InputDrain:
         client = self._client
         consumers = list(channel.consumers.values())
         channel.consumers = {}
-        channel.detached_consumers = {}
+        if channel.cluster_state is not None:
+            channel.cluster_state.detached_consumers = {}
         for consumer in consumers:
             consumer.leave()
         for consumer in consumers:

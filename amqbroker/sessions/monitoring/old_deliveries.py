@@ -11,9 +11,10 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
+from amqbroker.queues.celery import eta_of
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.statistics.holds import Hold, Holds
-from amqbroker.queues.waiting.header_times import NO_TIME, eta_of
+from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.queues.waiting.retries import until_eta_ms
 from amqbroker.sessions.channel import Channel
 

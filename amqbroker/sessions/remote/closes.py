@@ -42,7 +42,7 @@ class CloseBarrier(Barrier):
 
 @final
 class SettlingClose(SettlementWait):
-    """A close that waits for the leaders of `Channel.awaited_queues`."""
+    """A close that waits for the leaders of its channel's `awaited_queues`."""
 
     def __init__(self, channel: Channel, barrier: Barrier) -> None:
         super().__init__(channel)
@@ -115,17 +115,18 @@ class Closes:
         if number in self._barriers:
             self._barriers[number].frames.extend(frames)
             return
-        barrier = CloseBarrier(self, number, channel.effects_position, channel.deletion_position)
+        state = channel.in_cluster()
+        barrier = CloseBarrier(self, number, state.effects_position, state.deletion_position)
         barrier.frames = frames
         for session in self.client.remote_sessions.values():
             closing = session.closing_channels.get(number)
             if closing and closing[-1].is_source and closing[-1].close_barrier is None:
                 closing[-1].close_barrier = barrier
                 barrier.expect()
-        if channel.awaited_queues and SettlingClose(channel, barrier).ask_leaders():
+        if state.awaited_queues and SettlingClose(channel, barrier).ask_leaders():
             barrier.expect()
-        channel.effects_position = channel.deletion_position = 0
-        channel.awaited_queues = None
+        state.effects_position = state.deletion_position = 0
+        state.awaited_queues = None
         self._start(barrier)
 
     def is_delayed(self, number: int) -> bool:

@@ -11,12 +11,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, final
 
-from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE
+from amqbroker.message import ON_REMOTE_NODE
+from amqbroker.queues.celery import eta_of, restore_eta
 from amqbroker.queues.consumers import Consumers
-from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.entry import QueueEntry, remote_delivery
 from amqbroker.queues.unacked import clear_global_prefetch_flags
-from amqbroker.queues.waiting.groups import key_placeholder
-from amqbroker.queues.waiting.header_times import eta_of, restore_eta
+from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.sessions.access.permissions import has_lost_access
 from amqbroker.sessions.consume.ack_timeouts import watch_restored_deliveries
 from amqbroker.sessions.consume.consumer import ChannelConsumer
@@ -59,12 +59,10 @@ class Claim:
 def create_placeholder(entry: QueueEntry) -> QueueEntry:
     """Return the placeholder entry that a channel keeps for a message stored on another node."""
     groups = entry.line.queue.groups
-    message = RELEASED_MESSAGE if groups is None else key_placeholder(groups.key_at(entry.index))
-    placeholder = QueueEntry(message, entry.line, entry.index)
-    placeholder.file = ON_REMOTE_NODE
-    placeholder.expires_at = eta_of(entry.message)
+    key = NO_KEY if groups is None else groups.key_at(entry.index)
+    eta_ms = eta_of(entry.message)
+    placeholder = remote_delivery(entry.line, entry.index, key, entry.deliveries, eta_ms)
     placeholder.delivery_tag = entry.delivery_tag
-    placeholder.counted_bytes = entry.deliveries
     placeholder.consumer = entry.consumer
     placeholder.counts_in_global_prefetch = entry.counts_in_global_prefetch
     placeholder.outstanding = entry.outstanding
@@ -155,7 +153,7 @@ def _detach_consumers(queue: Queue) -> None:
             if channel.consumers.get(consumer.tag) is consumer:
                 del channel.consumers[consumer.tag]
                 if not _is_proxy(channel):
-                    channel.detached_consumers[consumer.tag] = consumer
+                    channel.in_cluster().detached_consumers[consumer.tag] = consumer
 
 
 def _release_deliveries(channel: Channel, queue: Queue, entries: list[QueueEntry]) -> int:
@@ -205,7 +203,9 @@ def _may_have_claims(channel: Channel, queues: dict[int, Queue]) -> bool:
     """Return False if a channel has nothing from these queues. This test allocates nothing."""
     if not channel.may_have_source_in(queues):
         return False
-    if channel.transaction is not None or _consumes_any(channel.detached_consumers, queues):
+    if channel.transaction is not None or _consumes_any(
+        channel.in_cluster().detached_consumers, queues
+    ):
         return True
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
@@ -229,13 +229,13 @@ def _collect_channel_claims(
         for tag, consumer in list(remote.consumers.items()):
             if consumer.queue.id in queues:
                 del remote.consumers[tag]
-                channel.detached_consumers[tag] = consumer
+                channel.in_cluster().detached_consumers[tag] = consumer
     claims: dict[tuple[int, str], Claim] = {}
-    for tag, consumer in list(channel.detached_consumers.items()):
+    for tag, consumer in list(channel.in_cluster().detached_consumers.items()):
         queue = consumer.queue
         if queue.id not in queues:
             continue
-        del channel.detached_consumers[tag]
+        del channel.in_cluster().detached_consumers[tag]
         if is_failover and consumer.arguments.get(CANCEL_ON_FAILOVER) is True:
             channel.client.cancel_notifier.notify(channel, tag)
         else:
@@ -244,9 +244,7 @@ def _collect_channel_claims(
         queue = entry.line.queue
         if entry.file != ON_REMOTE_NODE or queue.id not in queues:
             continue
-        # Clear the delivery tag assigned by the old leader, which placeholders keep in
-        # `deliveries`.
-        entry.deliveries = 0
+        entry.set_leader_tag(0)
         tag = "" if entry.consumer is None else entry.consumer.tag
         claim = claims.get((int(queue.id), tag))
         if queue.type.has_independent_consumers:
@@ -285,10 +283,10 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
             entry.counts_in_global_prefetch = placeholder.counts_in_global_prefetch
             entry.outstanding = placeholder.outstanding
             entry.consumer = consumer
-            restore_eta(entry, placeholder.expires_at)
+            restore_eta(entry, placeholder.remote_eta_ms())
             restored[int(placeholder.delivery_tag)] = entry
             if claim.queue.groups is not None:
-                claim.queue.groups.assign_slot(entry, placeholder.message.address)
+                claim.queue.groups.assign_slot(entry, placeholder.remote_group_key())
             claim.queue.add_unacked(entry)
     if consumer is not None:
         consumer.unacked += len(restored)
@@ -299,16 +297,16 @@ def restore_claim(claim: Claim, delivered: dict[tuple[int, int], QueueEntry]) ->
 def detach(claim: Claim) -> None:
     """Mark the claim's consumer as detached until its queue has a reachable leader."""
     if claim.consumer is not None and not claim.channel.closing:
-        claim.channel.detached_consumers[claim.consumer.tag] = claim.consumer
+        claim.channel.in_cluster().detached_consumers[claim.consumer.tag] = claim.consumer
 
 
 def cancel_detached(broker: Broker) -> None:
     """Cancel detached consumers whose queue was deleted, since no leader will cancel them."""
     for client in broker.clients.values():
         for channel in client.channels.values():
-            if not channel.detached_consumers:
+            if not channel.in_cluster().detached_consumers:
                 continue
-            for tag, consumer in list(channel.detached_consumers.items()):
+            for tag, consumer in list(channel.in_cluster().detached_consumers.items()):
                 if consumer.queue.deleted:
-                    del channel.detached_consumers[tag]
+                    del channel.in_cluster().detached_consumers[tag]
                     client.cancel_notifier.notify(channel, tag)

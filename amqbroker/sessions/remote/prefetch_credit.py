@@ -172,7 +172,7 @@ class PrefetchCredit(TimerTarget):
     def report(self) -> None:
         """Report any change to the client's node. Call this after the turn's deliveries."""
         self._is_report_due = False
-        if self._channel.credit is not self:
+        if self._channel.in_cluster().credit is not self:
             return
         waiting = _waiting_count(self._channel)
         offered, self._offered_queues = self._offered_queues, None
@@ -192,8 +192,9 @@ class PrefetchCredit(TimerTarget):
             return
         self._spent = 0
         self._reported_waiting = waiting
-        if channel.shared_prefetch is not None:
-            channel.shared_prefetch.on_local_report(waiting, self._missed)
+        state = channel.in_cluster()
+        if state.shared_prefetch is not None:
+            state.shared_prefetch.on_local_report(waiting, self._missed)
         else:
             write_credit_report(channel.client.output, channel.number, spent, waiting, self._missed)
             channel.client.mark_output()
@@ -218,6 +219,7 @@ def _must_read(queue: Queue) -> bool:
 
 def apply_grant(channel: Channel, grant: Grant) -> None:
     """Give credit to a proxy's channel. Until its first grant, a proxy applies the whole limit."""
-    if channel.credit is None:
-        channel.credit = PrefetchCredit(channel)
-    channel.credit.receive(grant)
+    state = channel.in_cluster()
+    if state.credit is None:
+        state.credit = PrefetchCredit(channel)
+    state.credit.receive(grant)

@@ -27,14 +27,15 @@ from amqbroker.core.cluster_api import CONTROLLER, ClusterApi, Redirect
 from amqbroker.core.names import queue_resource
 from amqbroker.errors import ChannelException, ConnectionException, not_found
 from amqbroker.exchanges.base import Table
-from amqbroker.message import ON_REMOTE_NODE, RELEASED_MESSAGE, Message
-from amqbroker.queues.entry import QueueEntry, delivery_count_in
+from amqbroker.message import ON_REMOTE_NODE, Message
+from amqbroker.queues.celery import eta_of
+from amqbroker.queues.entry import QueueEntry, delivery_count_in, remote_delivery
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.queues.waiting.groups import key_of, key_placeholder
-from amqbroker.queues.waiting.header_times import eta_of
+from amqbroker.queues.waiting.groups import NO_KEY, key_of
+from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.runtime.scheduler import (
     METHOD_WORK,
 )
@@ -555,27 +556,16 @@ def _track_delivery(
     tag: i64,
     consumer: ChannelConsumer | None,
 ) -> None:
-    """Add a placeholder for a remote delivery to the channel's unacknowledged entries.
-
-    The placeholder's `deliveries` field stores the delivery tag on the remote node, and its
-    `expires_at` the `eta` of a Celery task.
-    """
-    groups = queue.groups
-    placeholder = (
-        RELEASED_MESSAGE
-        if groups is None
-        else key_placeholder(key_of(content.message, groups.header))
-    )
-    entry = QueueEntry(placeholder, queue.line, content.index)
+    """Add a placeholder for a remote delivery to the channel's unacknowledged entries."""
+    message, groups, counts = content.message, queue.groups, queue.rules.counts_deliveries
+    key = NO_KEY if groups is None else key_of(message, groups.header)
+    count: i64 = delivery_count_in(message.header) if counts and content.redelivered else 0
+    eta_ms: i64 = eta_of(message) if counts else NO_TIME
+    entry = remote_delivery(queue.line, content.index, key, count, eta_ms)
     entry.queue_id = content.line_id
-    entry.deliveries = content.delivery_tag
-    if queue.rules.counts_deliveries:
-        entry.expires_at = eta_of(content.message)
-    if content.redelivered and queue.rules.counts_deliveries:
-        entry.counted_bytes = delivery_count_in(content.message.header)
+    entry.set_leader_tag(content.delivery_tag)
     entry.delivery_tag = tag
     entry.consumer = consumer
-    entry.file = ON_REMOTE_NODE
     if channel.prefetch_global != 0 and consumer is not None:
         entry.counts_in_global_prefetch = True
         channel.global_prefetch_used += 1
@@ -701,12 +691,11 @@ def on_session_lost(client: Client, node: str) -> None:
             continue
         for entry in channel.held_entries():
             if entry.file == ON_REMOTE_NODE and entry.line.queue.leader == node:
-                # Clear the remote delivery tag, because a new session would reuse it for another
-                # message.
-                entry.deliveries = 0
+                # A new session would reuse the tag for another message.
+                entry.set_leader_tag(0)
         for tag, consumer in remote.consumers.items():
             if consumer.queue.placement is not None and not consumer.queue.deleted:
-                channel.detached_consumers[tag] = consumer
+                channel.in_cluster().detached_consumers[tag] = consumer
             else:
                 client.cancel_notifier.notify(channel, tag)
         command = channel.wait
@@ -797,7 +786,8 @@ def redirect_if_remote(channel: Channel, tag: str) -> None:
 def has_consumer(channel: Channel, tag: str) -> bool:
     """Return whether the channel has a remote or detached consumer with this tag."""
     number = int(channel.number)
-    return tag in channel.detached_consumers or any(
+    state = channel.cluster_state
+    return (state is not None and tag in state.detached_consumers) or any(
         number in session.channels and tag in session.channels[number].consumers
         for session in channel.client.remote_sessions.values()
     )
@@ -805,7 +795,8 @@ def has_consumer(channel: Channel, tag: str) -> bool:
 
 def consumer_count(channel: Channel) -> int:
     """Return the number of the channel's consumers on all nodes."""
-    count = len(channel.consumers) + len(channel.detached_consumers)
+    state = channel.cluster_state
+    count = len(channel.consumers) + (0 if state is None else len(state.detached_consumers))
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
         count += 0 if remote is None else len(remote.consumers)
@@ -841,17 +832,17 @@ def settle(channel: Channel, entries: list[QueueEntry], outcome: int) -> list[Qu
         if queue.rules.holds_ids_until_finished or is_commit:
             await_leader(channel, queue)
         # A stream's next claim covers the deliveries that still have their leader's tag.
-        is_inherited = progress is not None and progress.is_named and entry.deliveries == 0
+        is_inherited = progress is not None and progress.is_named and entry.leader_tag() == 0
         if (supports_claims(queue) or is_inherited) and channel.client.broker.cluster is not None:
             channel.client.broker.cluster.on_delivery_settled(
                 channel.client.id, number, entry, outcome
             )
         session = channel.client.remote_sessions.get(queue.leader)
-        if session is not None and number in session.channels and entry.deliveries != 0:
+        if session is not None and number in session.channels and entry.leader_tag() != 0:
             if requeued is None:
-                session.settle(number, entry.deliveries, outcome)
+                session.settle(number, entry.leader_tag(), outcome)
             else:
-                requeued.setdefault(session, []).append(int(entry.deliveries))
+                requeued.setdefault(session, []).append(int(entry.leader_tag()))
         if entry.counts_in_global_prefetch:
             entry.counts_in_global_prefetch = False
             released += 1
@@ -887,15 +878,16 @@ def publish(channel: Channel, queue: Queue, message: Message, flags: i64) -> i64
     assert cluster is not None
     confirms = channel.confirms
     sequence: i64 = 0 if confirms is None else confirms.publish_seq + 1
-    if channel.publisher is None:
-        channel.publisher = ChannelPublisher(channel)
-    position = cluster.publish(queue, message, flags, channel.publisher, sequence)
+    state = channel.in_cluster()
+    if state.publisher is None:
+        state.publisher = ChannelPublisher(channel)
+    position = cluster.publish(queue, message, flags, state.publisher, sequence)
     if queue.role == REMOTE_LEADER:
         channel.client.last_publish_node = queue.leader
         # close-ok waits for the publish, but for its storage only if the client wants confirms.
         # While a node lags, a publish has no position.
         if confirms is not None and position != 0:
-            channel.effects_position = max(channel.effects_position, position)
+            state.await_effects(position)
         elif channel.transaction is None:
             await_leader(channel, queue)
     return position

@@ -28,7 +28,7 @@ def on_revoked(channel: Channel, node: str, deliveries: list[tuple[int, int, int
     missing = dict.fromkeys(deliveries, True)
     revoked: list[QueueEntry] = []
     for entry in channel.held_entries():
-        key = (int(entry.deliveries), int(entry.queue_id), int(entry.index))
+        key = (int(entry.leader_tag()), int(entry.queue_id), int(entry.index))
         if entry.file == ON_REMOTE_NODE and missing.pop(key, False):
             revoked.append(entry)
     session = channel.client.remote_sessions.get(node)

@@ -30,7 +30,7 @@ class SettlementWait(Committer):
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel.client.id, int(channel.number))
         self._broker = channel.client.broker
-        self._queue_ids = list(channel.awaited_queues or {})
+        self._queue_ids = list(channel.in_cluster().awaited_queues or {})
 
     def ask_leaders(self) -> bool:
         """Ask the leaders on other nodes. Return False if there is nothing to wait for."""
@@ -58,7 +58,8 @@ class SettlementWait(Committer):
 
 def await_leader(channel: Channel, queue: Queue) -> None:
     """Make the channel's next commit or close wait for the remote leader of `queue`."""
-    ids, existing = channel.awaited_queues, channel.client.broker.queues_by_id
+    state = channel.in_cluster()
+    ids, existing = state.awaited_queues, channel.client.broker.queues_by_id
     if ids is None or len(ids) > 2 * len(existing):
-        ids = channel.awaited_queues = {each: None for each in ids or {} if each in existing}
+        ids = state.awaited_queues = {each: None for each in ids or {} if each in existing}
     ids[int(queue.id)] = None

@@ -110,7 +110,7 @@ class SharedPrefetch(TimerTarget):
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._local = Share("")
-        self._local_credit = channel.credit = PrefetchCredit(channel)
+        self._local_credit = channel.in_cluster().credit = PrefetchCredit(channel)
         self._turns: i64 = 0
         self._has_timer = False
 
@@ -167,7 +167,7 @@ class SharedPrefetch(TimerTarget):
 
     def on_timer(self, kind: int, now: float) -> None:
         self._has_timer = False
-        if self._channel.shared_prefetch is self:
+        if self._channel.in_cluster().shared_prefetch is self:
             self.distribute()
 
     def _shares(self) -> list[Share]:
@@ -255,7 +255,8 @@ def _last_turn_of(share: Share) -> int:
 
 def share_prefetch(channel: Channel) -> None:
     """Redistribute the credit after a change of the channel's limit or consumers."""
-    if channel.prefetch_global == 0:
+    state = channel.cluster_state
+    if state is None or channel.prefetch_global == 0:
         return
     for session in channel.client.remote_sessions.values():
         remote = session.channels.get(int(channel.number))
@@ -265,7 +266,7 @@ def share_prefetch(channel: Channel) -> None:
             remote.share = Share(session.node)
             for consumer in remote.consumers.values():
                 remote.share.note_queue(consumer.queue)
-            if channel.shared_prefetch is None:
-                channel.shared_prefetch = SharedPrefetch(channel)
-    if channel.shared_prefetch is not None:
-        channel.shared_prefetch.distribute()
+            if state.shared_prefetch is None:
+                state.shared_prefetch = SharedPrefetch(channel)
+    if state.shared_prefetch is not None:
+        state.shared_prefetch.distribute()

@@ -207,9 +207,7 @@ def _remote_checks(
                 or queue.type.has_independent_consumers
             ):
                 continue
-            # In a placeholder, `deliveries` holds the delivery tag on the leader. That tag is reset
-            # to 0 when the remote session or the leader's term ends.
-            was_interrupted = entry.deliveries == 0
+            was_interrupted = entry.leader_tag() == 0
             if queue.role != REMOTE_LEADER or (was_interrupted and not supports_claims(queue)):
                 # Either this node became the leader and could not restore the delivery to this
                 # channel, or the leader requeued it when the session ended.

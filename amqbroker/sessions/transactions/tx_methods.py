@@ -86,7 +86,8 @@ def commit(channel: Channel, frame: Frame) -> None:
             raise journal_failed_error()
         channel.suspend(Wait(transaction.position, is_commit=True), Method(channel.number, frame))
         return
-    settling = SettlingCommit(channel) if channel.awaited_queues else None
+    state = channel.cluster_state
+    settling = SettlingCommit(channel) if state is not None and state.awaited_queues else None
     if settling is not None and settling.ask_leaders():
         channel.suspend(settling.wait, Method(channel.number, frame))
         return
@@ -110,7 +111,7 @@ class SettlingCommit(SettlementWait):
     def finish(self) -> None:
         """Execute tx.commit again, which now has nothing left to apply."""
         if not self.has_given_up():
-            self._channel.awaited_queues = None
+            self._channel.in_cluster().awaited_queues = None
             self._channel.resume(self.wait)
 
 

@@ -20,7 +20,7 @@ KEY_BYTES: Final = 8
 CONSUMERS_MAX: Final = 16
 
 
-def save_succession(queue: Queue) -> None:
+def save_consumer_order(queue: Queue) -> None:
     """Record the active consumer and its first successors, after a consumer has joined or left."""
     consumers, active = queue.consumers, queue.consumers.active_consumer
     if consumers.is_single_active and queue.stream is None and queue.leader and not queue.deleted:
@@ -28,7 +28,7 @@ def save_succession(queue: Queue) -> None:
         save_state(queue, RECORD_NAME, b"".join([_key_of(each) for each in order]))
 
 
-def restore_succession(queue: Queue) -> None:
+def restore_consumer_order(queue: Queue) -> None:
     """Order the restored consumers, and choose the active one.
 
     After a crash the record may be out of date, so a consumer that holds messages takes precedence.
@@ -42,7 +42,7 @@ def restore_succession(queue: Queue) -> None:
     holders = [each for each in consumers.all if each.unacked > 0]
     active = holders or [each for each in consumers.all if record.startswith(_key_of(each))]
     consumers.active_consumer = active[0] if active else consumers.oldest_of_highest_priority()
-    save_succession(queue)
+    save_consumer_order(queue)
 
 
 def _key_of(consumer: Consumer) -> bytes:

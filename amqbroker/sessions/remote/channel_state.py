@@ -1,0 +1,60 @@
+"""The part of a channel's state that exists only in a cluster."""
+
+from __future__ import annotations
+
+from typing import final
+
+from mypy_extensions import i64
+
+from amqbroker.core.cluster_api import Publisher
+from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.remote.prefetch_credit import PrefetchCredit
+from amqbroker.sessions.remote.shared_prefetch import SharedPrefetch
+
+
+@final
+class ClusterChannelState:
+    __slots__ = (
+        "awaited_queues",
+        "claimed_tags",
+        "credit",
+        "deletion_position",
+        "detached_consumers",
+        "effects_position",
+        "listed_tags",
+        "publisher",
+        "shared_prefetch",
+        "uncommitted_tags",
+    )
+
+    def __init__(self) -> None:
+        # Consumers whose queue has no reachable leader (sessions/remote/leader_changes.py).
+        self.detached_consumers: dict[str, ChannelConsumer] = {}
+        # On a proxy channel: the delivery tags of messages that a previous queue leader delivered,
+        # keyed by (line id, message index).
+        self.claimed_tags: dict[tuple[int, int], int] = {}
+        # On a proxy channel: the deliveries that the client has settled in a transaction.
+        self.uncommitted_tags: set[int] | None = None
+        # On a proxy channel: the deliveries that the next nack or reject also covers.
+        self.listed_tags: list[int] | None = None
+        # If other nodes share the prefetch limit: the part for this node's queues, and on the
+        # client's node the object that divides it.
+        self.credit: PrefetchCredit | None = None
+        self.shared_prefetch: SharedPrefetch | None = None
+        # The journal positions, and the ids of the queues, that close-ok awaits (remote/closes.py).
+        self.effects_position: i64 = 0
+        self.deletion_position: i64 = 0
+        self.awaited_queues: dict[int, None] | None = None
+        # The object that other nodes' results for this channel's publishes are reported to.
+        self.publisher: Publisher | None = None
+
+    def await_effects(self, position: i64) -> None:
+        """Make close-ok wait for a journal position."""
+        self.effects_position = max(self.effects_position, position)
+
+    def close(self) -> None:
+        """Stop receiving publish results and prefetch credit."""
+        self.publisher = None
+        if self.credit is not None:
+            self.credit.cancel_timer()
+            self.credit = self.shared_prefetch = None
