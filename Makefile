@@ -4,7 +4,7 @@
 SUITES := clients spread encryption management ansible puppet beside links migration estates logins
 
 .DEFAULT_GOAL := help
-.PHONY: help run cluster demo test test-quick test-long durations check references docs compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
+.PHONY: help run cluster demo test test-quick test-long durations check check-js references docs compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
 
 # Container images often set this. Tests and benchmarks start many interpreters, which need cached bytecode.
 unexport PYTHONDONTWRITEBYTECODE
@@ -56,6 +56,7 @@ help:
 	@echo '                 test-quick  only the fast, deterministic tests'
 	@echo '                 test-long   the other long tests: large sizes, real timeouts, simulation and crash points'
 	@echo 'make check     check formatting, lint, types, architecture rules and documentation'
+	@echo 'make check-js  lint the JavaScript of the web UI'
 	@echo 'make docs      build the manual as a searchable site, in build/docs/site'
 	@echo '                 references  regenerate the reference pages from the code'
 	@echo 'make compile   compile the package in place (make clean reverts this)'
@@ -111,6 +112,9 @@ check: $(DEV)/.ready
 	$(DEV)/bin/mypy
 	$(DEV)/bin/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	$(DEV)/bin/python -m pytest -q tests/test_architecture.py tests/test_documents.py tests/test_references.py
+
+check-js:
+	npx --yes oxlint@1.100.0 --config tools/oxlint.json --deny-warnings amqbroker/api/page
 
 references: $(DEV)/.ready
 	$(DEV)/bin/python -m tools.references
