@@ -57,6 +57,13 @@ def test_every_relative_link_and_anchor_resolves(document: Path) -> None:
 
 
 @every_document
+def test_every_code_fence_has_its_own_line_and_is_closed(document: Path) -> None:
+    fences = [line.strip() for line in document.read_text().splitlines() if "```" in line]
+    assert [line for line in fences if not re.fullmatch(r"```[\w-]*", line)] == []
+    assert fences[1::2] == ["```"] * len(fences[::2])
+
+
+@every_document
 def test_every_documented_command_and_option_exists(document: Path) -> None:
     for words in commands(document):
         command: click.Command = main

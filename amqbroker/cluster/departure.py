@@ -1,13 +1,13 @@
 """The last steps of a node that stops cleanly, which leave nothing in flight to or from its peers.
 
     CLOSING    the node finishes its commits and dead letters, and closes its clients
-    QUIET      other nodes have stored all of that. The node resigns from the queues that it could
+    QUIET      peers have stored those changes. The node resigns from the queues that it could
                not hand over, so that their next leaders inherit their state (handover_state.py)
     FLUSHED    its peers have that state, and the acknowledgements of their publishes
 
 A node announces each stage, and continues once the other stopping nodes have reached it too. When a
-whole cluster stops, no node therefore leaves while another still needs it. A quiet node
-gets no new term, because a term that nobody serves would break the chain of inherited states.
+whole cluster stops, no node therefore leaves while another still needs it. A QUIET node is not
+made a queue's leader: only the very next term inherits a state, so an unserved term would lose it.
 """
 
 from __future__ import annotations
@@ -66,7 +66,8 @@ class Departure:
         self._handovers = handovers
         self._stage = RUNNING
         self._peer_stages: dict[str, int] = {}
-        # The journal positions that must become durable, and that peers must then see. 0 if unset.
+        # The two steps of `_flush`, or 0 before each: the journal position that must become
+        # durable, and the position of the request that all peers must then acknowledge.
         self._flush_position: i64 = 0
         self._request_position: i64 = 0
         # Whether a running peer may have missed the acknowledgement of a publish.
@@ -81,7 +82,10 @@ class Departure:
                     line.doubtful_until = 0
 
     def may_have_nacked_messages(self) -> bool:
-        """Return whether peers may have nacked unmarked messages of the unreplicated queues."""
+        """Return whether an unreplicated queue may hold a message that a peer has nacked.
+
+        Its publisher may send it again, so the stored copy needs the `redelivered` mark.
+        """
         if self._forwarding.has_been_ready:
             return True
         # The recovery from a crash has already marked them (clients/answered_publishes.py).
@@ -108,13 +112,11 @@ class Departure:
                 self.connection_lost(node)
 
     def advance(self) -> bool:
-        """Take the next steps, now that this node's own work is done. Return whether it may
-        stop.
-        """
+        """Advance once the clients are closed, and return whether the node may stop."""
         if self._stage == CLOSING and self._flush() and not self._claims.has_unacked_settlements():
             self._enter(QUIET)
         if self._stage == FLUSHED and self._handovers.has_active_leader():
-            # An earlier decision of the controller has arrived.
+            # The controller made this node a leader before it knew of the stop. Resign again.
             self._enter(QUIET)
         if self._stage == QUIET and self._have_peers_caught_up():
             self._forwarding.is_stopping = True
@@ -136,7 +138,10 @@ class Departure:
             connection.send(protocol.STOPPING, pack_integers(stage))
 
     def _update_stopping(self) -> None:
-        """List the nodes that get no new term. While one is CLOSING, its work may need a leader."""
+        """List the nodes that must not become leaders.
+
+        While any node is CLOSING, its commits may need a leader, so QUIET nodes stay eligible.
+        """
         stages = self._peer_stages | {self._nodes.own_id: self._stage}
         is_busy = any(each == CLOSING and self._nodes.is_up(node) for node, each in stages.items())
         first = FLUSHED if is_busy else QUIET
@@ -147,9 +152,7 @@ class Departure:
         return all(stages.get(node, FLUSHED) >= self._stage for node in self._nodes.connections)
 
     def _flush(self) -> bool:
-        """Return whether all that preceded this stage's first call is durable, and the peers
-        know.
-        """
+        """Return whether this stage's writes are durable, and the peers have their acks."""
         journal, connections = self._broker.journal, self._nodes.connections.values()
         if self._flush_position == 0:
             self._flush_position = journal.position

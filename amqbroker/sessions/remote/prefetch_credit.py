@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.channel import Channel
 
-# What it means if a node runs out of credit. The values are part of the inter-node protocol.
+# A grant's mode, which tells a node without credit what to expect. It is part of the protocol.
 # Other nodes may have unused credit.
 MAY_HAVE_ROOM: Final = 0
 # The channel is full, and this node gets more credit in its turn.
@@ -153,7 +153,7 @@ class PrefetchCredit(TimerTarget):
         self._undecided.clear()
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Regard the channel as full for as long as queues are waiting."""
+        """Treat the channel as full, because the client's node has not answered in time."""
         self._timer = None
         if self._undecided:
             self._has_timed_out = True

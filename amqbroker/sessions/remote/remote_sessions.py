@@ -503,7 +503,7 @@ def _must_hold(channel: Channel) -> bool:
 
 
 def _relay_before_close(remote: RemoteChannel, content: Content) -> None:
-    """Relay a delivery that has crossed the channel's close, unless that has been answered."""
+    """Relay a delivery that was in flight when its channel closed, until close-ok is sent."""
     tag, barrier = content.tag, remote.close_barrier
     if tag is None or barrier is None or barrier.has_ended or remote.has_moved(tag):
         return

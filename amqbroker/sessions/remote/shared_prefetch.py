@@ -50,7 +50,7 @@ TURN_TIMEOUT_S: Final = 0.1
 
 @final
 class Share:
-    """The client's node's record of one node's credit. `node` is empty for the local queues."""
+    """The credit that is lent to one node. `node` is empty for the local queues."""
 
     __slots__ = (
         "awaited_until",
@@ -124,7 +124,7 @@ class SharedPrefetch(TimerTarget):
         channel, local = self._channel, self._local
         if channel.prefetch_global == 0:
             return
-        # No credit may be in use while deliveries are in flight that the limit has not counted.
+        # Deliveries made under the previous limit may be in flight, so lend nothing yet.
         # A grant during basic.recover would be recalled at once, and cost its node a turn.
         is_paused = channel.awaits_leaders() or channel.recover_last_tag != 0
         if is_paused or local.waiting == 0 or not channel.consumers:

@@ -178,7 +178,7 @@ class Links:
                 self._note_moving(link, False)
 
     def _stop_orphaned_links(self, link: Item) -> None:
-        """Delete an upstream again if its links have outlived an interrupted request to do so."""
+        """Recreate and delete an upstream whose links still run after an interrupted deletion."""
         if not self._rabbitmq.federation_links(key_of(link)):
             return
         with self._bridge(link):
@@ -199,7 +199,7 @@ class Links:
         self._note_moving(link, False)
 
     def give_back_stream_shovel(self, link: Item) -> None:
-        """Give back a shovel once it has reached the end of its stream here."""
+        """Return a shovel to RabbitMQ once it has reached the end of its stream here."""
 
         def problem() -> str:
             rows = _statuses(link)
@@ -286,7 +286,7 @@ class Links:
     def _watch_queue(
         self, link: Item, details: Item, cluster: str, suffix: str, must_drain: bool
     ) -> None:
-        """Read a queue's length with a yielding shovel, which also fetches if nobody else does."""
+        """Watch a remote queue through a shovel that consumes only if no other consumer does."""
         vhost, name = link["vhost"], f"{PROBE_PREFIX}upstream queue"
         uris = [_with_vhost(uri, vhost) for uri in _uris(link["value"])]
         value = {

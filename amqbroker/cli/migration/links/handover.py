@@ -107,7 +107,7 @@ class Handover:
                 self._early_consumers.update(upstream_queues(link, shovelled))
 
     def without_early_consumers(self, destination: Queues) -> Queues:
-        """Discount the links that also run at the source, since no consumer has switched.
+        """Subtract the links that --follow has started from the destination's consumer counts.
 
         Otherwise they would attract messages, and pass them on to queues without consumers.
         """
@@ -118,7 +118,10 @@ class Handover:
         }
 
     def finish(self, queues: Mapping[QueueKey, QueueProgress]) -> None:
-        """Deal with the stream shovels, once the migration's own shovels have stopped."""
+        """Check the stream shovels, or return them in a rollback.
+
+        Call this once the migration's own shovels have stopped.
+        """
         for stream, link in self._stream_shovels:
             if not self._is_rollback:
                 if self._try_each(self._links.check_original, [link]):
