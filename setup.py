@@ -81,7 +81,6 @@ COMPILED = (
 # Exceptions within compiled packages: I/O modules, and classes that mypyc cannot compile.
 INTERPRETED = (
     *("cluster/membership/coordinator.py", "cluster/membership/in_memory.py"),
-    *("cluster/membership/zookeeper.py", "cluster/membership/zookeeper_session.py"),
     *("store/io/backup.py", "store/io/files.py", "store/io/uncached_reads.py"),
     *("store/encryption/conversion.py", "wire/methods.py"),
 )

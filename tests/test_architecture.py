@@ -49,12 +49,12 @@ LAYERS = (
         *("amqbroker.cli", "amqbroker.__main__"),
         *("amqbroker.testing", "amqbroker.pytest_plugin"),
         *("amqbroker.cluster.membership.coordinator", "amqbroker.cluster.membership.in_memory"),
-        "amqbroker.cluster.membership.zookeeper",
-        "amqbroker.cluster.membership.zookeeper_session",
     ),
 )
 LAYER_OF = {name: layer for layer, names in enumerate(LAYERS) for name in names}
 IO_LAYER = len(LAYERS) - 1
+# The I/O modules of these packages may not import the rest of the I/O layer.
+LOWER_PACKAGES = ("amqbroker.store", CLUSTER)
 
 # The cluster layers, lowest first. A module may import from its own and from lower cluster layers.
 CLUSTER_LAYERS = (
@@ -108,8 +108,8 @@ THIRD_PARTY = {
         *("amqbroker.store.io.files", "amqbroker.store.io.writer", "amqbroker.history"),
     ],
     "kazoo": [
-        "amqbroker.cluster.membership.zookeeper",
-        "amqbroker.cluster.membership.zookeeper_session",
+        "amqbroker.server.cluster.zookeeper",
+        "amqbroker.server.cluster.zookeeper_session",
     ],
     "aiofiles": ["amqbroker.store.io.files"],
     "click": ["amqbroker.cli"],
@@ -235,7 +235,9 @@ def import_problems(module: str, text: str) -> list[str]:
     for name, line in imports_of(tree, for_types=True):
         if within(name, PACKAGE) and name not in UPWARD_IMPORTS.get(module, ()):
             here, there = layer_of(module), layer_of(name)
-            same_package = package_of(module) == package_of(name) or there == here == IO_LAYER
+            same_package = package_of(module) == package_of(name) or (
+                there == here == IO_LAYER and package_of(module) not in LOWER_PACKAGES
+            )
             if there > here or (there == here != 0 and not same_package):
                 problems.append(f"line {line}: layer {here} imports {name}, layer {there}")
             elif (
@@ -438,6 +440,7 @@ def test_every_module_is_used() -> None:
             "from amqbroker.store.io.files import open_data_folder",
         ),
         ("amqbroker.config.load", "def f():\n    from amqbroker import cli"),
+        ("amqbroker.store.io.backup", "from amqbroker.history import files"),
         ("amqbroker.exchanges.topic", "import pamqp.commands"),
         (
             "amqbroker.cluster.transport.peer_link",

@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Mapping
 from contextvars import ContextVar
+from enum import Enum, auto
 from typing import Final
 
 from amqbroker.auth.users import ADMINISTRATOR
@@ -39,14 +40,6 @@ DESTRUCTIVE: Final = ("delete_scheduled", "get")
 # The errors after which nothing has changed.
 UNRECORDED_ERRORS: Final = (BAD_ARGUMENT, NO_SUCH_USER, NOT_FOUND)
 
-# The words in a command's name that identify the kind of its object. The kind decides who may see
-# the event. Only administrators see the events of all other commands.
-QUEUE_WORDS: Final = frozenset(("queue", "message", "messages"))
-TAG_BY_WORD: Final = {
-    **dict.fromkeys(("exchange", "bind", "unbind", "policy", "scheduled"), MANAGEMENT),
-    **dict.fromkeys(("parameter", "link", "shovel"), POLICYMAKER),
-}
-
 # Arguments that the event has elsewhere, and documents that may contain any kind of secret.
 OMITTED: Final = ("vhost", "name", "author", "expires_at_ms", "changes", "definitions", "value")
 SECRET_NAME: Final = re.compile("password|secret|token|credential", re.IGNORECASE)
@@ -56,6 +49,25 @@ DETAIL_CHARACTERS_MAX: Final = 500
 # The result of a replay that lists its target queues, and the number that an event names.
 DESTINATIONS: Final = "destinations"
 DESTINATIONS_MAX: Final = 10
+
+
+class Subject(Enum):
+    """The kind of object that a command changes, which decides who may see its event."""
+
+    BROKER = auto()
+    VHOST = auto()
+    LINK = auto()
+    POLICY = auto()
+    EXCHANGE = auto()
+    # The messages that wait in a delayed exchange.
+    SCHEDULED = auto()
+    BINDING = auto()
+    QUEUE = auto()
+
+    def required_tag(self) -> str:
+        if self in (Subject.BROKER, Subject.VHOST):
+            return ADMINISTRATOR
+        return POLICYMAKER if self is Subject.LINK else MANAGEMENT
 
 
 def is_recorded(command: str, arguments: Mapping[str, object]) -> bool:
@@ -70,23 +82,19 @@ def command_event(
     actor: Actor,
     arguments: Mapping[str, object],
     result: Mapping[str, object],
-    *,
-    runs_on_queue: bool,
+    subject: Subject,
 ) -> Event:
     """Return the event for a command. `arguments` omits those that have their default values."""
-    words = command.split("_")
     vhost, name = str(arguments.get("vhost") or ""), str(arguments.get("name") or "")
-    tag = next((TAG_BY_WORD[word] for word in words if word in TAG_BY_WORD), ADMINISTRATOR)
     queues: list[str] = []
-    if runs_on_queue or not QUEUE_WORDS.isdisjoint(words):
-        tag = MANAGEMENT
+    if subject is Subject.QUEUE:
         queues = [each for each in (name, str(arguments.get("destination") or "")) if each]
-    elif "destination_kind" in arguments:
+    elif subject is Subject.BINDING:
         name = str(arguments["destination"])
         queues = [name] if arguments["destination_kind"] == "queue" else []
-    elif "scheduled" in words:
+    elif subject is Subject.SCHEDULED:
         name = str(arguments["exchange"])
-    elif "vhost" in words:
+    elif subject is Subject.VHOST:
         vhost = name
     details = {
         key: value
@@ -102,7 +110,7 @@ def command_event(
     event = Event(
         command,
         actor,
-        tag if vhost else ADMINISTRATOR,
+        subject.required_tag() if vhost else ADMINISTRATOR,
         {key: _shortened(_redacted(key, value)) for key, value in details.items()},
         vhost=vhost[:DETAIL_CHARACTERS_MAX],
         name=name[:DETAIL_CHARACTERS_MAX],

@@ -23,6 +23,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, final, get_args, get_origin
 
 from amqbroker.admin import audit
+from amqbroker.admin.audit import Subject
 from amqbroker.core.events.audit import Actor, Event
 from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
@@ -143,13 +144,20 @@ class Command:
     """A registered command. See `Commands.add` for the attributes."""
 
     def __init__(
-        self, name: str, on: On, handler: Handler, since: int, listing: ListingSpec[Any] | None
+        self,
+        name: str,
+        on: On,
+        handler: Handler,
+        since: int,
+        listing: ListingSpec[Any] | None,
+        subject: Subject,
     ) -> None:
         self.name = name
         self.on = on
         self.handler = handler
         self.since = since
         self.listing = listing
+        self.subject = subject
 
     @cached_property
     def parameters(self) -> dict[str, ArgumentSpec]:
@@ -204,16 +212,19 @@ class Commands:
         since: int = 0,
         name: str = "",
         listing: ListingSpec[Any] | None = None,
+        subject: Subject | None = None,
     ) -> None:
         """Register a command, by default under the name of its handler.
 
         `since` is the minor release that introduced the command. The command is refused while the
         queue's leader (for On.LEADER) or any node (otherwise) runs an older release. `listing`
-        defines the columns that the `columns` argument can select.
+        defines the columns that the `columns` argument can select. `subject` decides who may see
+        the command's event: by default the queue's users for On.LEADER, or else administrators.
         """
         name = name or handler.__name__
         assert name not in self._commands, name
-        self._commands[name] = Command(name, on, handler, since, listing)
+        subject = subject or (Subject.QUEUE if on is On.LEADER else Subject.BROKER)
+        self._commands[name] = Command(name, on, handler, since, listing, subject)
 
     def __getitem__(self, name: str) -> Command:
         return self._commands[name]
@@ -256,10 +267,7 @@ class Commands:
         given = {name: value for name, value in arguments.items() if value != specs[name].default}
         if node and command.on is On.NAMED_NODE:
             given["node"] = node
-        runs_on_queue = command.on is On.LEADER
-        self.recorder(
-            audit.command_event(command.name, actor, given, outcome, runs_on_queue=runs_on_queue)
-        )
+        self.recorder(audit.command_event(command.name, actor, given, outcome, command.subject))
 
     async def _run_anywhere(
         self, name: str, given: Mapping[str, object], node: str

@@ -80,6 +80,12 @@ def _read_key_id(path: Path) -> str | None:
     return None
 
 
+def history_paths(data_dir: Path) -> Iterator[Path]:
+    """Yield the paths of `list_files`, which is called only when the first one is needed."""
+    for file in list_files(data_dir):
+        yield file.path
+
+
 def history_bytes_by_key(data_dir: Path) -> dict[str, int]:
     """Return the total size of the history files that each key encrypts. Never raises OSError."""
     totals: dict[str, int] = {}

@@ -87,5 +87,17 @@ def test_the_declared_commands_exist(running):
 
 @pytest.mark.parametrize(("via", "is_routine"), [("http", True), ("ui", False), ("ctl", False)])
 def test_messages_that_a_person_takes_are_an_important_event(via, is_routine):
-    event = audit.command_event("get", Actor(via), {"vhost": "/"}, {}, runs_on_queue=True)
+    event = audit.command_event("get", Actor(via), {"vhost": "/"}, {}, audit.Subject.QUEUE)
     assert event.is_routine == is_routine
+
+
+def test_a_commands_name_does_not_decide_who_sees_its_event(running):
+    async def seize_queue(vhost: str, name: str):
+        return {}
+
+    commands = threads_of(running)[0].environment.commands
+    commands.add(On.CONTROLLER, seize_queue)
+    commands.add(On.CONTROLLER, seize_queue, name="seize", subject=audit.Subject.QUEUE)
+    for command in ("seize_queue", "seize"):
+        request_in(running, command, vhost="/", name="jobs")
+    assert [event["action"] for event in events(running, queue="jobs")] == ["seize"]

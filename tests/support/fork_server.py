@@ -29,7 +29,7 @@ IMPORTED = (
     "amqbroker.server.startup",
     "amqbroker.config.yaml_tree",
     "amqbroker.api.server",
-    "amqbroker.cluster.membership.zookeeper",
+    "amqbroker.server.cluster.zookeeper",
     "anyio._backends._asyncio",
     "concurrent.futures.thread",
 )

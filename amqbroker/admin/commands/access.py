@@ -14,6 +14,7 @@ from typing import Any, final
 
 import anyio.to_thread
 
+from amqbroker.admin.audit import Subject
 from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.registry import BAD_DATA, Commands, On, Result, Rows
@@ -62,31 +63,31 @@ class AccessCommands:
         commands.add(On.NAMED_NODE, self.authenticate_user)
         commands.add(On.CONTROLLER, self.add_user)
         commands.add(On.CONTROLLER, self.change_password)
-        commands.add(On.CONTROLLER, self.set_policy)
-        commands.add(On.CONTROLLER, self.set_operator_policy)
-        self._add_change_command(On.CONTROLLER, users.delete_user, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.clear_password, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.set_user_tags, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.set_user_limits, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.clear_user_limits, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.set_permissions, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.clear_permissions, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.set_topic_permissions, users.config_warning)
-        self._add_change_command(On.CONTROLLER, users.clear_topic_permissions, users.config_warning)
-        self._add_change_command(On.CONTROLLER, vhosts.add_vhost, vhosts.config_warning)
+        commands.add(On.CONTROLLER, self.set_policy, subject=Subject.POLICY)
+        commands.add(On.CONTROLLER, self.set_operator_policy, subject=Subject.POLICY)
+        self._add_change_command(users.delete_user, users.config_warning)
+        self._add_change_command(users.clear_password, users.config_warning)
+        self._add_change_command(users.set_user_tags, users.config_warning)
+        self._add_change_command(users.set_user_limits, users.config_warning)
+        self._add_change_command(users.clear_user_limits, users.config_warning)
+        self._add_change_command(users.set_permissions, users.config_warning)
+        self._add_change_command(users.clear_permissions, users.config_warning)
+        self._add_change_command(users.set_topic_permissions, users.config_warning)
+        self._add_change_command(users.clear_topic_permissions, users.config_warning)
+        self._add_change_command(vhosts.add_vhost, vhosts.config_warning, Subject.VHOST)
         self._add_change_command(
-            On.CONTROLLER, vhosts.update_vhost, vhosts.config_warning, name="update_vhost_metadata"
+            vhosts.update_vhost, vhosts.config_warning, Subject.VHOST, name="update_vhost_metadata"
         )
-        self._add_change_command(On.CONTROLLER, vhosts.set_vhost_tags, vhosts.config_warning)
-        self._commands.add(On.CONTROLLER, self.delete_vhost)
-        self._add_change_command(On.CONTROLLER, vhosts.set_vhost_limits, vhosts.config_warning)
-        self._add_change_command(On.CONTROLLER, vhosts.clear_vhost_limits, vhosts.config_warning)
-        self._add_change_command(On.CONTROLLER, policies.clear_policy)
-        self._add_change_command(On.CONTROLLER, policies.clear_operator_policy)
-        commands.add(On.CONTROLLER, self.set_parameter)
-        self._add_change_command(On.CONTROLLER, parameters.clear_parameter)
-        self._add_change_command(On.CONTROLLER, parameters.set_global_parameter)
-        self._add_change_command(On.CONTROLLER, parameters.clear_global_parameter)
+        self._add_change_command(vhosts.set_vhost_tags, vhosts.config_warning, Subject.VHOST)
+        self._commands.add(On.CONTROLLER, self.delete_vhost, subject=Subject.VHOST)
+        self._add_change_command(vhosts.set_vhost_limits, vhosts.config_warning, Subject.VHOST)
+        self._add_change_command(vhosts.clear_vhost_limits, vhosts.config_warning, Subject.VHOST)
+        self._add_change_command(policies.clear_policy, subject=Subject.POLICY)
+        self._add_change_command(policies.clear_operator_policy, subject=Subject.POLICY)
+        commands.add(On.CONTROLLER, self.set_parameter, subject=Subject.LINK)
+        self._add_change_command(parameters.clear_parameter, subject=Subject.LINK)
+        self._add_change_command(parameters.set_global_parameter)
+        self._add_change_command(parameters.clear_global_parameter)
 
     async def list_user_permissions(self, name: str) -> Rows:
         """List the permissions of one user in all virtual hosts."""
@@ -109,7 +110,7 @@ class AccessCommands:
         return {}
 
     def _add_change_command(
-        self, on: On, change: Change, note: Note = _no_note, name: str = ""
+        self, change: Change, note: Note = _no_note, subject: Subject | None = None, name: str = ""
     ) -> None:
         """Register a management function as a command with the same parameters, except `broker`."""
 
@@ -117,7 +118,7 @@ class AccessCommands:
         async def command(**arguments: Any) -> Result:
             return await self._apply_change(partial(change, **arguments), arguments["name"], note)
 
-        self._commands.add(on, command, name=name or change.__name__)
+        self._commands.add(On.CONTROLLER, command, name=name or change.__name__, subject=subject)
 
     async def _apply_change(
         self, change: Callable[[Broker], int], name: str, note: Note = _no_note

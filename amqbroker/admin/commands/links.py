@@ -7,6 +7,7 @@ from typing import final
 
 import anyio.lowlevel
 
+from amqbroker.admin.audit import Subject
 from amqbroker.admin.registry import Commands, On, Result, Rows, next_rows
 from amqbroker.management import links, parameters
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
@@ -29,10 +30,10 @@ class LinkCommands:
         commands.add(On.LOCAL_NODE, self.list_links)
         commands.add(On.ALL_NODES, self.list_link_reports)
         commands.add(On.ALL_NODES, self.list_delay_queues)
-        commands.add(On.ALL_NODES, self.restart_shovel)
-        commands.add(On.ALL_NODES, self.restart_federation_link)
-        commands.add(On.CONTROLLER, self.pause_link)
-        commands.add(On.CONTROLLER, self.resume_link)
+        commands.add(On.ALL_NODES, self.restart_shovel, subject=Subject.LINK)
+        commands.add(On.ALL_NODES, self.restart_federation_link, subject=Subject.LINK)
+        commands.add(On.CONTROLLER, self.pause_link, subject=Subject.LINK)
+        commands.add(On.CONTROLLER, self.resume_link, subject=Subject.LINK)
 
     async def list_links(self, vhost: str = "", kind: str = "") -> Rows:
         """List the links of the whole cluster, optionally only those of one kind."""

@@ -11,7 +11,7 @@ from typing import Any, Final, final
 
 import anyio
 
-from amqbroker.admin.audit import DESTINATIONS, add_destinations
+from amqbroker.admin.audit import DESTINATIONS, Subject, add_destinations
 from amqbroker.admin.commands.search import FIRST_PLACE, Place, check_is_delayed, list_delay_queues
 from amqbroker.admin.confirms import NACK_ERROR_TEXT
 from amqbroker.admin.registry import Commands, On, Result, Rows
@@ -188,8 +188,8 @@ class MoveCommands:
         commands.add(On.LEADER, self.cancel_move)
         commands.add(On.LEADER, self.delete_messages)
         commands.add(On.LEADER, self.deliver_now)
-        commands.add(On.NAMED_NODE, self.delete_scheduled)
-        commands.add(On.NAMED_NODE, self.deliver_scheduled)
+        commands.add(On.NAMED_NODE, self.delete_scheduled, subject=Subject.SCHEDULED)
+        commands.add(On.NAMED_NODE, self.deliver_scheduled, subject=Subject.SCHEDULED)
         commands.add(On.NAMED_NODE, self.take_from_delay_queue)
 
     async def move_messages(

@@ -22,6 +22,7 @@ from amqbroker.admin.registry import CANCELLED, FAILED, Commands, On, Result
 from amqbroker.config.display import redacted_settings
 from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.errors import DiskError
+from amqbroker.history.files import history_bytes_by_key, history_paths
 from amqbroker.management.errors import BAD_ARGUMENT, REFUSED, ManagementError
 from amqbroker.management.findings.disk_health import DiskHealth
 from amqbroker.management.listings.state_columns import TOTALS
@@ -99,7 +100,7 @@ class NodeCommands:
         has_old_keys = len(keyring.key_ids) > 1
         in_use = keys_in_memory(self._node.broker) if has_old_keys else set(keyring.key_ids)
         try:
-            sizes = await self._directory.bytes_by_key()
+            sizes = await self._directory.bytes_by_key(history_bytes_by_key)
         except DiskError as error:
             raise ManagementError(FAILED, str(error)) from error
         return [
@@ -169,7 +170,8 @@ class NodeCommands:
         with anyio.CancelScope() as scope:
             self._backup_scope = scope
             try:
-                backup = await self._directory.backup(path, self._growing_files)
+                history = history_paths(self._directory.path)
+                backup = await self._directory.backup(path, self._growing_files, history)
             except DiskError as error:
                 raise ManagementError(FAILED, str(error)) from error
             finally:

@@ -13,6 +13,7 @@ from typing import Annotated, Final, final
 
 import anyio
 
+from amqbroker.admin.audit import Subject
 from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion, wait_for_requeues
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
@@ -64,9 +65,9 @@ class QueueCommands:
         add_list_command(commands, runner, On.ALL_NODES, listing.CONSUMERS)
         commands.add(On.LEADER, self.purge_queue)
         commands.add(On.LEADER, self.retry_now)
-        commands.add(On.CONTROLLER, self.pause_queue)
-        commands.add(On.CONTROLLER, self.resume_queue)
-        commands.add(On.CONTROLLER, self.change_queue)
+        commands.add(On.CONTROLLER, self.pause_queue, subject=Subject.QUEUE)
+        commands.add(On.CONTROLLER, self.resume_queue, subject=Subject.QUEUE)
+        commands.add(On.CONTROLLER, self.change_queue, subject=Subject.QUEUE)
         commands.add(On.LEADER, self.delete_queue)
         commands.add(On.ALL_NODES, self.close_connection)
         commands.add(On.ALL_NODES, self.close_all_connections)

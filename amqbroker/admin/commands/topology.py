@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, cast, final
 
 from pamqp.base import Frame
 
+from amqbroker.admin.audit import Subject
 from amqbroker.admin.cleanup import wait_for_deletion
 from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result
 from amqbroker.core.broker import Broker
@@ -36,11 +37,11 @@ class TopologyCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
-        commands.add(On.CONTROLLER, self.declare_queue)
-        commands.add(On.CONTROLLER, self.declare_exchange)
-        commands.add(On.CONTROLLER, self.delete_exchange)
-        commands.add(On.CONTROLLER, self.bind)
-        commands.add(On.CONTROLLER, self.unbind)
+        commands.add(On.CONTROLLER, self.declare_queue, subject=Subject.QUEUE)
+        commands.add(On.CONTROLLER, self.declare_exchange, subject=Subject.EXCHANGE)
+        commands.add(On.CONTROLLER, self.delete_exchange, subject=Subject.EXCHANGE)
+        commands.add(On.CONTROLLER, self.bind, subject=Subject.BINDING)
+        commands.add(On.CONTROLLER, self.unbind, subject=Subject.BINDING)
 
     async def declare_queue(
         self,

@@ -1,7 +1,7 @@
 """The coordinator interface: compare-and-set storage for the cluster's register.
 
-Two implementations pass the same tests: zookeeper.py, and in_memory.py for tests and single-process
-clusters.
+Two implementations pass the same tests: server/cluster/zookeeper.py, and in_memory.py for tests and
+single-process clusters.
 
 The outcome of a write that gets no response is unknown. It may still take effect, even after a read
 that did not show it. Only a newer version rules that out.

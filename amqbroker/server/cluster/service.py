@@ -80,7 +80,7 @@ class Environment:
     def coordinator(self, cluster: Cluster, peers: Peers) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
         # Imported lazily, because a standalone node does not need the ZooKeeper client.
-        from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
+        from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 
         zookeeper, certificates = cluster.zookeeper, peers.access.zookeeper
         return ZooKeeper(

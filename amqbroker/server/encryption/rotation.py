@@ -12,6 +12,7 @@ from amqbroker.admin.registry import BAD_DATA
 from amqbroker.config.model import Encryption
 from amqbroker.core.broker import Broker
 from amqbroker.errors import DiskError
+from amqbroker.history.files import history_bytes_by_key
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server.encryption.keys import KeySourceError, load_keys
 from amqbroker.store.encryption.keyring import key_id, key_id_in
@@ -68,7 +69,7 @@ class KeyRotation:
         # Check memory first: a file that is about to be written moves from there to the disk.
         needed = keys_in_memory(self._broker)
         try:
-            needed |= set(await self._directory.bytes_by_key())
+            needed |= set(await self._directory.bytes_by_key(history_bytes_by_key))
         except DiskError as error:
             raise ManagementError(REFUSED, str(error)) from None
         if missing := sorted(removed & needed):

@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import os
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, final
 
 from amqbroker.errors import DiskError
-from amqbroker.history.files import HistoryFile
-from amqbroker.history.files import list_files as list_history_files
 from amqbroker.store.directory import DAMAGED_SUFFIX, REASON_NAME
 from amqbroker.store.disk import HISTORY_DIRECTORY
 from amqbroker.store.format.mark import MARK_NAME
@@ -63,8 +62,17 @@ class Backup:
     `discard`.
     """
 
-    def __init__(self, source: Path, destination: Path, set_aside_reason: str = "") -> None:
-        """With `set_aside_reason`, the destination may be inside the data directory."""
+    def __init__(
+        self,
+        source: Path,
+        destination: Path,
+        set_aside_reason: str = "",
+        history: Iterable[Path] = (),
+    ) -> None:
+        """With `set_aside_reason`, the destination may be inside the data directory.
+
+        `history` yields the history files. It is read in a thread, after the messages are copied.
+        """
         self.destination = destination
         self.files = 0
         self.linked_files = 0
@@ -81,8 +89,7 @@ class Backup:
         self._planned_files: list[_PlannedFile] = []
         # Number of bytes copied so far from the current file.
         self._copied_bytes = 0
-        # The history files still to be copied, once they are listed. A set-aside copy has none.
-        self._history_files: list[HistoryFile] | None = [] if set_aside_reason else None
+        self._history_files = iter(history)
 
     def begin(self) -> None:
         """Validate the destination and create the partial directory."""
@@ -158,11 +165,9 @@ class Backup:
 
         The history needs no consistent moment, because its readers ignore a torn block.
         """
-        if self._history_files is None:
-            self._history_files = list_history_files(self._source)
-        if not self._history_files:
+        source = next(self._history_files, None)
+        if source is None:
             return False
-        source = self._history_files.pop().path
         try:
             data = source.read_bytes()
         except OSError:

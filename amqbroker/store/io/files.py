@@ -14,7 +14,7 @@ import resource
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, final
@@ -24,7 +24,6 @@ import anyio
 from anyio import to_thread
 
 from amqbroker.errors import DiskError
-from amqbroker.history.files import history_bytes_by_key
 from amqbroker.store.directory import (
     LOCK_NAME,
     JournalFiles,
@@ -422,20 +421,24 @@ class DataDirectory:
         free: int = await self._free_bytes()
         return free
 
-    async def bytes_by_key(self) -> dict[str, int]:
+    async def bytes_by_key(
+        self, measure_history: Callable[[Path], Mapping[str, int]]
+    ) -> dict[str, int]:
         """Return the total size of the files that each key encrypts, by key id."""
         sizes = Counter(await to_thread.run_sync(bytes_by_key, RealDisk(self.path)))
-        sizes.update(await to_thread.run_sync(history_bytes_by_key, self.path))
+        sizes.update(await to_thread.run_sync(measure_history, self.path))
         return dict(sizes)
 
-    async def backup(self, destination: Path, growing: Callable[[], GrowingFiles]) -> Backup:
+    async def backup(
+        self, destination: Path, growing: Callable[[], GrowingFiles], history: Iterable[Path] = ()
+    ) -> Backup:
         """Back up the data directory to `destination`, and return the finished `Backup`.
 
         The copy contains everything that was durable before this call. `growing` is called while no
         batch is being written, and lists the segment files that may still grow. On a DiskError or
         cancellation, the partial copy is removed.
         """
-        backup = Backup(self.path, destination)
+        backup = Backup(self.path, destination, history=history)
         await self.copy(backup, growing)
         return backup
 

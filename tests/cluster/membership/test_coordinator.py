@@ -5,7 +5,7 @@ import pytest
 
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
 from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemoryStore
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
+from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 

@@ -9,10 +9,10 @@ from queue import SimpleQueue
 
 import pytest
 
-from amqbroker.cluster.membership import zookeeper
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
+from amqbroker.server.cluster import zookeeper
 from amqbroker.server.cluster.resolver import Resolver
+from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.server.tls.certificates import TlsError
 
 CLOSE = b""

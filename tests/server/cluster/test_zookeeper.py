@@ -12,8 +12,8 @@ from kazoo.exceptions import NoAuthError, NotEmptyError
 from kazoo.security import make_digest_acl
 
 from amqbroker.cluster.membership.coordinator import CoordinatorError, VersionedValue
-from amqbroker.cluster.membership.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.config import Tls
+from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 from amqbroker.server.tls.certificates import make_client_context
 from tests.support.auth.certificates import Authority
 from tests.support.cluster.processes import Processes

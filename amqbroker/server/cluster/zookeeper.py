@@ -35,9 +35,9 @@ from kazoo.exceptions import (
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Permissions, make_acl, make_digest_acl
 
 from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
-from amqbroker.cluster.membership.zookeeper_session import CONNECT_TIMEOUT_S, Session
 from amqbroker.server.cluster.connector import describe_failure
 from amqbroker.server.cluster.resolver import Resolver, split_host
+from amqbroker.server.cluster.zookeeper_session import CONNECT_TIMEOUT_S, Session
 
 logger = logging.getLogger("amqbroker.cluster")
 
