@@ -47,8 +47,13 @@ def main():
     parser.add_argument(
         "--maintenance", action="store_true", help="run on three nodes, with drains and restarts"
     )
+    parser.add_argument("--quick", action="store_true", help="ask only for counts that changed")
     options = parser.parse_args()
-    subject = {"cluster": options.cluster, "maintenance": options.maintenance}
+    subject = {
+        "cluster": options.cluster,
+        "maintenance": options.maintenance,
+        "quick": options.quick,
+    }
     if options.replay is not None:
         return replay(options.replay, shrinks=not options.whole, **subject)
     return explore(options.first, options.runs, options.minutes, **subject) > 0

@@ -83,7 +83,7 @@ class Outcome:
         return "\n".join([*self.story, self.finding])
 
 
-def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False):
+def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, quick=False):
     """Play the given steps of the run with this seed. On a cluster, the subject is always
     queues.
     """
@@ -114,6 +114,7 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False):
         if seed % 13 in SCHEDULE_REMAINDERS:
             run.features.append(SCHEDULE)
             weights = weights | SEARCH_WEIGHTS | {operators.restart: 2 * weights[operators.restart]}
+    run.is_quick = quick
     outcome = Outcome([], run.story)
     try:
         declare(run)

@@ -25,6 +25,7 @@ class Run(Driver):
     """The node, the model, and the test's connections to the node."""
 
     witness_type = "classic"
+    is_quick = False  # whether to skip the passive declares of unchanged queues
 
     def __init__(self, random, *, has_link_ids=False, extras=()):
         # Each run has only some features, so that they interact often.
@@ -50,6 +51,7 @@ class Run(Driver):
     def watch(self):
         """Open the channel that reads the `witness` queue, on a node that has just started."""
         self.peers, self.wires = {}, {}
+        self._declared_rows = {}
         self.observer = self.node.memory_node.channel()
         self.observer.declare_queue(
             WITNESS, durable=True, arguments={"x-queue-type": self.witness_type}
@@ -147,13 +149,15 @@ class Run(Driver):
         _, api, metrics = self.reports
         for name, queue in self.model.queues.items():
             view.check_figures(queue, api[name], metrics[name])
-        self._check_clients()
+        self._check_clients(view)
         self._check_memory()
 
-    def _check_clients(self):
+    def _check_clients(self, view):
         """Check the counts that a client sees, and that no reply is missing or unexpected."""
         for name, queue in self.model.queues.items():
-            if queue.owner is None:
+            row = queue, queue.leader, view.rows[name]
+            if queue.owner is None and not (self.is_quick and self._declared_rows.get(name) == row):
+                self._declared_rows[name] = row
                 ok = self.observer.call(Queue.Declare(queue=name, passive=True), Queue.DeclareOk)
                 counts = len(queue.having(WAITING)), len(queue.consumers)
                 assert (ok.message_count, ok.consumer_count) == counts, f"{name}: {show(ok)}"

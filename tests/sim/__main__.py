@@ -103,12 +103,13 @@ def attempt(task):
     """Run one (kind, seed) task. Return the kind, seed, count of confirmations and any error."""
     kind, seed = task
     try:
-        return kind, seed, RUNS[kind](seed), ""
+        promises = RUNS[kind](seed)
     except AssertionError as error:
         return kind, seed, 0, str(error) or "a check failed"
     except Exception:
         # Report a crash as a failure of this run, and continue with the others.
         return kind, seed, 0, traceback.format_exc()
+    return kind, seed, promises, "" if promises else "nothing was confirmed, so nothing was checked"
 
 
 def attempt_hashed(task):

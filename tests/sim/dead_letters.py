@@ -7,7 +7,7 @@ that is always full. Once the route is restored, every message must be in a queu
 from pamqp.commands import Basic, Channel, Exchange, Queue
 
 from amqbroker.queues.states import DEAD_LETTERING, count_in
-from tests.sim.parts import Part, log_in
+from tests.sim.parts import Part, drain_bodies, log_in
 from tests.sim.transactions import Caller
 from tests.support.peer import Message
 
@@ -98,7 +98,7 @@ class DeadLetters(Part):
         if any(part.loses for part in self.run.parts):
             # Unreplicated queues are lost with their node.
             return
-        found = {*channel.get_bodies(WORK), *channel.get_bodies(DEAD)}
+        found = {*drain_bodies(channel, WORK), *drain_bodies(channel, DEAD)}
         for node in self.cluster.up():
             waiting = count_in(node.node.broker.vhosts["/"].queues[WORK], DEAD_LETTERING)
             assert waiting == 0, f"{waiting} dead letters wait on {node.name} despite their route"

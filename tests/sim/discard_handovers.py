@@ -10,7 +10,7 @@ from functools import partial
 from amqbroker.management.policies import set_policy
 from amqbroker.management.queue_settings import change_queue
 from tests.sim import jobs, messages
-from tests.sim.parts import Part
+from tests.sim.parts import Part, drain
 from tests.support.cluster.access import channel
 from tests.support.cluster.replicas import QUORUM
 
@@ -66,7 +66,7 @@ class SteadyDiscards(Part):
         for name in FULL_TARGETS:
             reader.delete_queue(name)
         self.cluster.advance(5.0)
-        found = list(iter(partial(reader.get, TARGET, no_ack=True), None))
+        found = drain(reader, TARGET)
         marked = [each.body for each in found if each.redelivered]
         assert not marked, f"dead letters are marked, but new: {marked}"
         letters = [each.body for each in found]

@@ -8,7 +8,7 @@ from pamqp.commands import Basic, Confirm, Queue
 
 from tests.sim import messages, paced
 from tests.sim.dead_letters import NO_ROOM, QUORUM, REST_S
-from tests.sim.parts import Part
+from tests.sim.parts import Part, drain_bodies
 from tests.sim.transactions import Caller
 from tests.support.messages import PERSISTENT
 
@@ -83,7 +83,7 @@ class FanOuts(Part):
 
     def check(self, channel):
         for name in (*SUBSCRIBERS, *ARCHIVES):
-            found = dict.fromkeys(channel.get_bodies(name))
+            found = dict.fromkeys(drain_bodies(channel, name))
             lost = self.confirmed - found.keys()
             assert not lost, f"{name} lacks the confirmed messages {sorted(lost)}"
             for sequence in self.sequences if name in SUBSCRIBERS else ():
@@ -94,7 +94,15 @@ class FanOuts(Part):
 
 def play(seed):
     """Play one run, and return the number of confirmed broadcasts."""
-    with paced.smallest_budgets():
-        run = messages.Run(seed, parts=[FanOuts])
-        run.play(steps=messages.STEPS)
+    for is_gentle in (False, True):
+        with paced.smallest_budgets():
+            run = messages.Run(seed, parts=[FanOuts])
+            if is_gentle:
+                # The faults have prevented every confirm, so let some precede them.
+                run.cluster.speed = lambda what: 0.8
+                while not run.parts[0].confirmed:
+                    run.step()
+            run.play()
+        if run.parts[0].confirmed:
+            break
     return len(run.parts[0].confirmed)

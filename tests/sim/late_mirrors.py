@@ -6,7 +6,7 @@ Transient messages are lost with the leader that holds them. All other messages 
 from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
-from tests.sim.parts import Part
+from tests.sim.parts import Part, drain_bodies
 from tests.support.cluster.paging import small_memory
 from tests.support.peer import Peer
 
@@ -69,6 +69,6 @@ class LateMirrors(Part):
         self.cluster.advance(5.0)
 
     def check(self, channel):
-        left = {int(body) for body in channel.get_bodies(QUEUE)}
+        left = {int(body) for body in drain_bodies(channel, QUEUE)}
         lost = [number for number in self.wanted if number not in left]
         assert not lost, f"lost in '{QUEUE}': {lost}"

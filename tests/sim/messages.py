@@ -14,7 +14,7 @@ from pamqp.commands import Basic
 
 from amqbroker.cluster.membership.slow_disks import RECOVERY_MAX_S, SLOW
 from amqbroker.management.policies import set_policy
-from tests.sim.parts import log_in
+from tests.sim.parts import drain, log_in
 from tests.support.balance import check_continuity
 from tests.support.cluster import at_rest
 from tests.support.cluster.memory import ClusterNode, MemoryCluster
@@ -22,6 +22,8 @@ from tests.support.peer import Message, Peer
 
 QUEUES = ("q0", "q1")
 STEPS = 1500
+# With fewer confirmed messages, the absence of losses proves too little.
+CONFIRMS_MIN = 10
 WRITE_DELAY_MAX_S = 0.7
 
 
@@ -46,6 +48,8 @@ class SlowCluster(MemoryCluster):
         self.slow_disks = set()
         # Whether ZooKeeper has lost the register at least once.
         self.was_emptied = False
+        # Whether the only member was killed with changes that it had yet to make or to store.
+        self.has_interrupted_sole_member = False
         # Nodes whose disks were replaced.
         self.gone = set()
         self.steps = 0
@@ -61,6 +65,15 @@ class SlowCluster(MemoryCluster):
         name = self.new_id(node)
         self.nodes[name] = ClusterNode(self, name)
         self.begin(self.nodes[name])
+
+    def on_kill(self, node):
+        cluster, journal = node.node.cluster, node.broker.journal
+        is_settled = cluster.nodes.is_controller and cluster.election.proposal is None
+        if is_settled and journal.barrier_position() <= journal.synced_position:
+            return
+        for register in filter(None, [self.register, *self.writes]):
+            if len(self.nodes) > 2 and list(register.members) == [node.name]:
+                self.has_interrupted_sole_member = True
 
     def new_id(self, node):
         """Return an unused node id."""
@@ -541,12 +554,15 @@ class Run:
             found.append([set(vhost.queues[name].placement.in_sync) for name in QUEUES])
         return found[0] if found and all(each == found[0] for each in found) else []
 
+    def step(self):
+        self.cluster.step()
+        for client in self.clients:
+            client.step()
+
     def play(self, *, is_exact=False, steps=STEPS):
         for _ in range(steps):
             self.fail()
-            self.cluster.step()
-            for client in self.clients:
-                client.step()
+            self.step()
         if self.is_calm:
             # Let the nodes read everything that clients sent before these disconnect.
             self.cluster.cuts = set()
@@ -567,9 +583,29 @@ class Run:
         at_rest.check_accounts(self.cluster)
         for node in self.cluster.up() if self.is_calm and not self.loses_packets else ():
             check_continuity(node.node.broker)
-        self.check(is_exact=is_exact)
+        self.check(self.parts, is_exact=is_exact)
+        if self.published and len(self.confirmed) < CONFIRMS_MIN and not self.is_calm:
+            self.crash_after_confirms()
 
-    def check(self, *, is_exact):
+    def crash_after_confirms(self):
+        """Add a round to a run whose faults left few confirms: publish, kill nodes, and check."""
+        cluster = self.cluster
+        self.clients = [Client(self, name) for name in ("late", "later")]
+        self.confirmed, self.eagerness, self.appetite = set(), 0.25, 0.0
+        cluster.is_busy, cluster.is_well, cluster.speed = True, False, lambda what: 0.8
+        end = cluster.steps + STEPS
+        while len(self.confirmed) < CONFIRMS_MIN:
+            assert cluster.steps < end, "the healed cluster confirms too few messages"
+            self.step()
+        nodes = cluster.up()
+        for node in cluster.random.sample(nodes, cluster.random.randint(1, len(nodes))):
+            node.stop()
+        for client in self.clients:
+            client.close()
+        cluster.heal()
+        self.check([], is_exact=False)
+
+    def check(self, parts, *, is_exact):
         """Check that no confirmed message is lost and that the queues still work.
 
         Several failures in a row can duplicate an unconfirmed message. The duplicate must have
@@ -582,7 +618,7 @@ class Run:
         left = []
         for number, queue in enumerate(QUEUES, 1):
             bodies, marked, doubled = [], set(), set()
-            while (message := channel.get(queue, no_ack=True)) is not None:
+            for message in drain(channel, queue):
                 if message.method.redelivered:
                     marked.add(message.body)
                 if message.body not in bodies:
@@ -598,10 +634,10 @@ class Run:
             channel.publish(b"last", key=queue, properties=Basic.Properties(delivery_mode=2))
             channel.expect_confirms(number, first=number)
             assert channel.get_bodies(queue) == [b"last"]
-            own = defaultdict(list)
+            own, unordered = defaultdict(list), self.delayed | self.arrived | doubled
             for body in bodies:
                 # Delayed, redelivered and duplicated messages are exempt from the order check.
-                if body in self.delayed | self.arrived | doubled:
+                if body in unordered:
                     continue
                 connection, number = body.split()
                 own[connection].append(int(number))
@@ -609,11 +645,11 @@ class Run:
                 assert numbers == sorted(numbers), f"{queue}, {connection}: order {numbers}"
             left += bodies
         lost = self.confirmed - self.acked - set(left)
-        may_lose = any(part.loses for part in self.parts)
+        may_lose = any(part.loses for part in parts)
         assert may_lose or not lost, f"confirmed and lost: {sorted(lost)}"
         came_back = self.acked & set(left) if self.is_calm else ()
         assert not came_back, f"acknowledged, and not settled: {sorted(came_back)}"
-        for part in self.parts:
+        for part in parts:
             part.check(peer.open_channel())
         for node in self.cluster.up():
             check_loads(node.node.broker)

@@ -6,6 +6,7 @@ run.
 
 from pamqp.commands import Connection
 
+from tests.support.node import items
 from tests.support.peer import PROTOCOL_HEADER, Peer
 
 CAPABILITIES = {"publisher_confirms": True, "consumer_cancel_notify": True}
@@ -20,6 +21,22 @@ def log_in(node, capabilities=CAPABILITIES, password="guest"):
     peer.send(0, Connection.TuneOk(100, 131072, 0))
     peer.send(0, Connection.Open("/"))
     return peer
+
+
+def drain(channel, queue):
+    """Return all messages of a queue. A consumer takes a backlog, because each get costs turns."""
+    messages = []
+    while (message := channel.get(queue, no_ack=True)) is not None:
+        messages.append(message)
+        if message.method.message_count > 3:
+            tag = channel.consume(queue, no_ack=True)
+            messages += items(channel)
+            channel.cancel(tag)
+    return messages
+
+
+def drain_bodies(channel, queue):
+    return [message.body for message in drain(channel, queue)]
 
 
 class Part:

@@ -14,6 +14,7 @@ from amqbroker.queues.deduplication.message_ids import digest_of, read_id
 from amqbroker.queues.deduplication.records import DIGEST_OFFSET, split_records
 from amqbroker.queues.rules.effective import DEDUPLICATION_HEADER
 from amqbroker.wire.properties import encode_header
+from tests.sim.parts import drain_bodies
 from tests.sim.transactions import Caller, Part
 from tests.support.cluster.access import queue
 from tests.support.peer import Peer
@@ -134,7 +135,7 @@ class Republishing(Part):
             channel.expect_confirms(len(left))
         for name in self.queues:
             wanted = {*self.confirmed[name], *(body for target, body in left if target == name)}
-            found = Counter(channel.get_bodies(name))
+            found = Counter(drain_bodies(channel, name))
             twice = sorted(body for body, count in found.items() if count > 1)
             assert not twice, f"twice in '{name}': {twice}"
             assert found.keys() == wanted, f"lost in '{name}': {sorted(wanted - found.keys())}"

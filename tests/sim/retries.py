@@ -6,7 +6,7 @@ changes, it must be processed at least once or reach the dead-letter queue.
 
 from pamqp.commands import Basic
 
-from tests.sim.parts import Part
+from tests.sim.parts import Part, drain_bodies
 from tests.sim.transactions import Caller
 from tests.support.peer import Message
 
@@ -80,7 +80,7 @@ class Retries(Part):
             # Unreplicated queues are lost with their node.
             return
         self.cluster.advance(REST_S)
-        dead = channel.get_bodies(DEAD)
-        left = channel.get_bodies(WORK)
+        dead = drain_bodies(channel, DEAD)
+        left = drain_bodies(channel, WORK)
         lost = {b"%d" % number for number in range(COUNT)} - self.done - {*dead, *left}
         assert not lost, f"neither processed nor dead: {sorted(lost)}"

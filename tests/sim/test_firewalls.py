@@ -7,4 +7,4 @@ from tests.sim import mixed
 
 @pytest.mark.parametrize("seed", range(2))
 def test_publishes_are_confirmed_while_a_firewall_separates_two_nodes(seed):
-    mixed.play("firewalls", seed)
+    assert mixed.play("firewalls", seed) > 0

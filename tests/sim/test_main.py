@@ -38,3 +38,8 @@ def test_an_endless_wait_fails_the_run_although_the_clock_advances(findings, mon
 
     monkeypatch.setitem(sim.RUNS, "waiting", wait)
     assert "waiting, seed 7: livelock: " in findings("waiting")
+
+
+def test_a_run_without_confirms_fails(findings, monkeypatch):
+    monkeypatch.setitem(sim.RUNS, "idle", lambda seed: len(sim.messages.Run(seed).confirmed))
+    assert "idle, seed 7: nothing was confirmed" in findings("idle")

@@ -7,7 +7,7 @@ output is durable. In a cluster both may survive, and the output is then produce
 from pamqp import commands
 from pamqp.commands import Basic, Tx
 
-from tests.sim.parts import Part, log_in
+from tests.sim.parts import Part, drain_bodies, log_in
 from tests.support.peer import Message, Peer
 
 TOKENS = 20
@@ -134,6 +134,6 @@ class Transactions(Part):
             # Unreplicated queues are lost with their node.
             return
         for places in self.places:
-            found = [body for name in places for body in channel.get_bodies(name)]
+            found = [body for name in places for body in drain_bodies(channel, name)]
             lost = {b"%d" % number for number in range(TOKENS)} - set(found)
             assert not lost, f"neither in '{places[0]}' nor in '{places[1]}': {sorted(lost)}"

@@ -150,8 +150,7 @@ class Journal:
         self._is_atomic = False  # whether the next batch must be atomic
         self._settle_deadline = -1.0  # -1 until `due` starts the delay timer
         self._settles_are_due = False
-        self.is_stopping = False  # set by `stop`
-        self._has_ended = False  # whether the last batch has been taken
+        self.is_stopping = self._has_ended = False  # set by `stop`, and by taking the last batch
         self._redelivered_entries: list[Entry] = []
         self._rewrites: list[Entry] = []
         self.compaction_policy = CompactionPolicy()

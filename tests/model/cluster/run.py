@@ -53,7 +53,7 @@ class ClusterRun(Run):
             queue.leader = self.node.network.queue(name).leader
             view.check_figures(queue)
         self.shares.check(self.model)
-        self._check_clients()
+        self._check_clients(view)
         for name, queue in self.model.queues.items():
             horizons = [line.horizon for line in self.node.network.queue(name).lines()]
             queue.has_horizon = any(each and each._is_set() for each in horizons)

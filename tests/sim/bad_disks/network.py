@@ -123,6 +123,9 @@ class Cluster(runs.Cluster):
             node.node.cluster.received(connection.ids[sender], packet, self.now)
         return True
 
+    def on_kill(self, node):
+        """Excuse no jump of stream offsets in these runs."""
+
     def _connect(self):
         """Restart the processes that have exited, close broken connections and open new ones."""
         for node in self.nodes.values():

@@ -7,7 +7,7 @@ replica. Each publisher uses one queue, and records how long its confirms take.
 from pamqp.commands import Basic, Confirm
 
 from amqbroker.management.policies import set_policy
-from tests.sim.parts import Part
+from tests.sim.parts import Part, drain_bodies
 from tests.sim.transactions import PERSISTENT, Caller
 from tests.support.cluster.slow_disk import restore_speed, slow_down
 from tests.support.peer import Peer
@@ -137,7 +137,7 @@ class SlowDisks(Part):
 
     def check(self, channel):
         for name in self.queues:
-            found = set(channel.get_bodies(name))
+            found = set(drain_bodies(channel, name))
             for publisher in self.publishers:
                 lost = publisher.confirmed - found if publisher.queue == name else ()
                 assert not lost, f"confirmed and lost: {sorted(lost)}"

@@ -130,6 +130,12 @@ class History:
         """Return whether a message was first published after the latest forced recovery."""
         return self.records[body].published_at > self.forced_at
 
+    def has_unexplained_jump(self):
+        """Return whether the offsets have jumped since the latest forced recovery."""
+        offsets = [offset for offset, body in self.bodies.items() if self.is_safe(body)]
+        start = min(offsets, default=0) if self.forced_at else 0
+        return max(offsets, default=0) - start >= FORCED_GAP_MIN
+
     def _check_consecutive(self, contents):
         for before, after in pairwise(contents if self.has_retention else [-1, *contents]):
             is_forced = self.forced_at and after - before >= FORCED_GAP_MIN

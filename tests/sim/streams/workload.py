@@ -139,12 +139,9 @@ class Streams(Part):
     # Checks at the end.
 
     def healed(self):
-        # A sole member that crashes before its first write looks as if it had lost writes.
-        lines = [line for node in self.cluster.nodes.values() for line in node.log_lines]
-        was_replaced = any("stopped last lacks definitions" in line for line in lines)
         for history in self.histories.values():
             # An emptied ZooKeeper means that an operator has renewed the cluster (operators.py).
-            if self.cluster.was_emptied or was_replaced:
+            if self.cluster.was_emptied:
                 history.forced(may_lose=False)
             self._publish_last(history)
         while any(consumer.catch_up() for consumer in self.consumers):
@@ -157,6 +154,9 @@ class Streams(Part):
         self._finish_names()
         contents = {name: self._read(history) for name, history in self.histories.items()}
         for name, history in self.histories.items():
+            # A sole member that crashes before its first write looks as if it had lost writes.
+            if self.cluster.has_interrupted_sole_member and history.has_unexplained_jump():
+                history.forced(may_lose=False)
             history.check(contents[name], self.copies_max())
         self._check_retention(contents[RECENT])
         self._check_results(contents)

@@ -111,6 +111,8 @@ class ClusterNode(NodeBroker):
 
     def stop(self):
         """Kill the node's process."""
+        if self.is_up:
+            self.cluster.on_kill(self)
         self.is_up = False
         for transport in self._connections.values():
             transport.closed = True
@@ -156,6 +158,7 @@ class MemoryCluster(Broker):
         self.slow_disks = set()
         self.nodes = {}
         self._wires = {}
+        self._connected_processes = []
         # The front node is marked as draining, so it leads no durable queues.
         self.front_name = front
         for name in names:
@@ -166,6 +169,9 @@ class MemoryCluster(Broker):
 
     def create_node(self, name):
         return ClusterNode(self, name)
+
+    def on_kill(self, node):
+        """Let a subclass record the circumstances in which a process ends."""
 
     def steps_per_turn(self, node):
         """Return a node's budget for work on many queues (amqbroker/cluster/pace.py)."""
@@ -330,7 +336,23 @@ class MemoryCluster(Broker):
     def _wire(self, node, other):
         return frozenset(((node.name, node.life), (other.name, other.life)))
 
+    def _is_fully_connected(self):
+        """Return whether no connection can need opening or closing."""
+        if self.cuts or self._connected_processes != [each.node for each in self.up()]:
+            return False
+        for process in self._connected_processes:
+            connections = process.cluster.connections
+            if len(connections) != len(self.nodes) - 1:
+                return False
+            for connection in connections.values():
+                if self.now - connection.last_received_at > FAILURE_TIMEOUT_S:
+                    return False
+        return len(self._connected_processes) == len(self.nodes)
+
     def _connect(self):
+        if self._is_fully_connected():
+            return False
+        self._connected_processes = [each.node for each in self.up()]
         busy = False
         for node in self.up():
             cluster = node.node.cluster
