@@ -162,11 +162,9 @@ class Client(TimerTarget):
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
         self.output_size_max: i64 = limits.outbox_bytes_max
-        # Whether deliveries are suspended because the connection is about to end.
-        self.is_ending = False
+        self.is_ending = False  # Deliveries are suspended, because the connection is about to end.
         self.has_output = False
-        # Whether any consumer is waiting for space in the output buffer.
-        self.awaits_buffer_space = False
+        self.awaits_buffer_space = False  # Set while a consumer waits for space in `output`.
         # Whether any consumer was waiting for space when the output buffer was last drained.
         self.is_output_contended = False
         self.message_size_max: i64 = limits.message_size_bytes_max

@@ -10,6 +10,7 @@ import argparse
 import shutil
 import sys
 import tempfile
+import warnings
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -79,6 +80,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("python", metavar="PYTHON")
     old_python = parser.parse_args().python
+    warnings.filterwarnings("ignore", "BlockingConnection is deprecated")
     enter_own_namespaces("interop.failures.stopped_upgrade")
     folder, keepers = Path(tempfile.mkdtemp(prefix="amqbroker-upgrade-")), KEEPERS[:1]
     print(f"After a failure, the logs stay in {folder}", flush=True)

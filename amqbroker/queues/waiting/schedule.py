@@ -295,8 +295,8 @@ class Schedule(WaitingMessages):
         return entry.expires_at == 0 or entry.expires_at > deadline_ms
 
     def _correct_deadline(self, entry: QueueEntry, due_ms: i64, own_ttl_ms: i64) -> None:
-        """Start the queue's TTL when a stubless message is due, if it is older than the option or
-        was released. Paging and restarts bring back the stored deadline, so this is repeated.
+        """Start the queue's TTL when a message without a stub is due, if it is older than the
+        option or was released. Paging and restarts restore the stored deadline, so this repeats.
         """
         deadline_ms, ttl_ms = entry.expires_at, self._queue.rules.message_ttl_ms
         if deadline_ms == 0:
