@@ -106,7 +106,7 @@ class ClusterGateway(ClusterApi):
         )
         led.replica_count_listener = self.forwarding
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
-        self.capacity_checks = CapacityChecks(broker, nodes, self.commit_checks, self.forwarding)
+        self.capacity_checks = CapacityChecks(broker, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)
         self.deletions = Deletions(
             broker, nodes, self.placements.window, self.placements.latest_placement

@@ -6,13 +6,14 @@ They monkeypatch the package, so they need the interpreted build.
 from contextlib import contextmanager
 from functools import cache, partial
 
-from amqbroker.cluster import broker, failover, new_leader
+from amqbroker.cluster import broker, failover
 from amqbroker.cluster.clients import deleted_queues, forwarding, uncommitted
 from amqbroker.cluster.definitions import deletions, log
 from amqbroker.cluster.membership import election, in_sync
 from amqbroker.cluster.replication import leader, mirror, placement, publish_numbers
 from amqbroker.cluster.replication.recent_origins import RecentOrigins
 from amqbroker.cluster.transport import changes, peer_link
+from amqbroker.core import serving
 from amqbroker.core.dead_letters import router
 from amqbroker.node import Node
 from amqbroker.queues.deduplication import cache as deduplication
@@ -405,12 +406,12 @@ def _forget_token_timer(patch):
 
 def _forget_due_times(patch):
     """A new leader ignores the stored due times."""
-    patch(new_leader, "restore_due_times", lambda queue, is_paced: None)
+    patch(serving, "restore_due_times", lambda queue, is_paced: None)
 
 
 def _forget_tokens(patch):
     """A new leader ignores the stored buckets."""
-    patch(new_leader, "restore_tokens", lambda queue: None)
+    patch(serving, "restore_tokens", lambda queue: None)
 
 
 def _two_of_a_key(patch):

@@ -16,7 +16,6 @@ from typing import Final, final
 
 from amqbroker.cluster.clients.commit_checks import CommitChecks
 from amqbroker.cluster.clients.forwarding import NO_PUBLISHER, Forwarding
-from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import CommitPart, Committer
 from amqbroker.message import Message
@@ -68,11 +67,8 @@ class CapacityChecks:
     node.
     """
 
-    def __init__(
-        self, broker: Broker, nodes: Nodes, checks: CommitChecks, forwarding: Forwarding
-    ) -> None:
+    def __init__(self, broker: Broker, checks: CommitChecks, forwarding: Forwarding) -> None:
         self._broker = broker
-        self._nodes = nodes
         self._commit_checks = checks
         self._forwarding = forwarding
         # The latest check for each queue id.

@@ -648,10 +648,6 @@ class Backlog:
         """Return the segments from the read cursor onward. The first segment may be partly read."""
         return self.segments[self._cursor_position :] if self.unread > 0 else []
 
-    def unread_offset(self) -> int:
-        """Return the offset of the read cursor within its segment."""
-        return int(self._cursor_offset)
-
     # Tracking unacknowledged messages.
 
     def segment_with_copy(self, index: i64) -> Segment | None:
