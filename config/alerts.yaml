@@ -93,6 +93,14 @@ groups:
           summary: "{{ if $labels.queue }}queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} is dropping dead letters ({{ $labels.kind }}){{ else }}{{ $labels.instance }} is dropping dead letters ({{ $labels.reason }}){{ end }}"
           description: "The dead-letter exchange is missing, routes to no queue, or routes into a cycle. Correct the route."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#deadlettersdropped"
+      - alert: MessagesDropped
+        expr: >-
+          min without (instance, pod) (rabbitmq_finding_age_seconds{kind=~"expired|overflow"}) < 900
+        labels: {severity: warning}
+        annotations:
+          summary: "queue {{ $labels.queue }} in virtual host {{ $labels.vhost }} is dropping messages ({{ $labels.kind }})"
+          description: "A TTL or a length limit removes them, and no dead-letter exchange keeps them. Check the queue's workers."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#messagesdropped"
       - alert: DeadLettersWaiting
         expr: >-
           rabbitmq_finding_age_seconds{kind="held_dead_letters"} > 900
@@ -139,14 +147,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Renew the file, and run `amqbroker ctl reload`."
+          description: "Renew the file. The node loads it by itself."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#certificateexpiring"
       - alert: CertificateExpired
         expr: rabbitmq_certificate_remaining_seconds <= 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.setting }} on {{ $labels.instance }} has expired"
-          description: "New connections may fail. Renew the file, and run `amqbroker ctl reload`."
+          description: "New connections may fail. Renew the file."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#certificateexpired"
       - alert: ZooKeeperUnreachable
         expr: rabbitmq_zookeeper_unreachable == 1
@@ -156,6 +164,43 @@ groups:
           summary: "{{ $labels.instance }} cannot use ZooKeeper"
           description: "No failover is possible and no node can join. Check ZooKeeper's quorum and the network to it."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#zookeeperunreachable"
+      - alert: ZooKeeperServerDown
+        expr: >-
+          count without (instance, pod, kind) (rabbitmq_finding_node{kind="zookeeper_server_down"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "ZooKeeper server {{ $labels.subject }} is not serving"
+          description: "Start it before you stop another machine: without a majority of servers, no failover is possible."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#zookeeperserverdown"
+      - alert: ZooKeeperSplit
+        expr: >-
+          count without (instance, pod, kind, subject) (rabbitmq_finding_node{kind="zookeeper_split"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "the ZooKeeper servers are not one ensemble"
+          description: "The nodes may form several clusters with one name. Compare `amqbroker ctl cluster_status` on all nodes."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#zookeepersplit"
+      - alert: ClientsRefused
+        expr: >-
+          rabbitmq_finding_node{kind="refusing_clients"}
+          unless on (job, instance) rabbitmq_zookeeper_unreachable == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses new clients ({{ $labels.subject }})"
+          description: "`amqbroker ctl list_findings` gives the reason."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#clientsrefused"
+      - alert: NodeAtRisk
+        expr: >-
+          rabbitmq_finding_node{kind=~"certificate_not_loaded|credentials_rejected|signing_keys_stale|listener_failed"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has the problem {{ $labels.kind }} ({{ $labels.subject }})"
+          description: "Correct it before the node restarts. `amqbroker ctl list_findings` gives the reason."
+          runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#nodeatrisk"
       - alert: ReplicasMissing
         expr: >-
           sum without (instance, pod, kind, vhost, queue) (

@@ -59,7 +59,7 @@ tls:
 data_dir: ""
 
 # Virtual hosts. If the list is empty, a new data directory gets the one in first_start. Listed virtual hosts are reset to these
-# settings at every start. Removing one from the list does not delete it or its queues.
+# settings at every start. Removing one from the list does not delete it or its queues. In a cluster, only edits apply, as for users.
 # description and tags are informational. default_queue_type (classic, quorum or stream) applies to queues declared without a type.
 # For the max_ limits, 0 means unlimited. Rates are per second and per node.
 #
@@ -79,7 +79,8 @@ default_queue_type: classic
 
 # Users. If the list is empty, a new data directory gets the user in first_start, unless definitions.file is set. Listed users
 # are reset to these settings at every start, and removing one from the list deletes it. Users added at run time (amqbroker ctl
-# add_user) are stored in the data directory.
+# add_user) are stored in the data directory. A cluster resets nothing: each edit of the list, including a removal, applies once
+# (docs/SECURITY.md).
 #
 # Give each user a password, a password_hash, or neither for certificate-only login. A hash is either argon2id (amqbroker ctl
 # hash_password) or in the format of RabbitMQ's definitions (base64 of a four-byte salt and the SHA-256, SHA-512 or MD5 of salt
@@ -317,6 +318,9 @@ cluster:
   node: ""
   # This node's availability zone or rack. The replicas of a queue are placed in different zones. Set it on all nodes or on none.
   zone: ""
+  # The only node that may create the cluster. Name a single broker that grows into a cluster, so that the new nodes wait for its
+  # data. If empty, any node may.
+  founder: ""
   # Number of replicas of a durable classic queue, unless a policy sets ha-mode. Quorum queues have three by default.
   copies: 1
   # Maximum rate at which this node copies replicas that move to other nodes. Replicas that a queue lacks are copied at full speed.

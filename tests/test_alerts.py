@@ -24,6 +24,10 @@ def named(metric, kind, label="queue", values="1x30 stale"):
     return finding(metric, kind, values, label)
 
 
+def condition(kind, values="1x30 stale"):
+    return {f'rabbitmq_finding_node{{kind="{kind}",subject="one"}}': values}
+
+
 CASES = {
     "BrokerDown": {'up{job="amqbroker"}': "0x30 1x30"},
     "JournalFailed": {"rabbitmq_journal_failed": ON_OFF},
@@ -46,6 +50,11 @@ CASES = {
     },
     "CertificateExpired": {"rabbitmq_certificate_remaining_seconds": "0x30 9000000x30"},
     "ZooKeeperUnreachable": {"rabbitmq_zookeeper_unreachable": ON_OFF},
+    "ZooKeeperServerDown": condition("zookeeper_server_down"),
+    "ZooKeeperSplit": condition("zookeeper_split"),
+    "ClientsRefused": condition("refusing_clients") | condition("maintenance", "1x60"),
+    "NodeAtRisk": condition("certificate_not_loaded"),
+    "MessagesDropped": finding("age_seconds", "expired", SINCE_DROP),
     "ReplicasMissing": {"rabbitmq_queue_copies_behind": ON_OFF},
     "PublishesRefused": {'rabbitmq_finding_unnamed_queues{kind="too_few_replicas"}': ON_OFF},
     "QueuesDown": {"rabbitmq_queues_down": ON_OFF},

@@ -85,7 +85,7 @@ THIRD_PARTY = {
     ],
     "msgspec": [
         *("amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"),
-        "amqbroker.history.event_search",
+        *("amqbroker.history.event_search", "amqbroker.cli.remote"),
         # For immutable records: defining a frozen dataclass adds a millisecond to every start.
         *("amqbroker.transfer", "amqbroker.management.links"),
     ],
@@ -109,6 +109,7 @@ THIRD_PARTY = {
     ],
     "kazoo": [
         "amqbroker.server.cluster.zookeeper",
+        "amqbroker.server.cluster.zookeeper_servers",
         "amqbroker.server.cluster.zookeeper_session",
     ],
     "aiofiles": ["amqbroker.store.io.files"],

@@ -1,10 +1,11 @@
-"""Brings the findings about a node's queues up to date without stalling its clients."""
+"""Brings the findings about a node up to date without stalling its clients."""
 
 from __future__ import annotations
 
 from amqbroker.admin.recount import current_census
 from amqbroker.cluster.replication.critical_queues import is_unreplicated
 from amqbroker.core.broker import Broker
+from amqbroker.core.resources.alarms import Condition
 from amqbroker.management.findings.report import Findings
 from amqbroker.server.loop.time_slices import collect
 
@@ -15,3 +16,8 @@ async def current_findings(broker: Broker) -> Findings:
     found = Findings(broker, None if broker.cluster is None else is_unreplicated)
     await collect(map(found.inspect, found.pending_queues()))
     return found
+
+
+def current_conditions(broker: Broker) -> list[Condition]:
+    """Return the problems with what the node depends on, each subject of a kind only once."""
+    return list({each[:2]: each for check in broker.alarms.checks for each in check()}.values())

@@ -30,6 +30,7 @@ def extract_file(body: bytes, content_type: str) -> bytes:
 
 def authorization_from_form(body: bytes) -> str:
     """Convert a login form's `username` and `password` fields into an Authorization header."""
-    fields = dict(parse_qsl(body))
-    pair = b"%b:%b" % (fields.get(b"username", b""), fields.get(b"password", b""))
+    # Latin-1 maps each byte to itself, so the password keeps its encoding.
+    fields = dict(parse_qsl(body.decode("latin-1"), encoding="latin-1"))
+    pair = f"{fields.get('username', '')}:{fields.get('password', '')}".encode("latin-1")
     return f"Basic {b64encode(pair).decode()}"

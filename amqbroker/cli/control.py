@@ -103,6 +103,9 @@ def reload_() -> None:
     Equivalent to SIGHUP. If the file is invalid, nothing changes and the exit code is 65. Changed
     settings that require a restart are listed. Exits with 69 if other cluster nodes or ZooKeeper
     do not accept the settings.
+
+    In a cluster, the edits of `users` and `vhosts` since the node last read the file are applied
+    and listed. A warning names each remaining difference between the file and the cluster.
     """
     result = request("reload")
     if wants_json():
@@ -110,7 +113,11 @@ def reload_() -> None:
     else:
         changed, restart = result.get("changed"), result.get("needs_restart")
         names = ", ".join(changed) if isinstance(changed, list) else ""
-        print_info(f"reloaded: {names or 'no changes'}")
+        applied = result.get("applied")
+        print_info(f"reloaded: {names or ('earlier edits' if applied else 'no changes')}")
+        for line in applied if isinstance(applied, list) else ():
+            print_info(line)
+        print_warnings(result.get("differences"))
         if isinstance(restart, list) and restart:
             click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
     if warnings := result.get("warnings"):

@@ -6,13 +6,21 @@ import time
 from typing import Final, TypedDict
 
 from amqbroker.cli.client import request
+from amqbroker.cli.output import print_warnings
 from amqbroker.core.names import queue_resource
 from amqbroker.queue_options import CLASSIC, QUORUM, QUORUM_TYPES
 from amqbroker.queues.types import type_named
 
 POLL_INTERVAL_S: Final = 0.25
 
-__all__ = ["CLASSIC", "QUORUM", "find_critical_queues", "is_only_node", "wait_for_replicas"]
+__all__ = [
+    "CLASSIC",
+    "QUORUM",
+    "find_critical_queues",
+    "is_only_node",
+    "wait_for_replicas",
+    "warn_about_zookeeper",
+]
 
 
 class CriticalQueue(TypedDict):
@@ -30,6 +38,14 @@ def is_only_node() -> bool:
     members = request("cluster_status")["members"]
     assert isinstance(members, list), members
     return len(members) < 2
+
+
+def warn_about_zookeeper() -> None:
+    """Print a warning if stopping a ZooKeeper server would stop the cluster."""
+    # A single broker and a node of the previous release lack the command.
+    commands = request("ping")["commands"]
+    if isinstance(commands, list) and "list_zookeeper_warnings" in commands:
+        print_warnings(request("list_zookeeper_warnings")["warnings"])
 
 
 def find_critical_queues(kind: str) -> tuple[list[CriticalQueue], bool]:
@@ -59,6 +75,7 @@ def wait_for_replicas(kind: str, wait_s: float) -> bool:
     Return False on timeout. As in RabbitMQ, unreplicated classic queues are ignored, because they
     will never gain another replica.
     """
+    warn_about_zookeeper()
     end = time.monotonic() + wait_s
     has_members = type_named(kind).has_members
     while any(has_members or not each["only_copy"] for each in find_critical_queues(kind)[0]):

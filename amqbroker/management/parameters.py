@@ -22,6 +22,7 @@ from amqbroker.core.definitions.cluster_name import (
     DEFAULT_CLUSTER_NAME,
     cluster_name,
 )
+from amqbroker.core.definitions.encoding import FILE_EDITS_PARAMETER
 from amqbroker.core.definitions.parameters import Parameter, remove_parameter
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
@@ -240,6 +241,8 @@ def parameter_as_seen_by(broker: Broker, user: User, row: dict[str, object]) -> 
 def set_global_parameter(broker: Broker, name: str, value: object) -> int:
     """Create or replace a global parameter. `value` is decoded JSON."""
     check_name("a global parameter", name)
+    if name == FILE_EDITS_PARAMETER:
+        raise ManagementError(BAD_ARGUMENT, f"the global parameter '{name}' is reserved")
     text = encode_value(value)
     broker.global_parameters[name] = text
     broker.link_definitions_version += 1
@@ -253,7 +256,7 @@ def set_global_parameter(broker: Broker, name: str, value: object) -> int:
 
 def clear_global_parameter(broker: Broker, name: str) -> int:
     """Remove a global parameter."""
-    if broker.global_parameters.pop(name, None) is None:
+    if name == FILE_EDITS_PARAMETER or broker.global_parameters.pop(name, None) is None:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
     broker.link_definitions_version += 1
     broker.events.emit("parameter.cleared", {"name": name})
@@ -265,6 +268,7 @@ def list_global_parameters(broker: Broker) -> list[dict[str, object]]:
     return [
         {"name": name, "value": json.loads(text)}
         for name, text in sorted(broker.global_parameters.items())
+        if name != FILE_EDITS_PARAMETER
     ]
 
 

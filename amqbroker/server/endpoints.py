@@ -29,6 +29,11 @@ class Endpoints(NamedTuple):
     cluster: ClusterService | None
     logins: list[Certificates[ssl.SSLContext]]
 
+    async def bind(self, config: Config) -> None:
+        """Bind the addresses without which the node does not start. Raises StartError."""
+        await self.amqp.open(config)
+        self.amqp.control_listeners = await self.control.open(config)
+
     def certificates(self) -> list[Certificates[Any]]:
         """Return all loaded certificates."""
         found: list[Certificates[Any] | None] = [*self.logins]

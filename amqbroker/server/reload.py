@@ -14,7 +14,7 @@ from typing import final
 
 import anyio
 
-from amqbroker.admin.registry import BAD_DATA
+from amqbroker.admin.registry import BAD_DATA, FAILED
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.config import Config, ConfigError
 from amqbroker.config.changes import (
@@ -24,6 +24,7 @@ from amqbroker.config.changes import (
 )
 from amqbroker.config.encryption import key_sources
 from amqbroker.core.events.audit import Actor, Event
+from amqbroker.errors import DiskError
 from amqbroker.management.errors import ManagementError
 from amqbroker.server import logs
 from amqbroker.server.encryption.rotation import KeyRotation
@@ -71,35 +72,35 @@ class ConfigReloader:
             self._sighup = anyio.Event()
             details: dict[str, object]
             try:
-                changed, restart, _ = await self.reload()
-                details = {"changed": changed, "needs_restart": restart}
-                await self.check_cluster()
+                details = await self.reload()
             except ManagementError as error:
                 details = {"error": error.code}
+            except DiskError:
+                details = {"error": FAILED}
             event = Event("reload", Actor("signal"), ADMINISTRATOR, details)
             self._runner.node.broker.events.record(event)
 
-    async def reload(self) -> tuple[list[str], list[str], int]:
-        """Reload the configuration. Return (applied settings, settings that need a restart,
-        position).
+    async def reload(self) -> dict[str, object]:
+        """Reload the configuration, and return the result of the `reload` command.
 
-        The changes are durable once the journal reaches `position`. If the reload is rejected, the
-        reason is logged and ManagementError is raised.
+        If the reload is rejected, the reason is logged and ManagementError is raised.
         """
         try:
             async with self._lock:
-                return await self._reload()
+                changed, restart, position = await self._reload()
         except ManagementError as error:
             for line in error.text.splitlines():
                 logger.error("configuration not reloaded: %s", line)
             raise
-
-    async def check_cluster(self) -> list[str]:
-        """Return warnings if other nodes or ZooKeeper do not accept the loaded settings.
-
-        The open connections would hide a mistake until the next restart.
-        """
-        return [] if self._cluster is None else await self._cluster.check_connections()
+        await self._runner.wait_durable(position)
+        lines: dict[str, list[str]] = {}
+        if self._cluster is not None:
+            # The open connections would hide a mistake until the next restart.
+            warnings = await self._cluster.check_connections()
+            lines = await self._cluster.file_definitions.synchronize()
+            if warnings:
+                lines["warnings"] = warnings + lines.get("warnings", [])
+        return {"changed": changed, "needs_restart": restart, **lines}
 
     async def _reload(self) -> tuple[list[str], list[str], int]:
         if self._reread is None:

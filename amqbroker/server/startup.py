@@ -218,9 +218,8 @@ async def serve(
     try:
         local_node = LocalNode(config, data_dir, directory) if config.cluster.name else None
         runner = _make_runner(config, directory, environment, local_node)
-        node = runner.node
+        node, listeners = runner.node, Listeners(runner)
         logins, exporters = _add_login_backends(runner, config), export_tasks(runner)
-        listeners = Listeners(runner)
         admin = NodeCommands(node, directory, data_dir, listeners.describe, stop.set)
         moves = add_commands(runner, listeners, admin)
         history, statistics = _add_history(runner, admin, directory)
@@ -235,8 +234,7 @@ async def serve(
         endpoints = Endpoints(listeners, http, remote, cluster, [x.certificates for x in logins])
         reloader = _add_reloader(runner, endpoints, directory, admin, application)
         try:
-            await listeners.open(config)
-            listeners.control_listeners = await remote.open(config)
+            await endpoints.bind(config)
             async with anyio.create_task_group() as tasks:
                 services = (runner, monitor, StallDetector(runner), reloader, history, *logins)
                 _start_all(tasks, [each.run for each in services], exporters)

@@ -18,6 +18,7 @@ from typing import Final
 from kombu import Queue
 
 from interop.alerts.site import Alert, Site, ticks
+from tests.support.auth.certificates import Authority
 from tests.support.cluster.zookeeper import RealZooKeeper
 
 # Each alert must fire, and clear, within this time.
@@ -115,6 +116,31 @@ def dead_nodes(site: Site) -> bool:
     return expect(site, "both have started", []) and all(results)
 
 
+def dependencies(folder: Path, ensemble: RealZooKeeper, site: Site) -> bool:
+    """Lose tasks, a ZooKeeper server, a private key and all access, then add a foreign server."""
+    site.send("plain", expires=2)
+    ensemble.kill(0)
+    Path(str(site.tls["key"])).write_text("half a key")
+    site.nodes[0].control("clear_permissions", "guest")
+    wanted = [("MessagesDropped", "plain"), ("ZooKeeperServerDown", "")]
+    has_fired = expect(
+        site, "four faults", wanted + 3 * [("NodeAtRisk", ""), ("ClientsRefused", "")]
+    )
+    ensemble.start(0)
+    Authority(folder).tls()
+    site.nodes[0].control("set_permissions", "guest", ".*", ".*", ".*")
+    has_cleared = expect(site, "three repairs", wanted[:1])
+    foreign = RealZooKeeper(folder / "foreign")
+    try:
+        # It starts after the reload, so that every node has its session with the ensemble.
+        site.use_zookeeper(f"{ensemble.hosts},{foreign.hosts}")
+        foreign.start_all()
+        is_split = expect(site, "a foreign server", [wanted[0], ("ZooKeeperSplit", "")])
+    finally:
+        foreign.stop()
+    return has_fired and has_cleared and is_split
+
+
 def healthy(minutes: float, site: Site) -> bool:
     """Run countdowns, waiting groups, rare dead letters and deployments. Nothing may fire."""
     worker, deployments = site.start_worker(3, *HEALTHY), 0
@@ -141,7 +167,7 @@ def healthy(minutes: float, site: Site) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m interop.alerts", description=__doc__)
     parser.add_argument("--minutes", type=float, default=30, help="of healthy traffic")
-    names = ["healthy", "single", "cluster", "nodes"]
+    names = ["healthy", "single", "cluster", "nodes", "dependencies"]
     parser.add_argument("--only", nargs="+", choices=names, default=names)
     options = parser.parse_args()
     scenarios = {"healthy": partial(healthy, options.minutes), "nodes": dead_nodes}
@@ -152,11 +178,14 @@ def main() -> int:
 
         def run(name: str) -> bool:
             with ExitStack() as stack:
-                site = Site(
-                    Path(folder, name),
-                    stack,
-                    "" if name in ("single", "healthy") else zookeeper.hosts,
-                )
+                hosts = "" if name in ("single", "healthy") else zookeeper.hosts
+                if name == "dependencies":
+                    ensemble = RealZooKeeper(Path(folder, "ensemble"), 3)
+                    stack.callback(ensemble.stop)
+                    ensemble.start_all()
+                    hosts = ensemble.hosts
+                    scenarios[name] = partial(dependencies, Path(folder, name), ensemble)
+                site = Site(Path(folder, name), stack, hosts)
                 has_passed = scenarios.get(name, failing_tasks)(site)
                 site.report("ok" if has_passed else "FAILED")
                 return has_passed

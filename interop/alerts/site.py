@@ -16,6 +16,7 @@ from urllib.parse import quote
 from kombu import Queue
 
 from interop.alerts.tasks import application
+from tests.support.auth.certificates import Authority
 from tests.support.polling import FailedError, wait_until
 from tests.support.ports import free_port
 from tests.support.process import BrokerProcess
@@ -36,6 +37,7 @@ class Site:
         folder.mkdir()
         self._folder, self._stack = folder, stack
         self.bad_release = folder / "bad-release"
+        self.tls = Authority(folder).tls()
         targets = [f"127.0.0.1:{free_port()}" for _ in range(3 if zookeeper else 1)]
         self.nodes = [
             self._start_node(*each, zookeeper) for each in zip("abc", targets, strict=False)
@@ -56,10 +58,21 @@ class Site:
                 bound = queue(connection.default_channel)
                 connection.ensure(bound, bound.declare, max_retries=10)()
 
+    def use_zookeeper(self, hosts: str) -> None:
+        """Reload all nodes with these servers."""
+        for name, node in zip("abc", self.nodes, strict=True):
+            file = self._folder / f"{name}.yaml"
+            settings = json.loads(file.read_text())
+            settings["cluster"]["zookeeper"]["hosts"] = hosts.split(",")
+            file.write_text(json.dumps(settings))
+            node.control("reload")
+
     def _start_node(self, name: str, metrics: str, zookeeper: str) -> BrokerProcess:
         settings: dict[str, object] = {
             "listeners": [f"127.0.0.1:{free_port()}"],
             "management": {"listeners": [], "metrics_listeners": [metrics]},
+            "tls_listeners": ["127.0.0.1:0"],
+            "tls": self.tls,
         }
         if zookeeper:
             settings["cluster"] = {

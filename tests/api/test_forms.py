@@ -1,8 +1,10 @@
 """Parsing file uploads from multipart forms."""
 
+from base64 import b64decode
+
 import pytest
 
-from amqbroker.api.forms import extract_file
+from amqbroker.api.forms import authorization_from_form, extract_file
 from amqbroker.api.http import ApiError
 
 KIND = 'multipart/form-data; boundary="--x"'
@@ -36,3 +38,8 @@ def test_definitions_can_be_uploaded_as_a_multipart_form(api):
     form = FORM.replace(b"[]", b'[{"name": "from-a-form"}]')
     assert api.ask("POST", "definitions", form, Content_Type=KIND) == (204, None)
     assert api.get("vhosts/from-a-form")["name"] == "from-a-form"
+
+
+def test_a_login_form_may_have_accents():
+    header = authorization_from_form(b"username=j%C3%BCrg&password=gr%C3%B6\xc3\x9fe+1")
+    assert b64decode(header.split()[1]).decode() == "jürg:größe 1"

@@ -31,6 +31,7 @@ from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.rules.arguments import queue_type
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
+from amqbroker.server.cluster.ensemble import EnsembleWatch
 from amqbroker.server.cluster.reachability import Reachability
 from amqbroker.server.cluster.renewal import renewal_refusal
 from amqbroker.server.loop.runner import Runner
@@ -56,6 +57,7 @@ class ClusterCommands:
         coordination: Coordination,
         encryption: EncryptionWatch,
         reachability: Reachability,
+        ensemble: EnsembleWatch,
     ) -> None:
         self._runner = runner
         self._cluster = cluster
@@ -63,17 +65,19 @@ class ClusterCommands:
         self._coordination = coordination
         self._encryption = encryption
         self._reachability = reachability
+        self._ensemble = ensemble
         commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.CONTROLLER, self.apply_configuration)
         commands.add(On.CONTROLLER, self.forget_cluster_node)
         commands.add(On.NAMED_NODE, self.endangered_queues)
+        commands.add(On.NAMED_NODE, self.list_zookeeper_warnings)
         RebalanceCommands(runner, commands, gateway)
         commands.add(On.CONTROLLER, self.let_lead)
         commands.add(On.NAMED_NODE, self.renew_cluster)
         commands.add(On.NAMED_NODE, self.take_over)
 
     async def apply_configuration(self, changes: object) -> Result:
-        """Apply the users and virtual hosts from one node's configuration file cluster-wide."""
+        """Replace users and virtual hosts, for a reload on a node of the previous release."""
         assert isinstance(changes, list), changes
 
         def apply(broker: Broker) -> int:
@@ -100,6 +104,7 @@ class ClusterCommands:
         plaintext = self._encryption.plaintext_nodes()
         leaderless = count_leaderless(self._runner.node.broker, self._gateway.nodes)
         loads = self._gateway.node_loads.snapshot()
+        survey = self._ensemble.latest
         members: list[Result] = []
         for member in [] if register is None else register.known_nodes():
             status = self._gateway.statuses.status_of(member.id)
@@ -133,10 +138,12 @@ class ClusterCommands:
             "epoch": self._cluster.election.epoch(),
             "coordinator_answers": self._is_coordinator_available(),
             "coordinator_error": self._coordination.error(),
+            "zookeeper": [each._asdict() for each in survey.servers],
             "members": members,
             "waiting": self._cluster.disk_versions.describe_wait(),
             "warnings": self._reachability.credential_warnings()
-            + self._gateway.placements.zones.warnings(),
+            + self._gateway.placements.zones.warnings()
+            + ([survey.split] if survey.split else []),
         }
 
     def _is_coordinator_available(self) -> bool:
@@ -164,6 +171,10 @@ class ClusterCommands:
                 for queue in queues
             ],
         }
+
+    async def list_zookeeper_warnings(self) -> Result:
+        """Ask each ZooKeeper server now, and warn if the ensemble cannot spare one."""
+        return {"warnings": await self._ensemble.maintenance_warnings()}
 
     async def let_lead(self, node: str, force: bool = False) -> Result:
         """Make a node the leader of the replicated queues that have no running in-sync replica."""

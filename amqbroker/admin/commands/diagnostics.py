@@ -8,7 +8,7 @@ from typing import Final, final
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
-from amqbroker.admin.findings import current_findings
+from amqbroker.admin.findings import current_conditions, current_findings
 from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
@@ -82,6 +82,7 @@ class DiagnosticCommands:
             (kinds.ALARM, broker.name, broker.alarms.is_disk_low_or_full(), "disk space is low"),
             (kinds.JOURNAL_FAILED, broker.name, bool(ping["fault"]), ""),
             (kinds.ZOOKEEPER_UNREACHABLE, broker.name, not status["coordinator_answers"], ""),
+            *[(kind, broker.name, 1, text) for kind, _, text in current_conditions(broker)],
             *[(kinds.QUEUES_DOWN, each["name"], each["leaderless"], "") for each in members],
         ]
         return [

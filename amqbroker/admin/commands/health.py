@@ -8,14 +8,21 @@ replacement for a machine, so it waits until all queues have their replicas, on 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final, final
 
 from amqbroker.admin.commands.node import NodeCommands
 from amqbroker.admin.registry import On, Result
+from amqbroker.auth.users import NO_LIMIT, User
 from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.replication.critical_queues import awaits_replica
 from amqbroker.cluster.replication.lagging import lagging_queues
+from amqbroker.core.broker import Broker
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.core.vhost import VirtualHost
+from amqbroker.management.findings import kinds
 from amqbroker.node import Node
+from amqbroker.server.resources.file_limit import has_spare_files
 from amqbroker.server.sockets.listeners import Listeners
 
 STARTING: Final = "the node is starting"
@@ -33,6 +40,7 @@ class HealthCommands:
         # does not take the node out of the load balancer.
         self._has_caught_up = False
         self._started_empty = _holds_no_replica(node)
+        node.broker.alarms.checks.append(self._conditions)
         admin.commands.add(On.NAMED_NODE, self.health)
 
     async def health(self) -> Result:
@@ -40,6 +48,31 @@ class HealthCommands:
         failure = self._admin.failure()
         reason = failure or self._not_serving_reason() or self._catching_up_reason()
         return {"live": not failure, "ready": not reason, "reason": reason}
+
+    def _conditions(self) -> Iterator[Condition]:
+        """Report every reason within the node itself for which new clients are refused."""
+        broker, config = self._node.broker, self._node.broker.config
+        if reason := self._not_serving_reason():
+            is_planned = self._admin.under_maintenance or self._listeners.are_suspended
+            yield kinds.MAINTENANCE if is_planned else kinds.REFUSING_CLIENTS, "node", reason
+            return
+        limit = config.limits.connections_max
+        for subject, is_met, text in (
+            ("listeners", config.listeners or config.tls_listeners, "it has no AMQP listener"),
+            ("files", has_spare_files(), "it has no file descriptors left: raise LimitNOFILE"),
+            (
+                "limits",
+                not 0 < limit <= broker.open_connections,
+                "limits.connections_max is reached",
+            ),
+            (
+                "access",
+                _admits_anybody(broker),
+                "no user has access to a virtual host within the connection limits",
+            ),
+        ):
+            if not is_met:
+                yield kinds.REFUSING_CLIENTS, subject, text
 
     def _not_serving_reason(self) -> str:
         gateway = self._node.broker.cluster
@@ -67,6 +100,21 @@ class HealthCommands:
                 return f"the node is new, and {count:,} of the cluster's queues lack a replica"
         self._has_caught_up = True
         return ""
+
+
+def _admits_anybody(broker: Broker) -> bool:
+    if broker.authenticators.has_external_backends():
+        return any(map(_has_room, broker.vhosts.values()))
+    return any(
+        name in broker.vhosts and _has_room(broker.vhosts[name])
+        for user in filter(_has_room, broker.users.users.values())
+        for name in user.permissions
+    )
+
+
+def _has_room(owner: User | VirtualHost) -> bool:
+    limit = owner.max_connections
+    return limit == NO_LIMIT or owner.connections + owner.remote_connections < limit
 
 
 def _holds_no_replica(node: Node) -> bool:

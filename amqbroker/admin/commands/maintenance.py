@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
-from typing import Final, final
+from typing import Any, Final, final
 
 import anyio
 
@@ -100,11 +100,17 @@ class MaintenanceCommands:
         await wait_for_cleanup(self._runner)
         result: Result = {"connections": len(open_ids)}
         gateway = broker.cluster
-        if isinstance(gateway, ClusterGateway) and (warnings := self._check_leftovers(gateway)):
+        if isinstance(gateway, ClusterGateway) and (
+            warnings := self._check_leftovers(gateway) + await self._zookeeper_warnings()
+        ):
             for warning in warnings:
                 logger.warning("%s", warning)
             result["warnings"] = warnings
         return result
+
+    async def _zookeeper_warnings(self) -> list[str]:
+        found: Any = await self._admin.commands.run_locally("list_zookeeper_warnings", {})
+        return list(found["warnings"])
 
     def _check_leftovers(self, gateway: ClusterGateway) -> list[str]:
         """Return warnings about the queues that still need this node. Raises ManagementError."""
@@ -186,6 +192,7 @@ class MaintenanceCommands:
         return {
             "cluster": config.server_properties.cluster_name,
             "node": "",
+            "zookeeper": [],
             "state": "draining" if self._admin.under_maintenance else "ready",
             "epoch": 0,
             "coordinator_answers": True,

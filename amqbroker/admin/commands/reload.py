@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from base64 import b64encode
 from typing import Final, final
 
 from amqbroker.admin.registry import Commands, On, Result
@@ -12,7 +11,6 @@ from amqbroker.config.changes import (
     with_channel_max,
     with_log_level,
 )
-from amqbroker.core.definitions.apply_config import config_differences
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.server import logs
 from amqbroker.server.loop.runner import Runner
@@ -30,24 +28,13 @@ class ConfigCommands:
     def __init__(self, runner: Runner, commands: Commands, reloader: ConfigReloader) -> None:
         self._runner = runner
         self._reloader = reloader
-        self._commands = commands
         commands.add(On.NAMED_NODE, self.reload)
         commands.add(On.NAMED_NODE, self.set_log_level)
         commands.add(On.NAMED_NODE, self.set_channel_max)
 
     async def reload(self) -> Result:
-        """Reload the configuration file and apply its users and virtual hosts cluster-wide."""
-        changed, restart, position = await self._reloader.reload()
-        await self._runner.wait_durable(position)
-        warnings = await self._reloader.check_cluster()
-        node = self._runner.node
-        # A node may need the reload in order to join, so it cannot rely on a controller.
-        is_member = node.cluster is not None and node.is_serving
-        if is_member and (found := config_differences(node.broker)):
-            changes = [[b64encode(part).decode() for part in change] for change in found]
-            await self._commands.run("apply_configuration", {"changes": changes})
-        result: Result = {"changed": changed, "needs_restart": restart}
-        return {**result, "warnings": warnings} if warnings else result
+        """Reload the configuration file, the certificates and the keys."""
+        return await self._reloader.reload()
 
     async def set_channel_max(self, count: int) -> Result:
         """Set the channel limit for new connections, until the next restart or reload."""

@@ -164,6 +164,7 @@ class Statistics:
         assert isinstance(members, list), members
         return {
             "zookeeper_unreachable": not status["coordinator_answers"],
+            "zookeeper": status["zookeeper"],
             "nodes_unreachable": sum(not member["running"] for member in members),
             "queues_down": sum(member["leaderless"] for member in members),
         }

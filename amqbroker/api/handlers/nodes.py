@@ -6,9 +6,11 @@ the management plugin's API reference.
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 from amqbroker import __version__
@@ -74,6 +76,8 @@ PROTOCOL_ALIASES: Final = {
 DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
 SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
 # The queue used by the aliveness test.
+# nginx accepts only 4 KiB of response headers by default.
+WARNINGS_BYTES_MAX: Final = 3000
 ALIVENESS_QUEUE: Final = "aliveness-test"
 
 
@@ -173,6 +177,7 @@ async def overview(api: Api, request: Request) -> Response:
         }
         found["listeners"] = _listeners(nodes)
         found["contexts"] = _http_contexts(found["listeners"])
+        found["zookeeper"] = nodes[api.broker.name]["zookeeper"]
         found["churn_rates"] = _with_rates(
             {name: sum(each["churn"][name] for each in nodes.values()) for name in CHURN_COUNTERS},
             series,
@@ -548,7 +553,10 @@ async def definitions(api: Api, request: Request) -> Response:
 
 
 async def import_definitions(api: Api, request: Request) -> Response:
-    """Import definitions from a JSON body or an uploaded file."""
+    """Import definitions from a JSON body or an uploaded file.
+
+    The header `X-Import-Warnings` is a JSON list of what was skipped or will behave differently.
+    """
     vhost = request.path_param("vhost")
     if not access.has_tag(request.user):
         raise not_authorised("Not administrator user")
@@ -556,8 +564,19 @@ async def import_definitions(api: Api, request: Request) -> Response:
     if kind.startswith("multipart/form-data"):
         request.body = extract_file(request.body, kind)
     fields = await request.large_document()
-    await api.run("import_definitions", definitions=fields.data, vhost=vhost)
-    return no_content()
+    result = await api.run("import_definitions", definitions=fields.data, vhost=vhost)
+    response = no_content()
+    if warnings := result["notes"] + result["losses"]:
+        response.headers["X-Import-Warnings"] = _warnings_header(warnings)
+    return response
+
+
+def _warnings_header(warnings: list[str]) -> str:
+    sizes = accumulate(len(json.dumps(line)) for line in warnings)
+    shown = warnings[: sum(size <= WARNINGS_BYTES_MAX for size in sizes)]
+    if rest := len(warnings) - len(shown):
+        shown.append(f"{rest} more: see the log, or use `amqbroker ctl import_definitions`")
+    return json.dumps(shown)
 
 
 async def rebalance(api: Api, _request: Request) -> Response:

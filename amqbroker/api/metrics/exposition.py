@@ -122,6 +122,7 @@ class Metrics:
         return [
             *found,
             _ledger_metric(facts),
+            _zookeeper_metric(facts),
             *_login_metrics(facts),
             *await self._link_counts(),
             *[
@@ -293,6 +294,17 @@ def _churn_metrics(facts: Item, prefix: str = PREFIX) -> list[bytes]:
         )
         for name, key in CHURN_COUNTER_BY_METRIC.items()
     ]
+
+
+def _zookeeper_metric(facts: Item) -> bytes:
+    text = "1 if a ZooKeeper server serves this node, and otherwise 0"
+    servers = facts["zookeeper"]
+    return _metric(
+        "zookeeper_server_up",
+        GAUGE,
+        text,
+        [({"server": each["address"]}, int(not each["error"])) for each in servers],
+    )
 
 
 def _ledger_metric(facts: Item) -> bytes:

@@ -10,7 +10,7 @@ from typing import Final, final
 
 import anyio.lowlevel
 
-from amqbroker.admin.findings import current_findings
+from amqbroker.admin.findings import current_conditions, current_findings
 from amqbroker.api.http import Item
 from amqbroker.core.broker import Broker
 from amqbroker.management.findings import kinds
@@ -91,7 +91,11 @@ async def finding_gauges(broker: Broker) -> list[tuple[str, str, Samples]]:
     for queue in findings.lagging_queues(NAMED_QUEUES_MAX):
         if queue.vhost is not None:
             gauges.replicas.append((_labels(kinds.BEHIND, queue.vhost.name, queue.name), 1))
+    conditions: Samples = [
+        ({"kind": kind, "subject": subject}, 1) for kind, subject, _ in current_conditions(broker)
+    ]
     return [
+        ("finding_node", "1 for a problem with something that the node depends on", conditions),
         ("finding_messages", "Messages affected by a problem of a queue", gauges.messages),
         ("finding_age_seconds", "Age of the oldest message, or of the latest drop", gauges.ages),
         ("finding_replica", "1 for a queue with a damaged or lagging replica", gauges.replicas),

@@ -522,6 +522,10 @@ OVERVIEW: Final = named(
     object_totals=counts("Connections, channels, consumers, queues and exchanges."),
     queue_totals=record(**_LENGTHS),
     message_stats=_MESSAGE_STATS,
+    zookeeper=list_of(
+        record(**alike("address role error", text())),
+        "The ZooKeeper servers, as this node sees them. Needs the tag `monitoring`.",
+    ),
     churn_rates=described(record(**_CHURN), "Needs the tag `monitoring`."),
     listeners=list_of(
         record(

@@ -9,7 +9,13 @@ import click
 
 from amqbroker.cli.client import EXIT_TIMEOUT, EXIT_UNAVAILABLE, request, request_rows, timeout_or
 from amqbroker.cli.common import fail, format_count
-from amqbroker.cli.critical_queues import CLASSIC, QUORUM, find_critical_queues, is_only_node
+from amqbroker.cli.critical_queues import (
+    CLASSIC,
+    QUORUM,
+    find_critical_queues,
+    is_only_node,
+    warn_about_zookeeper,
+)
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.output import print_info, print_rows, print_warnings, wants_json, wants_table
 
@@ -22,7 +28,7 @@ PROGRESS_INTERVAL_S: Final = 0.5
 
 @ctl_command()
 def cluster_status() -> None:
-    """Show the state of each cluster node.
+    """Show the state of each node and ZooKeeper server.
 
     `leads` is the number of queues that the node leads, and `lacking` is how many of those are
     under-replicated. A queue without a leader is `lacking` on the node that led it last. `replicas`
@@ -57,6 +63,10 @@ def cluster_status() -> None:
             # Brokers before 0.4.0 do not report why ZooKeeper is unavailable.
             cause = status.get("coordinator_error") or "ZooKeeper is unavailable"
             print_info(f"nodes cannot join or leave: {cause}")
+        servers = status.get("zookeeper")
+        for server in servers if isinstance(servers, list) else ():
+            state = server["role"] or f"not serving ({server['error']})"
+            print_info(f"ZooKeeper server {server['address']}: {state}")
         for member in members:
             if error := member.get("connection_error"):
                 print_info(f"no connection to node '{member['name']}': {error}")
@@ -217,6 +227,7 @@ def _check_no_critical_queues(kind: str) -> None:
     if is_only_node():
         print_info("this is the only node")
         return
+    warn_about_zookeeper()
     queues, coordinator_answers = find_critical_queues(kind)
     if queues:
         reason = "too few other replicas are in sync"

@@ -13,6 +13,7 @@ from amqbroker.cli.critical_queues import (
     find_critical_queues,
     is_only_node,
     wait_for_replicas,
+    warn_about_zookeeper,
 )
 from amqbroker.cli.health import is_reachable, request_healthy
 from amqbroker.cli.rabbitmq.command import Call, Command, Run, ToolError, arguments
@@ -174,6 +175,7 @@ def _check_no_critical_queues(call: Call, kind: str, description: str, loss: str
     if is_only_node():
         text = SINGLE_NODE_CHECK_TEXT.format(node=call.node)
         return Document(text, {**OK, "message": text})
+    warn_about_zookeeper()
     queues, _ = find_critical_queues(kind)
     if queues:
         consequence = f"{loss} if node {call.node} is stopped"

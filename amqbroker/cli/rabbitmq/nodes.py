@@ -10,6 +10,7 @@ import click
 from amqbroker.cli.client import EXIT_TIMEOUT, data_dir, request, request_rows, timeout_or, try_ping
 from amqbroker.cli.ctl.health import POLL_INTERVAL_S, WAIT_TIMEOUT_S, shutdown, wait_for_startup
 from amqbroker.cli.health import request_healthy
+from amqbroker.cli.output import print_warnings
 from amqbroker.cli.rabbitmq.command import Banner, Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows
 from amqbroker.cli.rabbitmq.plugins import enabled_plugins
@@ -296,10 +297,10 @@ def _post_upgrade(_call: Call) -> None:
 def _forwarding_command(
     name: str, help_text: str, banner: Banner, *parameters: click.Parameter
 ) -> Command:
-    """Build a command that sends the broker command of the same name and prints no result."""
+    """Build a command that sends the broker command of the same name and prints only warnings."""
 
     def run(_call: Call, **given: Any) -> None:
-        request(name, **given)
+        print_warnings(request(name, **given).get("warnings"))
 
     return Command(name, help_text, banner, run, *parameters)
 

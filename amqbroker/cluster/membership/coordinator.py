@@ -19,6 +19,26 @@ class VersionedValue(NamedTuple):
     version: int
 
 
+class ServerState(NamedTuple):
+    """One server of the coordinator: its role if it serves this node, and otherwise why not."""
+
+    address: str
+    role: str = ""
+    error: str = ""
+
+
+class Survey(NamedTuple):
+    """The coordinator's servers. `split` explains if they do not all hold the same data."""
+
+    servers: tuple[ServerState, ...] = ()
+    split: str = ""
+
+    def spare_count(self) -> int:
+        """Return how many more servers can stop while a majority serves."""
+        voters = [each for each in self.servers if each.role != "observer"]
+        return sum(not each.error for each in voters) - (len(voters) // 2 + 1)
+
+
 class CoordinatorError(Exception):
     """A coordinator request failed or timed out."""
 
@@ -50,6 +70,13 @@ class Coordinator:
     async def present_nodes(self) -> set[str]:
         """Return the nodes that are known to be connected. Raises CoordinatorError."""
         return set()
+
+    async def survey(self) -> Survey:
+        """Ask each server for its state. This may run beside another request."""
+        return Survey()
+
+    async def check_creation(self) -> None:
+        """Raise CoordinatorError if other nodes might not see a value that is created now."""
 
     async def close(self) -> None:
         """Disconnect."""

@@ -11,6 +11,8 @@ If the configuration has no virtual hosts or no users, the first start on a data
 the defaults from `first_start`. They are not recreated if they are deleted later. If the
 configuration names a definitions file, no defaults are created.
 
+A cluster does this only when it is created. Later, management/access/file_edits.py applies.
+
 Source: RabbitMQ's `rabbit_mnesia:insert_default_data` and its import of definitions at boot.
 """
 
@@ -117,6 +119,8 @@ def bootstrap_cluster(broker: Broker, node_id: str) -> None:
     for user in broker.config.users:
         stored_user = broker.users.get(user.name)
         if stored_user is not None:
+            if user.password is not None:
+                stored_user.set_password_hash(_hash_to_store(broker, user.password))
             broker.journal.define(encoding.user_key(user.name), encoding.user_value(stored_user))
     for vhost in broker.vhosts.values():
         for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
@@ -126,36 +130,18 @@ def bootstrap_cluster(broker: Broker, node_id: str) -> None:
                 broker.journal.define(key, encoding.queue_value(queue))
 
 
-def config_differences(broker: Broker) -> list[tuple[bytes, bytes]]:
-    """Return the definition changes that would make the cluster match the configuration.
-
-    Each change is the key and value of a user or virtual host that is missing or differs.
-    """
-    changes: list[tuple[bytes, bytes]] = []
-    for configured in broker.config.vhosts:
+def configured_definitions(broker: Broker, config: Config) -> dict[bytes, bytes]:
+    """Return the encoded virtual hosts and users of a configuration, without plain passwords."""
+    found: dict[bytes, bytes] = {}
+    for configured in config.vhosts:
         vhost = VirtualHost(configured.name, None)
         _configure_vhost(broker, vhost, configured)
-        value = encoding.vhost_value(vhost)
-        existing = broker.vhosts.get(configured.name)
-        if existing is None or encoding.vhost_value(existing) != value:
-            changes.append((encoding.vhost_key(configured.name), value))
-    for user in broker.config.users:
+        found[encoding.vhost_key(vhost.name)] = encoding.vhost_value(vhost)
+    for user in config.users:
         built = _build_user(broker, user)
-        stored_user = broker.users.get(user.name)
-        if stored_user is not None and _has_configured_password(user, stored_user):
-            # Hashes are salted, so hashing the same password again would look like a change.
-            built.password_hash = stored_user.password_hash
-        value = encoding.user_value(built)
-        if stored_user is None or encoding.user_value(stored_user) != value:
-            changes.append((encoding.user_key(user.name), value))
-    return changes
-
-
-def _has_configured_password(configured: ConfiguredUser, user: User) -> bool:
-    """Return whether the user has the configured password."""
-    return configured.password is not None and verify(
-        user.password_hash, configured.password.encode()
-    )
+        built.password_hash = user.password_hash
+        found[encoding.user_key(user.name)] = encoding.user_value(built)
+    return found
 
 
 def _apply_vhost(broker: Broker, configured: Vhost) -> int:
@@ -198,7 +184,7 @@ def _build_user(broker: Broker, configured: ConfiguredUser) -> User:
     name = configured.name
     password_hash = configured.password_hash
     if configured.password is not None:
-        # The configuration holds the password in plain text, so a slow hash would protect nothing.
+        # This hash stays in memory, beside the configuration's plain text, so it may be fast.
         password_hash = rabbit_hash(
             configured.password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE)
         )
@@ -242,18 +228,21 @@ def _change_user(broker: Broker, configured: ConfiguredUser, is_new: bool) -> in
     return position
 
 
+def _hash_to_store(broker: Broker, password: str) -> str:
+    """Hash a password for the journal. Only the well-known default gets the fast hash."""
+    if password == GUEST:
+        return rabbit_hash(password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE))
+    return hash_password(password.encode(), broker.random.randbytes(SALT_SIZE))
+
+
 def _create_first_user(broker: Broker, first: FirstStart) -> None:
-    password = first.password.encode()
-    if first.password == GUEST:
-        password_hash = rabbit_hash(password, broker.random.randbytes(RABBIT_SALT_SIZE))
-        if first.user != GUEST:
-            text = (
-                f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
-                f"(amqbroker ctl change_password {first.user})"
-            )
-            broker.log(log.WARNING, text)
-    else:
-        password_hash = hash_password(password, broker.random.randbytes(SALT_SIZE))
+    password_hash = _hash_to_store(broker, first.password)
+    if first.password == GUEST and first.user != GUEST:
+        text = (
+            f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
+            f"(amqbroker ctl change_password {first.user})"
+        )
+        broker.log(log.WARNING, text)
     allowed = first.permissions
     permissions = Permissions(allowed.configure, allowed.write, allowed.read)
     user = User(first.user, password_hash, first.tags, {first.vhost: permissions})

@@ -59,6 +59,7 @@ CERTIFICATE_NOT_LOADED: Final = "certificate_not_loaded"  # Changed files cannot
 REFUSING_CLIENTS: Final = "refusing_clients"  # New clients cannot connect or log in.
 MAINTENANCE: Final = "maintenance"  # An operator has drained the node or suspended its listeners.
 SIGNING_KEYS_STALE: Final = "signing_keys_stale"  # The keys for tokens cannot be refreshed.
+CREDENTIALS_REJECTED: Final = "credentials_rejected"  # A new connection to a peer would fail.
 LISTENER_FAILED: Final = "listener_failed"  # An HTTP listener could not be opened.
 ZOOKEEPER_SERVER_DOWN: Final = "zookeeper_server_down"  # One server does not serve this node.
 ZOOKEEPER_SPLIT: Final = "zookeeper_split"  # The servers are not one ensemble.

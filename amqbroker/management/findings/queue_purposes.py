@@ -46,8 +46,7 @@ def purpose_of(queue: Queue, held_dead_letters: bool) -> str:
     `held_dead_letters` is the previous verdict, which stands while the newest are paged out.
     """
     rules, ends = queue.rules, _loaded_ends(queue)
-    is_temporary = queue.auto_delete or rules.expires_ms != NO_LIMIT
-    if queue.owner != 0 or (is_temporary and GENERATED_NAME.search(queue.name)):
+    if _is_for_one_client(queue):
         return REPLIES
     expires = rules.message_ttl_ms != NO_LIMIT or any(entry.expires_at != 0 for entry in ends)
     if expires and is_for_delays(queue):
@@ -61,6 +60,19 @@ def purpose_of(queue: Queue, held_dead_letters: bool) -> str:
         is_known = held_dead_letters or (bool(deaths) and _are_newest_loaded(queue))
         is_parked = _is_unused(queue) and have_failed and is_known
     return DEAD_LETTERS if is_parked else WORK
+
+
+def drops_on_purpose(queue: Queue) -> bool:
+    """Return whether losing messages to a TTL or a length limit is normal for a queue."""
+    keeps_last_value = queue.rules.max_length == 1
+    return (
+        keeps_last_value or _is_for_one_client(queue) or bool(_DEAD_LETTER_NAME.search(queue.name))
+    )
+
+
+def _is_for_one_client(queue: Queue) -> bool:
+    is_temporary = queue.auto_delete or queue.rules.expires_ms != NO_LIMIT
+    return queue.owner != 0 or (is_temporary and bool(GENERATED_NAME.search(queue.name)))
 
 
 def is_for_delays(queue: Queue) -> bool:

@@ -17,9 +17,10 @@ from amqbroker.core.broker import Broker
 from amqbroker.management.findings import kinds
 from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX, NO_DETAILS
 from amqbroker.management.findings.queue_problems import Problem, depends_on_time, problems_of
+from amqbroker.management.findings.queue_purposes import drops_on_purpose
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.queues.statistics.drops import DropSeries
+from amqbroker.queues.statistics.drops import DropSeries, is_limit
 from amqbroker.queues.statistics.watch_lists import WatchList, count_of
 
 QUEUE_KINDS: Final = (
@@ -127,14 +128,14 @@ class Findings:
 
 
 def drop_findings(broker: Broker, vhost: str, limit: int = LISTED_QUEUES_MAX) -> list[Row]:
-    """Return the findings about recent drops that nobody configured.
+    """Return the findings about recent drops that seem unintended.
 
     A finding's kind is the name of the ledger's reason, its age is that of the latest drop, and its
     `reason` is `DropSeries.detail`. An empty `vhost` selects all virtual hosts.
     """
     by_kind: dict[str, list[DropSeries]] = {}
     for series in broker.context.ledger.drops.current():
-        if vhost in ("", series.vhost):
+        if vhost in ("", series.vhost) and not _is_normal(broker, series):
             by_kind.setdefault(series.reason.name, []).append(series)
     rows: list[Row] = []
     for kind, found in by_kind.items():
@@ -145,6 +146,14 @@ def drop_findings(broker: Broker, vhost: str, limit: int = LISTED_QUEUES_MAX) ->
             )
         rows.append([kind, "", "", len(found), *NO_DETAILS])
     return rows
+
+
+def _is_normal(broker: Broker, series: DropSeries) -> bool:
+    if not is_limit(series.reason):
+        return False
+    vhost = broker.vhosts.get(series.vhost)
+    queue = None if vhost is None else vhost.queues.get(series.name)
+    return queue is None or drops_on_purpose(queue)
 
 
 def _rank_of(row: Row) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""Recent drops that nobody configured, for the log, the findings and the alerts.
+"""Recent drops that may be unintended, for the log, the findings and the alerts.
 
 Such drops can happen thousands of times a second, and in some applications forever. The first one
 of each queue or exchange is logged at once. Later ones are summarised at growing intervals.
@@ -32,6 +32,11 @@ LINES_PER_MINUTE_MAX: Final = 10
 
 # The number of queues that are remembered. Another one displaces the queue with the oldest loss.
 QUEUES_MAX: Final = 100
+
+
+def is_limit(reason: Reason) -> bool:
+    """Return whether a TTL or a length limit has caused a drop. Such drops are not logged."""
+    return reason is reasons.EXPIRED or reason is reasons.OVERFLOW
 
 
 @final
@@ -154,7 +159,7 @@ class Drops:
         return list(self._series.values())
 
     def _log(self, context: QueueContext, series: DropSeries) -> None:
-        if not self._budget.try_spend(context.now):
+        if is_limit(series.reason) or not self._budget.try_spend(context.now):
             return
         context.log(log.WARNING, series.describe(), vhost=series.vhost, reason=series.reason.name)
         series.logged_count = series.count

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.queues.statistics import reasons
-from amqbroker.queues.statistics.drops import Drops, LineBudget, Losses
+from amqbroker.queues.statistics.drops import Drops, LineBudget, Losses, is_limit
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.runtime import log
 
@@ -179,6 +179,7 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
         # Leaving an internal delay queue is not a removal from the node's point of view.
         context.ledger.totals.add(reason, count)
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
-    if is_unexpected and queue.vhost is not None:
+    is_lasting = queue.owner == 0 and not queue.auto_delete
+    if (is_unexpected or (is_lasting and is_limit(reason))) and queue.vhost is not None:
         exchange = queue.rules.dead_letter_exchange or ""
         context.ledger.drops.add(context, reason, queue.vhost.name, queue.name, exchange, count)

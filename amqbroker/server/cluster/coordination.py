@@ -19,13 +19,20 @@ from uuid import uuid4
 import anyio
 
 from amqbroker.cluster.cluster import Cluster
-from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.coordinator import (
+    Coordinator,
+    CoordinatorError,
+    Survey,
+    VersionedValue,
+)
 from amqbroker.cluster.membership.register import Register, RegisterError, decode
 from amqbroker.server.loop.runner import Runner
 
 logger = logging.getLogger("amqbroker.cluster")
 
 RETRY_S: Final = 0.25
+# Each check before the creation of a cluster opens a session on every server.
+CREATION_RETRY_S: Final = 1.0
 # Failures shorter than this are not logged, as ZooKeeper may only be electing a leader.
 ERROR_GRACE_S: Final = 3.0
 CLOSE_TIMEOUT_S: Final = 2.0
@@ -130,6 +137,10 @@ class Coordination:
         async with self._lock:
             return await self._coordinator.present_nodes()
 
+    async def survey(self) -> Survey:
+        """Ask each of the coordinator's servers for its state."""
+        return await self._coordinator.survey()
+
     def is_register_lost(self) -> bool:
         """Return whether the coordinator answers, but with a missing or untrusted register."""
         return self._lost_register_version is not None
@@ -190,12 +201,8 @@ class Coordination:
         # Remember the known register now, because peers may report a newer one during the read.
         seen = election.register or election.saved_register
         found = await self._coordinator.read()
-        if found is None and not election.cluster_id and await self._coordinator.present_nodes():
-            raise CoordinatorError(
-                f"ZooKeeper has no member list for the cluster '{self._cluster_name}', but nodes "
-                "with its data are running. This node waits instead of creating another cluster: "
-                "see the log of those nodes"
-            )
+        if found is None and not election.cluster_id:
+            await self._check_creation()
         if found is not None and election.register is None and self._find_duplicate is not None:
             find_duplicate, self._find_duplicate = self._find_duplicate, None
             with suppress(RegisterError):
@@ -214,6 +221,25 @@ class Coordination:
                 )
             election.request_register_read()
         return True
+
+    async def _check_creation(self) -> None:
+        """Raise CoordinatorError unless this node may create the cluster."""
+        settings = self._runner.node.broker.config.cluster
+        if await self._coordinator.present_nodes():
+            raise CoordinatorError(
+                f"ZooKeeper has no member list for the cluster '{self._cluster_name}', but nodes "
+                "with its data are running. This node waits instead of creating another cluster: "
+                "see the log of those nodes"
+            )
+        if settings.founder not in ("", settings.node):
+            raise CoordinatorError(
+                f"waiting for node '{settings.founder}' to create the cluster (cluster.founder)"
+            )
+        try:
+            await self._coordinator.check_creation()
+        except CoordinatorError:
+            await anyio.sleep(CREATION_RETRY_S)
+            raise
 
     def _process_read(
         self, found: VersionedValue | None, requested_at: float, seen: Register | None

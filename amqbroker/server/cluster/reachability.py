@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Final, final
 
@@ -17,6 +17,8 @@ import anyio
 
 from amqbroker.cluster.membership.coordinator import CoordinatorError
 from amqbroker.cluster.membership.register import Member, Register
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
 from amqbroker.server.cluster.connector import CONNECT_TIMEOUT_S
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.credentials import certificate_problem
@@ -55,6 +57,7 @@ class Reachability:
         self._unverified: dict[str, str] = {}
         self._verifying = anyio.Lock()
         self._certificate_problem = ""
+        self._checked_tls = peers.access.client_tls
         self._next_certificate_check_at = 0.0
         peers.answer_probe = lambda: self.own_report().encode()
 
@@ -86,7 +89,9 @@ class Reachability:
             )
             self._record(found)
             await self._look_for_witnesses(found)
-            if self._unverified:
+            if self._peers.access.client_tls is not self._checked_tls:
+                await self.check_credentials()
+            elif self._unverified:
                 await self._verify([m for m in self._other_nodes() if m.id in self._unverified])
             if self._peers.runner.now >= self._next_certificate_check_at:
                 self._check_certificate()
@@ -150,6 +155,7 @@ class Reachability:
 
     async def check_credentials(self) -> None:
         """Update `credential_warnings`, by trying a new connection to each connected node."""
+        self._checked_tls = self._peers.access.client_tls
         self._check_certificate()
         await self._verify(self._other_nodes())
 
@@ -157,6 +163,11 @@ class Reachability:
         """Return the problems that the open connections hide until the next restart."""
         rejections = [text for node, text in self._unverified.items() if self._nodes.is_up(node)]
         return [text for text in (self._certificate_problem, *rejections) if text]
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report the `credential_warnings`, because nobody watches an automatic renewal."""
+        if warnings := self.credential_warnings():
+            yield kinds.CREDENTIALS_REJECTED, "cluster", "; ".join(warnings)
 
     def _check_certificate(self) -> None:
         self._next_certificate_check_at = self._peers.runner.now + CERTIFICATE_CHECK_INTERVAL_S

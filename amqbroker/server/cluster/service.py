@@ -30,8 +30,6 @@ from amqbroker.cluster.membership.coordinator import Coordinator
 from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.config import Cluster, Config
 from amqbroker.config.clusters import advertised_address
-from amqbroker.core.definitions.apply_config import config_differences
-from amqbroker.core.definitions.encoding import KeyReader
 from amqbroker.core.events.audit import node_event
 from amqbroker.server.cluster.coordination import Coordination
 from amqbroker.server.cluster.credentials import (
@@ -40,6 +38,8 @@ from amqbroker.server.cluster.credentials import (
     load_credentials,
 )
 from amqbroker.server.cluster.encryption_watch import EncryptionWatch
+from amqbroker.server.cluster.ensemble import EnsembleWatch
+from amqbroker.server.cluster.file_definitions import FileDefinitions
 from amqbroker.server.cluster.identity import node_id
 from amqbroker.server.cluster.peers import Peers
 from amqbroker.server.cluster.reachability import Reachability, find_duplicate
@@ -57,6 +57,8 @@ logger = logging.getLogger("amqbroker.cluster")
 NODE_NUMBER_SHIFT: Final = 44
 RUN_SHIFT: Final = 32
 RUN_MASK: Final = 0xFFF
+# A starting node waits this long for its file's edits to be applied, before it accepts clients.
+FILE_EDITS_WAIT_S: Final = 5.0
 
 
 def first_connection_id(node_number: int, first_file_number: int) -> int:
@@ -170,6 +172,11 @@ class ClusterService:
             partial(find_duplicate, self._peers),
         )
         self.reachability = Reachability(self._peers, self._coordination)
+        self._ensemble = EnsembleWatch(self._coordination.survey)
+        runner.node.broker.alarms.checks += [
+            self._ensemble.conditions,
+            self.reachability.conditions,
+        ]
         self._dispatcher = CommandDispatcher(runner, commands, gateway)
         is_encrypted = runner.node.broker.journal.format.keyring is not None
         self._encryption = EncryptionWatch(cluster.nodes, commands, is_encrypted=is_encrypted)
@@ -181,7 +188,9 @@ class ClusterService:
             self._coordination,
             self._encryption,
             self.reachability,
+            self._ensemble,
         )
+        self.file_definitions = FileDefinitions(runner, commands, cluster.election)
         self._joined = anyio.Event()
         # A copy that is cheap enough to read in every turn.
         self._has_joined = False
@@ -197,10 +206,17 @@ class ClusterService:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._encryption.run)
                 tasks.start_soon(self.reachability.run)
+                tasks.start_soon(self._ensemble.run)
+                tasks.start_soon(self._follow_file)
                 await self._coordination.run()
         finally:
             self._runner.after_turn_callback = None
             self._peers.close()
+
+    async def _follow_file(self) -> None:
+        await self._joined.wait()
+        if not self._join_refusal:
+            await self.file_definitions.run()
 
     def reload_refusal(self, access: PeerCredentials) -> str:
         """Return the problem if `access` would replace a usable certificate with a useless one."""
@@ -239,6 +255,8 @@ class ClusterService:
 
             tasks.start_soon(wait_for_stop)
             await self._joined.wait()
+            with anyio.move_on_after(0 if self._join_refusal else FILE_EDITS_WAIT_S):
+                await self.file_definitions.first_attempt.wait()
             tasks.cancel_scope.cancel()
         if self._join_refusal:
             raise StartError(self._join_refusal)
@@ -288,19 +306,7 @@ class ClusterService:
                 self._local_node.first_file_number,
             )
             self._runner.set_next_connection_id(first_connection_id(number, run))
-            self._compare_configuration()
             self._joined.set()
-
-    def _compare_configuration(self) -> None:
-        """Warn if the configured users and virtual hosts differ from those of the cluster."""
-        found = [KeyReader(key).name() for key, _ in config_differences(self._runner.node.broker)]
-        if found:
-            logger.warning(
-                "these users and virtual hosts differ between the configuration file and the "
-                "cluster: %s. The cluster's settings are used. `amqbroker ctl reload` applies the "
-                "file",
-                ", ".join(found),
-            )
 
     def _check_isolation(self) -> None:
         """Close and refuse client connections while this node is cut off from the cluster.

@@ -19,7 +19,7 @@ import random
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from kazoo.exceptions import (
     AuthFailedError,
@@ -34,9 +34,21 @@ from kazoo.exceptions import (
 )
 from kazoo.security import ACL, OPEN_ACL_UNSAFE, Permissions, make_acl, make_digest_acl
 
-from amqbroker.cluster.membership.coordinator import Coordinator, CoordinatorError, VersionedValue
+from amqbroker.cluster.membership.coordinator import (
+    Coordinator,
+    CoordinatorError,
+    ServerState,
+    Survey,
+    VersionedValue,
+)
 from amqbroker.server.cluster.connector import describe_failure
 from amqbroker.server.cluster.resolver import Resolver, split_host
+from amqbroker.server.cluster.zookeeper_servers import (
+    TIMEOUT_S,
+    Server,
+    ask_role,
+    find_strangers,
+)
 from amqbroker.server.cluster.zookeeper_session import CONNECT_TIMEOUT_S, Session
 
 logger = logging.getLogger("amqbroker.cluster")
@@ -85,15 +97,6 @@ class ZooKeeperSettings:
         self.tls = tls
 
 
-class _Server(NamedTuple):
-    host: str
-    address: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"{self.host}:{self.port}"
-
-
 def _cause_of(error: BaseException) -> str:
     is_specific = isinstance(error, TimeoutError) or (isinstance(error, OSError) and error.errno)
     return describe_failure(error) if is_specific else "connection closed"
@@ -116,11 +119,14 @@ class ZooKeeper(Coordinator):
         self._parent_path = settings.path.rpartition("/")[0]
         self._is_open = False
         self._session: Session | None = None
-        self._server: _Server | None = None
+        self._server: Server | None = None
         # Maps each server that timed out to the time at which it may be tried again.
-        self._skip_until: dict[_Server, float] = {}
+        self._skip_until: dict[Server, float] = {}
         # Whether this node has written the register and has yet to restrict its ACL.
         self._must_restrict_acl = False
+        # The serving servers at the last comparison, and how they differed.
+        self._compared: dict[Server, ServerState] = {}
+        self._split = ""
 
     async def open(self) -> None:
         """Allow requests. The first request opens the connection."""
@@ -204,6 +210,79 @@ class ZooKeeper(Coordinator):
         if session is not None:
             await session.close()
 
+    # The ensemble.
+
+    async def survey(self) -> Survey:
+        states = await self._ask_servers()
+        serving = {server: state for server, state in states.items() if not state.error}
+        if self._split or serving != self._compared:
+            await self._compare(serving)
+        return Survey(tuple(states.values()), self._split)
+
+    async def check_creation(self) -> None:
+        if len(self._hosts) == 1 and len(await self._servers()) == 1:
+            return
+
+        async def create_parent(session: Session) -> None:
+            acl = self._parent_acl()
+            await session.wait_for(session.client.create_async(self._parent_path, b"", acl))
+
+        with suppress(NodeExistsError, NoAuthError):
+            await self._request(create_parent)
+        states = await self._ask_servers()
+        serving = {server: state for server, state in states.items() if not state.error}
+        if not await self._compare(serving):
+            raise CoordinatorError("the ZooKeeper servers could not be compared with each other")
+        if self._split:
+            raise CoordinatorError(f"the cluster is not created, because {self._split}")
+        # A member of an ensemble serves only with a majority, but a standalone server always does.
+        is_standalone = any(state.role == "standalone" for state in serving.values())
+        if is_standalone and 2 * len(serving) <= len(states):
+            raise CoordinatorError(
+                f"the cluster is not created, because ZooKeeper at {min(serving)} is standalone, "
+                "and the servers that are down may have the cluster. List only the servers of one "
+                "ensemble in cluster.zookeeper.hosts"
+            )
+
+    async def _compare(self, serving: dict[Server, ServerState]) -> bool:
+        """Update `_split`, and return whether the comparison was conclusive."""
+        servers, settings = list(serving), self._settings
+        strangers = await find_strangers(servers, self._parent_path, settings.tls, settings.login)
+        if strangers is None:
+            return False
+        self._compared, self._split = serving, ""
+        if strangers:
+            names = " and ".join(serving[each].address for each in (servers[0], strangers[0]))
+            self._split = (
+                f"the ZooKeeper servers {names} are not one ensemble. Each zoo.cfg needs the same "
+                "server.N lines, and each server its own myid"
+            )
+        return True
+
+    async def _ask_servers(self) -> dict[Server, ServerState]:
+        found = await asyncio.gather(*(self._ask_host(host, port) for host, port in self._hosts))
+        return {server: state for states in found for server, state in states}
+
+    async def _ask_host(self, host: str, port: int) -> list[tuple[Server, ServerState]]:
+        """A host is one server. If it is the only one, each of its addresses is a server."""
+        servers = [Server(*each, port) for each in await self._resolver.resolve([host], TIMEOUT_S)]
+        if not servers:
+            unknown = Server(host, "", port)
+            return [(unknown, ServerState(str(unknown), error=self._resolver.problem(host)))]
+        found = await asyncio.gather(*map(self._ask_server, sorted(servers)))
+        best = min(found, key=lambda each: bool(each[1].error))
+        # IPv4 and IPv6 lead to the same servers.
+        family = [each for each in found if (":" in each[0].address) == (":" in best[0].address)]
+        if len(self._hosts) > 1 or len(family) == 1:
+            return [best]
+        return [(s, state._replace(address=f"{s} ({s.address})")) for s, state in family]
+
+    async def _ask_server(self, server: Server) -> tuple[Server, ServerState]:
+        try:
+            return server, ServerState(str(server), await ask_role(server, self._settings.tls))
+        except OSError as error:
+            return server, ServerState(str(server), error=describe_failure(error))
+
     # Sessions.
 
     async def _request(self, operation: Callable[[Session], Awaitable[T]]) -> T:
@@ -265,17 +344,12 @@ class ZooKeeper(Coordinator):
         # changes.
         raise CoordinatorError(min(reasons)) if reasons else self._unreachable_error(causes)
 
-    async def _servers(self) -> list[_Server]:
+    async def _servers(self) -> list[Server]:
         """Return the servers to try, starting after the most recently used server."""
         loop = asyncio.get_running_loop()
         found = await self._resolver.resolve([host for host, _ in self._hosts], CONNECT_TIMEOUT_S)
         servers = sorted(
-            {
-                _Server(host, ip, port)
-                for host, port in self._hosts
-                for of, ip in found
-                if of == host
-            }
+            {Server(host, ip, port) for host, port in self._hosts for of, ip in found if of == host}
         )
         if self._server in servers:
             begin = servers.index(self._server) + 1

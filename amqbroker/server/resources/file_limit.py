@@ -7,6 +7,7 @@ large numbers, so refusals are logged at most once per second, with a count.
 from __future__ import annotations
 
 import logging
+import os
 import resource
 from collections.abc import Callable
 from typing import Final, final
@@ -34,8 +35,7 @@ class FileLimit:
 
         The kernel assigns the lowest free number, so `descriptor` shows how many are in use.
         """
-        limit = _open_file_limit()
-        if limit < 0 or descriptor < limit - min(RESERVED_FILES, limit // 4):
+        if _is_unreserved(descriptor):
             return True
         if self._is_log_suppressed:
             self._unlogged_count += 1
@@ -59,6 +59,20 @@ class FileLimit:
         self._unlogged_count = 0
         if count > 0:
             self._log_refusal(f"{count} more connection{'s' if count > 1 else ''}")
+
+
+def has_spare_files() -> bool:
+    """Return whether a new connection would get a file descriptor that is not reserved."""
+    try:
+        with open(os.devnull, "rb") as file:
+            return _is_unreserved(file.fileno())
+    except OSError:
+        return False
+
+
+def _is_unreserved(descriptor: int) -> bool:
+    limit = _open_file_limit()
+    return limit < 0 or descriptor < limit - min(RESERVED_FILES, limit // 4)
 
 
 def _open_file_limit() -> int:

@@ -5,28 +5,41 @@ Each ends with a restart of one node, because only new connections use the new s
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from secrets import token_hex
 
+from cryptography.x509 import load_pem_x509_certificate
+
 from interop.failures.lifecycle.cluster import Cluster
-from tests.support.auth.certificates import Authority
-from tests.support.polling import FailedError
+from tests.support.auth.certificates import Authority, serial_of
+from tests.support.polling import FailedError, wait_until
+
+RENEWAL_S = 60
 
 
 def renew_certificates(cluster: Cluster) -> None:
-    """Replace all certificates, and their CA."""
+    """Replace the CA, and all certificates twice, without a command or a signal."""
     trusted = Path(cluster.authority.file)
     old = trusted.read_text()
     cluster.authority = Authority(cluster.folder)
     new = trusted.read_text()
     trusted.write_text(old + new)
-    _reload_all(cluster, "cluster.tls.ca_certificates")
-    for name in cluster.nodes:
-        cluster.issue_certificate(name)
-    _reload_all(cluster, "cluster.tls.certificate")
+    for _ in range(2):
+        serials = {name: _issue(cluster, name) for name in cluster.nodes}
+        for name, serial in serials.items():
+            wait_until(partial(_serves, cluster, name, serial), f"{name}'s renewal", RENEWAL_S, 1)
     trusted.write_text(new)
-    _reload_all(cluster, "cluster.tls.ca_certificates")
     cluster.restart(max(cluster.nodes))
+
+
+def _issue(cluster: Cluster, name: str) -> int:
+    cluster.issue_certificate(name)
+    return load_pem_x509_certificate((cluster.folder / f"{name}.pem").read_bytes()).serial_number
+
+
+def _serves(cluster: Cluster, name: str, serial: int) -> bool:
+    return int(str(serial_of(cluster.machines[name].peer_port, cluster.authority)), 16) == serial
 
 
 def change_secret(cluster: Cluster) -> None:

@@ -1,5 +1,6 @@
 """The endpoints for the overview, nodes and connections."""
 
+import json
 import urllib.request
 
 import msgspec
@@ -121,3 +122,13 @@ def test_the_certificate_expiration_check_reports_expired_certificates(api, tmp_
     assert (status, failure["reason"]) == (503, "Certificates expiring")
     (expired,) = failure["expired"]
     assert expired["certfile_expires_on"] == "2021-03-04T05:06:07Z"
+
+
+@pytest.mark.parametrize("count", [1, 500])
+def test_an_import_names_what_it_skips_in_a_header_of_bounded_size(api, count):
+    exchanges = [{"name": f"größe\n{n}", "vhost": "/", "type": "x-random"} for n in range(count)]
+    answer = api.open("POST", "/api/definitions", {"exchanges": exchanges})
+    header = answer.headers["X-Import-Warnings"]
+    assert (answer.status, len(header) < 3500) == (204, True)
+    assert "größe" in json.loads(header)[0]
+    assert ("more: see the log" in header) == (count > 1)

@@ -19,11 +19,9 @@ from amqbroker.config import User as ConfiguredUser
 from amqbroker.config.hashes import is_argon2
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
-from amqbroker.core.definitions.apply import apply_definition
 from amqbroker.core.definitions.apply_config import (
     apply_changes,
     apply_config,
-    config_differences,
     guest_has_default_password,
     is_configured_user,
     is_configured_vhost,
@@ -255,22 +253,6 @@ def test_a_reload_applies_only_the_changed_users_and_vhosts() -> None:
     assert broker.users.get("cid") is not None
     assert broker.vhosts["/"].max_queues == 5
     assert "v" in broker.vhosts
-
-
-def test_config_differences_lists_the_definitions_that_need_updating() -> None:
-    ann = ConfiguredUser("ann", password="one", permissions={"/": Permission(".*")})
-    bob = ConfiguredUser("bob", password="bob")
-    broker = DataDirectory().start(Config(vhosts=(Vhost("/"),), users=(ann, bob)))
-    assert config_differences(broker) == []
-    other = ConfiguredUser("ann", password="two", permissions={"/": Permission(".*")})
-    broker.config = Config(vhosts=(Vhost("/", max_queues=5), Vhost("v")), users=(other, bob))
-    changes = config_differences(broker)
-    assert [encoding.KeyReader(key).name() for key, _ in changes] == ["/", "v", "ann"]
-    for key, value in changes:
-        apply_definition(broker, key, value, is_transient=False)
-    assert config_differences(broker) == []
-    assert verify(get_user(broker, "ann").password_hash, b"two")
-    assert broker.vhosts["/"].max_queues == 5
 
 
 def test_a_reload_deletes_an_unlisted_user_but_keeps_an_unlisted_vhost() -> None:

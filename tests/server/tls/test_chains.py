@@ -8,7 +8,8 @@ import pytest
 from pika.exceptions import AMQPConnectionError
 
 from amqbroker.config import Tls
-from amqbroker.server.tls.certificates import PEM_CERTIFICATE, make_context
+from amqbroker.server.tls.certificates import make_context
+from amqbroker.server.tls.expiry import PEM_CERTIFICATE
 from tests.support.auth.certificates import LOOPS, Authority, PlainAuthority, running
 
 

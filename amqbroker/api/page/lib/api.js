@@ -55,6 +55,7 @@ function errorMessage(text, response) {
 // requests time out, because a change such as an import can take arbitrarily long.
 export async function requestText(method, path, options = {}) {
   const [response, text] = await fetchText(method, path, options);
+  options.onHeaders?.(response.headers);
   if (response.ok) return text;
   // 401 means either a missing permission or invalid credentials. `whoami` distinguishes them.
   if (response.status === 401 && path !== "whoami") await get("whoami");

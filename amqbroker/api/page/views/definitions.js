@@ -2,7 +2,7 @@
 
 import { dialogButton } from "../components/dialogs.js";
 import { button, card } from "../components/elements.js";
-import { perform } from "../components/toasts.js";
+import { perform, showError } from "../components/toasts.js";
 import { getVerbatim, requestText } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { download } from "../lib/download.js";
@@ -27,8 +27,13 @@ const importDialog = () => ({
     },
   ],
   async submit(_values, form) {
-    await requestText("POST", "definitions", { body: await form.elements.file.files[0].text() });
-    return "Definitions imported.";
+    let warnings = [];
+    await requestText("POST", "definitions", {
+      body: await form.elements.file.files[0].text(),
+      onHeaders: (headers) => (warnings = JSON.parse(headers.get("X-Import-Warnings") ?? "[]")),
+    });
+    if (!warnings.length) return "Definitions imported.";
+    return showError(["Definitions imported, with warnings:", warnings.map((line) => [h("br", {}), line])]);
   },
 });
 

@@ -52,6 +52,16 @@ const unroutableCause = ({ name, reason }) =>
     ? `No queue ${name ? "is bound for the routing key" : "is named"} "${reason}".`
     : "No queue matches the routing key.";
 
+const droppedByLimit = (limit) => ({
+  describe: (finding) => [
+    [queueLink(finding), ` has dropped ${plural(finding.count, "message")} because of ${limit}.`],
+    `${latest(finding)}Check its workers. Set a dead-letter exchange to keep such messages.`,
+  ],
+  more: `with messages dropped because of ${limit}`,
+});
+
+const nodeProblem = (problem) => ({ describe: ({ name, reason }) => [`Node ${name} ${problem}:`, `${reason}.`] });
+
 // A node of a later version may report more kinds.
 const UNKNOWN = { describe: ({ kind, name, reason }) => [`${name} has the problem "${kind}".`, reason] };
 
@@ -115,6 +125,16 @@ const KINDS = {
   zookeeper_unreachable: {
     describe: ({ name }) => [`Node ${name} cannot use ZooKeeper.`, "No failover is possible, and no node can join."],
   },
+  zookeeper_server_down: nodeProblem("cannot use one of ZooKeeper's servers"),
+  zookeeper_split: nodeProblem("may belong to one of several clusters with the same name"),
+  refusing_clients: nodeProblem("refuses clients"),
+  maintenance: nodeProblem("is under maintenance"),
+  certificate_not_loaded: nodeProblem("cannot use its changed certificate files"),
+  credentials_rejected: nodeProblem("could not reconnect to its cluster"),
+  signing_keys_stale: nodeProblem("cannot refresh the keys that verify tokens"),
+  listener_failed: nodeProblem("lacks a listener"),
+  expired: droppedByLimit("a TTL"),
+  overflow: droppedByLimit("a length limit"),
   idle: {
     describe: (finding) => [
       [queueLink(finding, { tab: "consumers" }), " has stalled consumers."],
@@ -268,13 +288,13 @@ const KINDS = {
   certificate_expiring: {
     describe: ({ name, reason, oldest_message_s }) => [
       `A certificate of node ${name} expires in ${duration(oldest_message_s)}.`,
-      `Renew the file in ${reason}, and run amqbroker ctl reload.`,
+      `Renew the file in ${reason}.`,
     ],
   },
   certificate_expired: {
     describe: ({ name, reason }) => [
       `A certificate of node ${name} has expired, so new connections may fail.`,
-      `Renew the file in ${reason}, and run amqbroker ctl reload.`,
+      `Renew the file in ${reason}.`,
     ],
   },
   plaintext: {

@@ -32,6 +32,7 @@ export async function overview(_names, query) {
       !totals.queues && gettingStarted(data.listeners),
       trafficCharts(counters, lengths, query, history),
       nodes && card("Nodes", table("Nodes", NODE_COLUMNS, nodes)),
+      data.zookeeper?.length > 0 && card("ZooKeeper", table("ZooKeeper servers", SERVER_COLUMNS, data.zookeeper)),
     ],
   };
 }
@@ -66,6 +67,14 @@ const NODE_COLUMNS = [
   },
   { title: "Open files", numeric: true, cell: ifRunning((node) => number(node.fd_used)) },
   { title: "Uptime", numeric: true, cell: ifRunning((node) => duration(node.uptime / 1000)) },
+];
+
+const SERVER_COLUMNS = [
+  { title: "Server", className: "nowrap", cell: ({ address }) => h("b", {}, address) },
+  {
+    title: "State",
+    cell: ({ role, error }) => (error ? [status("not serving", "critical"), " ", muted(error)] : status(role, "ok")),
+  },
 ];
 
 const example = (host, port) => `import pika

@@ -6,6 +6,22 @@ const STATE_TONES = { running: "ok", paused: "warning", down: "critical" };
 
 export const queueStatus = ({ state }) => status(state, STATE_TONES[state]);
 
+// Return a function like `queueStatus` that shows a running queue's most severe finding instead.
+// The findings list only some queues of each kind, so the others are then not known to be healthy.
+export function statusWithFindings({ findings, counts }) {
+  const problems = findings.filter((each) => each.vhost && each.severity !== "info");
+  const ofQueues = problems.filter((each) => !each.link && each.kind !== "unroutable");
+  const isPartial = ofQueues.some(({ kind }) => counts[kind] > findings.filter((each) => each.kind === kind).length);
+  return (queue) => {
+    if (queue.state !== "running") return queueStatus(queue);
+    const found = ofQueues.find(({ vhost, name }) => vhost === queue.vhost && name === queue.name);
+    if (!found) return status(queue.state, isPartial ? "" : "ok");
+    return status(FINDING_LABELS[found.kind] ?? found.kind.replaceAll("_", " "), found.severity);
+  };
+}
+
+const FINDING_LABELS = { expired: "messages expired", idle: "stalled", unconsumed: "no consumers" };
+
 // [badge, tooltip, pattern of the arguments and policy keys that enable the feature]
 const FEATURES = [
   ["TTL", "Message TTL", /^message-ttl$/],

@@ -7,12 +7,12 @@ import { NAME_FIELD, vhostField } from "../components/forms.js";
 import { list, querySelect } from "../components/list.js";
 import { optionsEditor, queueArguments, readOptions } from "../components/options.js";
 import { VHOST_COLUMN } from "../components/table.js";
-import { checkAbsent, request } from "../lib/api.js";
+import { checkAbsent, get, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, capitalize, number, rate } from "../lib/format.js";
 import { path } from "../lib/paths.js";
 import { navigate } from "../lib/router.js";
-import { featureBadges, queueStatus } from "./queue-badges.js";
+import { featureBadges, statusWithFindings } from "./queue-badges.js";
 import { SELECT_COLUMN, bulkActions } from "./queue-selection.js";
 import { TYPE_ARGUMENT } from "./queue-settings.js";
 import { replicaBadge } from "./replicas.js";
@@ -37,7 +37,7 @@ const rateColumn = (title, counter) => ({
   cell: (queue) => queue.state !== "down" && count(queue.message_stats?.[`${counter}_details`].rate ?? 0, rate),
 });
 
-const COLUMNS = [
+const columns = (queueStatus) => [
   SELECT_COLUMN,
   {
     title: "Name",
@@ -106,7 +106,8 @@ async function filterControls(query) {
 export async function queues(_names, query) {
   const vhost = query.get("vhost") || undefined;
   const filters = { type: query.get("type") ?? "", state: query.get("state") ?? "" };
-  const content = await list(vhost ? `queues/${path(vhost)}` : "queues", "queue", COLUMNS, query, {
+  const queueStatus = statusWithFindings(await get("attention", { record: null }));
+  const content = await list(vhost ? `queues/${path(vhost)}` : "queues", "queue", columns(queueStatus), query, {
     parameters: { ...filters, ...TREND_SAMPLES },
     controls: filterControls(query),
     empty:

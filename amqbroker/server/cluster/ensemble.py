@@ -1,0 +1,62 @@
+"""Watches each ZooKeeper server, because an ensemble hides a dead one until the next stops."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Final, final
+
+import anyio
+
+from amqbroker.cluster.membership.coordinator import Survey
+from amqbroker.core.resources.alarms import Condition
+from amqbroker.management.findings import kinds
+
+SURVEY_INTERVAL_S: Final = 10.0
+
+logger = logging.getLogger("amqbroker.cluster")
+
+
+@final
+class EnsembleWatch:
+    """The latest survey of the servers, as seen from this node."""
+
+    def __init__(self, survey: Callable[[], Awaitable[Survey]]) -> None:
+        self._survey = survey
+        self.latest = Survey()
+
+    async def run(self) -> None:
+        """Survey the servers periodically, until cancelled."""
+        while True:
+            await self.refresh()
+            await anyio.sleep(SURVEY_INTERVAL_S)
+
+    async def refresh(self) -> None:
+        """Survey the servers now, and log each new problem."""
+        found = await self._survey()
+        known = [condition[:2] for condition in self.conditions()]
+        self.latest = found
+        for kind, subject, text in self.conditions():
+            if (kind, subject) not in known:
+                logger.warning("%s", text)
+
+    def conditions(self) -> Iterator[Condition]:
+        """Report a split, and the servers that are down. A total outage has its own finding."""
+        if self.latest.split:
+            yield kinds.ZOOKEEPER_SPLIT, "zookeeper", self.latest.split
+        down = [each for each in self.latest.servers if each.error]
+        for each in down if len(down) < len(self.latest.servers) else ():
+            text = f"ZooKeeper server {each.address} is not serving: {each.error}"
+            yield kinds.ZOOKEEPER_SERVER_DOWN, each.address, text
+
+    async def maintenance_warnings(self) -> list[str]:
+        """Return what an operator must know before stopping a machine that runs a server."""
+        await self.refresh()
+        servers, warnings = self.latest.servers, [text for _, _, text in self.conditions()]
+        if servers and self.latest.spare_count() < 1:
+            warnings.append(
+                f"ZooKeeper cannot spare a server: {sum(not each.error for each in servers)} of "
+                f"the {len(servers)} in cluster.zookeeper.hosts can be used. If one stops "
+                "together with this node, the cluster stops confirming messages"
+            )
+        return warnings

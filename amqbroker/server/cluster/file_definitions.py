@@ -1,0 +1,176 @@
+"""Finds the edits of this node's configuration file, and has the controller apply them.
+
+management/access/file_edits.py has the rule. The node keeps the fields that it last read in a local
+record, so an edit that precedes a restart counts too. Without that record, the file with which the
+node has started counts as unedited.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from functools import lru_cache
+from hashlib import sha256
+from typing import Any, Final, final
+
+import anyio
+import anyio.to_thread
+
+from amqbroker.admin.registry import Commands, On, Result
+from amqbroker.auth.passwords import SALT_SIZE, hash_password, verify
+from amqbroker.auth.users import ADMINISTRATOR
+from amqbroker.cluster.membership.election import Election
+from amqbroker.config import Config
+from amqbroker.config.hashes import is_argon2
+from amqbroker.core.broker import Broker
+from amqbroker.core.definitions import encoding
+from amqbroker.core.definitions.apply_config import GUEST, configured_definitions
+from amqbroker.core.events.audit import BROKER, Event
+from amqbroker.errors import ChangeAbandonedError, DiskError
+from amqbroker.management.access import file_edits
+from amqbroker.management.access.file_edits import PASSWORD, USER, Fields
+from amqbroker.management.errors import ManagementError
+from amqbroker.server.loop.runner import Runner
+from amqbroker.store.journal.local_records import local_key, write_local_record
+from amqbroker.wire.tables import decode_table
+
+RECORD_NAME: Final = "file"
+RETRY_S: Final = 2.0
+CONTROLLER_TIMEOUT_S: Final = 15.0
+CACHED_HASHES_MAX: Final = 4096
+
+logger = logging.getLogger("amqbroker.cluster")
+
+
+@final
+class FileDefinitions:
+    """The users and virtual hosts in a cluster node's file."""
+
+    def __init__(self, runner: Runner, commands: Commands, election: Election) -> None:
+        self._runner = runner
+        self._broker = runner.node.broker
+        self._commands = commands
+        self._election = election
+        self._first_config = self._broker.config
+        self._lock = anyio.Lock()
+        self._hash = lru_cache(CACHED_HASHES_MAX)(hash_password)
+        self._verify = lru_cache(CACHED_HASHES_MAX)(verify)
+        self._has_joined = self._must_retry = False
+        self._logged: dict[str, list[str]] = {}
+        self.first_attempt = anyio.Event()
+        commands.add(On.CONTROLLER, self.apply_file_edits)
+
+    async def run(self) -> None:
+        """Apply the edits of a node that has joined, and repeat failed attempts until cancelled."""
+        self._has_joined = self._must_retry = True
+        while True:
+            if self._must_retry and (applied := (await self.synchronize()).get("applied")):
+                self._broker.events.record(
+                    Event("reload", BROKER, ADMINISTRATOR, {"applied": applied})
+                )
+            self.first_attempt.set()
+            await anyio.sleep(RETRY_S)
+
+    async def synchronize(self) -> dict[str, list[str]]:
+        """Apply the edits. Return and log the lines `applied`, `differences` and `warnings`."""
+        if not self._has_joined:
+            config, first = self._broker.config, self._first_config
+            is_edited = (config.users, config.vhosts) != (first.users, first.vhosts)
+            return _postponed("the node has not joined its cluster") if is_edited else {}
+        async with self._lock:
+            outcome = await self._synchronize()
+        if outcome != self._logged:
+            for kind, lines in outcome.items():
+                for line in lines:
+                    level = logging.INFO if kind == "applied" else logging.WARNING
+                    logger.log(level, "configuration file: %s", line)
+        self._logged = outcome if self._must_retry else {}
+        return {kind: lines for kind, lines in outcome.items() if lines}
+
+    async def _synchronize(self) -> dict[str, list[str]]:
+        config = self._broker.config
+        file, last_read = await self._fields_of(config), self._last_read()
+        if last_read is None:
+            last_read = await self._fields_of(self._first_config)
+            self._record(last_read)
+        edits = file_edits.edits_between(last_read, file)
+        # Earlier releases stored the file's passwords with the fast hash.
+        hashes = {
+            name: [stored, file[USER, name, PASSWORD]]
+            for name, stored in (await self._matching_hashes(config)).items()
+            if not is_argon2(stored) and name != GUEST
+        }
+        result: Any = {"applied": [], "kept": []}
+        self._must_retry = True
+        try:
+            if edits or hashes:
+                with anyio.fail_after(CONTROLLER_TIMEOUT_S):
+                    arguments = {"changes": list(edits.items()), "password_hashes": hashes}
+                    result = await self._commands.run("apply_file_edits", arguments)
+                    await self._runner.wait_durable(self._record(file))
+            self._must_retry = False
+        except (ManagementError, DiskError, ChangeAbandonedError, TimeoutError) as error:
+            if edits:
+                cause = error.text if isinstance(error, ManagementError) else str(error)
+                return _postponed(cause or "the controller has not responded")
+        for name, stored in (await self._matching_hashes(config)).items():
+            file[USER, name, PASSWORD] = stored
+        differences = result["kept"] + file_edits.differences(self._broker, file)
+        return {"applied": result["applied"], "differences": differences}
+
+    async def apply_file_edits(
+        self, changes: object, password_hashes: Mapping[str, object]
+    ) -> Result:
+        """Apply the edits of one node's configuration file cluster-wide."""
+
+        def apply(broker: Broker) -> tuple[list[str], list[str]]:
+            for name, pair in password_hashes.items():
+                assert isinstance(pair, list), name
+                file_edits.replace_hash(broker, name, *pair)
+            return file_edits.apply_edits(broker, file_edits.from_pairs(changes))
+
+        applied, kept = self._runner.administer(apply)
+        await self._runner.wait_durable(int(self._broker.journal.barrier_position()))
+        return {"applied": applied, "kept": kept}
+
+    async def _fields_of(self, config: Config) -> Fields:
+        fields = file_edits.flatten(configured_definitions(self._broker, config))
+        for user in config.users:
+            if user.password is not None:
+                # All nodes derive the same salt, so that they can compare passwords by their hash.
+                owner = self._election.cluster_id.encode() + encoding.user_key(user.name)
+                fields[USER, user.name, PASSWORD] = await anyio.to_thread.run_sync(
+                    self._hash, user.password.encode(), sha256(owner).digest()[:SALT_SIZE]
+                )
+        return fields
+
+    async def _matching_hashes(self, config: Config) -> dict[str, str]:
+        """Return the stored hash of each user who has the password in the file."""
+        found = {}
+        for user in config.users:
+            stored, password = self._broker.users.password_hash(user.name), user.password
+            if stored is None or password is None:
+                continue
+            if await anyio.to_thread.run_sync(self._verify, stored, password.encode()):
+                found[user.name] = stored
+        return found
+
+    def _last_read(self) -> Fields | None:
+        value = self._broker.journal.definitions.get(local_key(RECORD_NAME))
+        table = {} if value is None else decode_table(value, 0)
+        if table.get("cluster") != self._election.cluster_id:
+            return None
+        return file_edits.from_pairs(json.loads(str(table["json"])))
+
+    def _record(self, fields: Fields) -> int:
+        text = json.dumps(list(fields.items()))
+        value = encoding.encode({"cluster": self._election.cluster_id, "json": text})
+        return self._runner.administer(
+            lambda broker: int(write_local_record(broker.journal, RECORD_NAME, value))
+        )
+
+
+def _postponed(cause: str) -> dict[str, list[str]]:
+    text = f"the edits of users and vhosts are not applied yet, and the node keeps trying: {cause}"
+    return {"warnings": [text]}
