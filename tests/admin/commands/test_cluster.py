@@ -23,7 +23,7 @@ class HealthyNetwork:
 def takeover_refusal(home):
     node, network = home.node, HealthyNetwork()
     commands = ClusterCommands(
-        *commands_of(home), node.cluster, node.broker.cluster, network, None, network
+        *commands_of(home), node.cluster, node.broker.cluster, network, None, network, None
     )
     with pytest.raises(ManagementError) as raised:
         anyio.run(commands.take_over)
