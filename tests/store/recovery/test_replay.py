@@ -491,8 +491,11 @@ def test_a_write_after_a_clean_stop_clears_the_clean_flag() -> None:
     store = Store(disk)
     store.journal.stop([])
     store.commit()
-    assert recover(disk).clean
     store.publish(b"a", 1)
+    assert store.journal.take_batch() is None
+    assert recover(disk).clean
+    # The journals of earlier releases can continue after the record.
+    store.journal.is_stopping = store.journal._has_ended = False
     store.commit()
     assert not recover(disk).clean
 
