@@ -543,9 +543,6 @@ class ClusterGateway(ClusterApi):
     def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
         self.sessions.grant_prefetch(node, client_id, fields)
 
-    def release_of(self, node: str) -> int:
-        return self.nodes.release_of(node)
-
     def end_session(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
         self.sessions.end(node, client_id)

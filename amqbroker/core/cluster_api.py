@@ -346,10 +346,6 @@ class ClusterApi(Forwarder):
         """Grant prefetch credit to a channel's proxy (sessions/remote/prefetch_credit.py)."""
         raise NotImplementedError
 
-    def release_of(self, node: str) -> int:
-        """Return the release that `node` runs or last ran, or 0 if it is unknown."""
-        raise NotImplementedError
-
     def end_session(self, node: str, client_id: int) -> None:
         """Close a client's session on another node."""
         raise NotImplementedError

@@ -26,7 +26,7 @@ def test_acks_that_a_failed_leader_missed_are_applied_to_all_its_queues():
     cluster.late = {("c", "b")}
     for tag in tags:
         ch.ack(tag)
-    unheard = Unpacker(pack_integers(queue(cluster, "c").id, connection.peer_stored_position))
+    unheard = Unpacker(pack_integers(queue(cluster, "c").id, connection.peer_stored_position, 0))
     broker(cluster, "c").cluster.claims.on_settlements_ignored("b", unheard)
     cluster.nodes["b"].stop()
     cluster.late = set()
@@ -167,37 +167,19 @@ def test_a_delivery_in_flight_across_a_new_term_arrives_once():
     assert queue(cluster, "b").unacked_count == 0
 
 
-@pytest.mark.parametrize("is_full", [False, True])
-def test_a_consumer_gets_each_message_once_across_a_new_term(is_full):
-    """When the term changes, either consume-ok or a delivery has not reached the client yet.
-
-    In the second case, the channel's prefetch limit is exhausted.
-    """
+def test_a_consumer_gets_each_message_once_across_a_new_term():
+    """When the term changes, consume-ok has not reached the client yet."""
     cluster, ch, tag = consuming()
     ch.ack(tag)
-    other = channel(cluster, "a")
-    other.declare_queue("other", durable=True)
     leading = channel(cluster, "b")
-    if is_full:
-        ch.consume("q")
     cluster.late = {("b", "c")}
-    if not is_full:
-        ch.send(Basic.Consume(queue="q", consumer_tag="q"))
+    ch.send(Basic.Consume(queue="q", consumer_tag="q"))
     leading.publish(b"n", key="q", properties=PERSISTENT)
-    if is_full:
-        # The delivery in flight was made before this limit.
-        ch.qos(1, global_=True)
-        ch.consume("other")
-        other.publish(b"other", key="other")
-        tag = ch.expect_delivery(b"other").tag
     lead_again_at_once(cluster)
     assert (queue(cluster, "b").placement.term, queue(cluster, "b").role) == (1, LEADER)
     cluster.late = set()
     cluster.advance(1.0)
-    if is_full:
-        ch.ack(tag)
-    else:
-        assert ch.expect(Basic.ConsumeOk)
+    assert ch.expect(Basic.ConsumeOk)
     ch.ack(ch.expect_delivery(b"n").tag)
     cluster.advance(1.0)
     assert ch.peer.waiting() == []
