@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients spread encryption management ansible puppet beside links migration estates logins
+SUITES := clients spread encryption management ansible puppet beside links migration estates logins production
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test test-quick test-long durations check check-js references docs compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
@@ -74,6 +74,7 @@ help:
 	@echo '                 migration   ctl migrate from a real RabbitMQ, with crashes, and the rollback'
 	@echo '                 estates     ctl migrate on generated estates, compared with an undisturbed RabbitMQ'
 	@echo '                 logins      external logins, with a real identity provider and a browser'
+	@echo '                 production  the commands of docs/PRODUCTION.md on test machines (requires root)'
 	@echo 'make failures  inject faults into a real cluster under client load (requires root)'
 	@echo 'make soak      run a cluster under load and faults for an hour, and look for leaks (requires root)'
 	@echo 'make fuzz      send corrupt and random input to the broker'
@@ -86,7 +87,7 @@ run: | python
 	@exec $(RUN)/bin/python tools/run.py $(ARGS)
 
 cluster: $(DEV)/.ready
-	@$(DEV)/bin/python -m tests.cluster
+	@exec $(DEV)/bin/python -m amqbroker cluster trial
 
 demo: $(DEMO)/.ready
 	@set -e; for each in $(EXAMPLES); do echo "--- examples/$$each.py"; \
@@ -179,6 +180,9 @@ estates: $(DEV)/.interop $(REFERENCE)/.ready
 
 logins: $(DEV)/.interop $(REFERENCE)/.ready
 	$(DEV)/bin/python -m pytest -q interop/logins $(ARGS)
+
+production: $(DEV)/.interop
+	$(DEV)/bin/python $(QUIET) -m interop.production $(ARGS)
 
 encryption: $(DEV)/.ready
 	$(DEV)/bin/python -m pytest -q interop/encryption $(ARGS)

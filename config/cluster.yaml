@@ -2,7 +2,7 @@
 #
 #   AMQBROKER_CLUSTER_NODE=a AMQBROKER_CLUSTER_BIND=10.0.0.1:25672 amqbroker --config cluster.yaml
 #
-# amqbroker.yaml documents all settings. `make cluster` uses this file to start three local nodes.
+# amqbroker.yaml documents all settings. `amqbroker cluster init` generates a configuration with TLS (docs/PRODUCTION.md).
 
 listeners: ["127.0.0.1:5672"]
 

@@ -85,7 +85,7 @@ THIRD_PARTY = {
     ],
     "msgspec": [
         *("amqbroker.config", "amqbroker.api.http", "amqbroker.testing.brokers"),
-        *("amqbroker.history.event_search", "amqbroker.cli.remote"),
+        *("amqbroker.history.event_search", "amqbroker.cli.remote", "amqbroker.cli.setup"),
         # For immutable records: defining a frozen dataclass adds a millisecond to every start.
         *("amqbroker.transfer", "amqbroker.management.links"),
     ],
@@ -100,7 +100,11 @@ THIRD_PARTY = {
     "prometheus_client": ["amqbroker.api.metrics.exposition"],
     "opentelemetry": ["amqbroker.server.traces.exporter", "amqbroker.server.traces.spans"],
     "psutil": ["amqbroker.server.resources.monitor"],
-    "cryptography": ["amqbroker.server.encryption.aes", "amqbroker.server.oauth.key_files"],
+    "cryptography": [
+        "amqbroker.cli.setup.certificates",
+        "amqbroker.server.encryption.aes",
+        "amqbroker.server.oauth.key_files",
+    ],
     "pcre2": ["amqbroker.text.patterns"],
     "yaml": ["amqbroker.config"],
     "anyio": [
@@ -142,7 +146,7 @@ ENTRY_POINTS = {
     *("amqbroker.api.server", "amqbroker.cli.rabbitmqadmin"),
     *("amqbroker.__main__", "amqbroker.pytest_plugin"),
     *("amqbroker.cli.ctl.group", "amqbroker.cli.rabbitmq.tool", "amqbroker.cli.journal"),
-    *("amqbroker.cli.keys", "amqbroker.cli.translation.command"),
+    *("amqbroker.cli.keys", "amqbroker.cli.translation.command", "amqbroker.cli.setup.commands"),
     *("amqbroker.management.access.users", "amqbroker.management.access.vhosts"),
 }
 

@@ -1,0 +1,179 @@
+"""The checks before an installation. Each yields problems with their remedies."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import ssl
+import stat
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Final
+
+from amqbroker import not_compiled_warning
+from amqbroker.cli.setup import certificates
+from amqbroker.cli.setup.bundle import Bundle
+from amqbroker.cli.setup.node_files import AUTHORITY, NODE_PAIR
+from amqbroker.cli.setup.plan import Node
+from amqbroker.server.tls.clients import client_context
+from amqbroker.store.directory import ID_FILE_NAME
+
+CONNECT_TIMEOUT_S: Final = 3.0
+# The directories that the units hide from their processes.
+_HIDDEN: Final = frozenset(map(Path, ("/root", "/home", "/tmp", "/var/tmp")))
+_OUTDATED: Final = (
+    "{} has a newer bundle, and this one could restore revoked access: use the current one from "
+    "the cluster's directory"
+)
+
+
+def succession_problems(bundle: Bundle, installed: Bundle) -> Iterator[str]:
+    """Check that a bundle may follow the installed one."""
+    if bundle.files[AUTHORITY] != installed.files[AUTHORITY]:
+        yield (
+            f"this machine belongs to {installed.cluster}, but the bundle is from another run of "
+            "`amqbroker cluster init`: use a bundle from the original directory, or see "
+            '"Uninstalling" in docs/PRODUCTION.md'
+        )
+    elif bundle.node.name != installed.node.name:
+        name = installed.node.name
+        yield f"this machine is {name}, but the bundle is for {bundle.node.name}: use {name}.tgz"
+    elif bundle.revision < installed.revision:
+        yield _OUTDATED.format("this machine")
+
+
+def peer_problems(bundle: Bundle) -> Iterator[str]:
+    """Check that the reachable nodes belong to the bundle's cluster, and have no newer bundle."""
+    context = client_context(trusts_system=False)
+    context.load_verify_locations(cadata=bundle.files[AUTHORITY])
+    context.check_hostname = False
+
+    def ask(peer: Node) -> str:
+        try:
+            address = (peer.host, peer.ports.control)
+            with context.wrap_socket(socket.create_connection(address, CONNECT_TIMEOUT_S)) as tls:
+                if certificates.revision_of(tls.getpeercert(True) or b"") > bundle.revision:
+                    return _OUTDATED.format(peer.name)
+        except ssl.SSLCertVerificationError as error:
+            # An expired certificate must not prevent its own renewal.
+            if "expired" not in error.verify_message:
+                return (
+                    f"{peer.host} runs a node of another cluster ({error.verify_message}): take "
+                    "all bundles from the same directory"
+                )
+        except OSError:
+            pass
+        return ""
+
+    with ThreadPoolExecutor() as pool:
+        yield from filter(None, pool.map(ask, bundle.peers))
+
+
+def clock_problems(bundle: Bundle) -> Iterator[str]:
+    start, end = certificates.validity(bundle.files[NODE_PAIR])
+    if not start <= (now := datetime.now(UTC)) <= end:
+        yield (
+            f"the bundle's certificate is valid from {start:%Y-%m-%d} to {end:%Y-%m-%d}, but today "
+            f"is {now:%Y-%m-%d}: correct the clock, or run `amqbroker cluster renew`"
+        )
+
+
+def address_problems(node: Node) -> Iterator[str]:
+    """Check that the node's host is this machine."""
+    addresses = _resolve(node.host)
+    if not addresses:
+        yield _unresolved(node)
+    elif all(_bind_error(each, 0) for each in addresses):
+        yield (
+            f"the bundle is for {node.host} ({', '.join(addresses)}), which is not this machine "
+            f"({socket.gethostname()}): use this machine's bundle, or pass --behind-nat if that "
+            "address is forwarded to this machine"
+        )
+
+
+def port_problems(node: Node, ports: list[int]) -> Iterator[str]:
+    for port in ports:
+        if _bind_error("::" if ":" in node.host else "0.0.0.0", port) == errno.EADDRINUSE:
+            yield f"port {port} is in use: stop the program that `ss -ltnp sport :{port}` shows"
+
+
+def access_problems(*programs: Path) -> Iterator[str]:
+    """Check that the services can reach these files."""
+    for path in (*programs, *(each.resolve() for each in programs)):
+        for parent in path.parents:
+            if parent in _HIDDEN or not parent.stat().st_mode & stat.S_IXOTH:
+                yield (
+                    f"the services cannot read {parent}, which contains {path}: install that "
+                    "software under /opt or /usr, readable by all users (see docs/PRODUCTION.md)"
+                )
+                return
+
+
+def is_empty(directory: Path) -> bool:
+    """Return whether a directory has no more than a new mount point or home directory has."""
+    return all(path.name == "lost+found" for path in directory.glob("[!.]*"))
+
+
+def data_problems(bundle: Bundle, directory: Path) -> Iterator[str]:
+    """Check the data directory before a machine's first installation."""
+    has_data = not is_empty(directory)
+    if bundle.expects_data() and not has_data:
+        yield (
+            f"{bundle.cluster} starts with the data of {bundle.founder}, but {directory} is empty: "
+            "put that broker's configuration, with its data_dir, in /etc/amqbroker/amqbroker.yaml. "
+            "If the data is lost or was never there, run `amqbroker cluster replace`"
+        )
+    # A member's directory is left to the broker, which knows the cluster that it belongs to.
+    is_single = has_data and not (directory / ID_FILE_NAME).exists()
+    if is_single and bundle.peers and not (bundle.expects_data() or bundle.node.is_replacement):
+        yield (
+            f"{directory} holds the data of a single broker: move it away, or keep it by running "
+            "`amqbroker cluster init --existing` with this machine as the first host"
+        )
+
+
+def warnings(bundle: Bundle) -> Iterator[str]:
+    """Yield problems that do not stop an installation. Other machines may not exist yet."""
+    if reason := not_compiled_warning():
+        yield f"this broker is {reason}"
+    for peer in bundle.peers:
+        addresses = _resolve(peer.host)
+        if not addresses:
+            yield _unresolved(peer)
+        elif ip_address(addresses[0]).is_loopback:
+            yield f"{peer.host} resolves to this machine ({addresses[0]}): correct /etc/hosts"
+
+
+def connection_error(host: str, port: int) -> str:
+    """Return why a port accepts no connection, or "" if it does."""
+    try:
+        socket.create_connection((host, port), CONNECT_TIMEOUT_S).close()
+    except OSError as error:
+        return (error.strerror or str(error)).lower()
+    return ""
+
+
+def _unresolved(node: Node) -> str:
+    return f"the name {node.host} has no IPv4 address: add it to DNS or to /etc/hosts"
+
+
+def _resolve(host: str) -> list[str]:
+    with suppress(OSError):
+        return sorted({str(each[4][0]) for each in socket.getaddrinfo(host, 0, _family(host))})
+    return []
+
+
+def _family(host: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in host else socket.AF_INET
+
+
+def _bind_error(address: str, port: int) -> int | None:
+    try:
+        socket.create_server((address, port), family=_family(address)).close()
+    except OSError as error:
+        return error.errno
+    return None

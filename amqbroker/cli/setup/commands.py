@@ -1,0 +1,323 @@
+"""The subcommands of `amqbroker cluster`, and the instructions that they print."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+import click
+
+from amqbroker.cli.client import BrokerError
+from amqbroker.cli.common import EXIT_FAILED, Command, fail
+from amqbroker.cli.help import SectionedGroup
+from amqbroker.cli.setup import certificates
+from amqbroker.cli.setup.bundle import SIZE_MAX, Bundle
+from amqbroker.cli.setup.clients import client_modules
+from amqbroker.cli.setup.directory import bundle_path, changing, create
+from amqbroker.cli.setup.files import SetupError, locked
+from amqbroker.cli.setup.node_files import SYSTEM
+from amqbroker.cli.setup.plan import (
+    ADMINISTRATOR,
+    APPLICATION,
+    ExternalZooKeeper,
+    Node,
+    Plan,
+    Ports,
+    check_host,
+    parse_node,
+)
+from amqbroker.config import Listener, parse_listener
+from amqbroker.errors import DiskError
+
+_FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
+_directory_argument: Final = click.argument("directory", type=click.Path(path_type=Path))
+
+
+class _Group(SectionedGroup):
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except SetupError as error:
+            fail(EXIT_FAILED, *error.args)
+        except BrokerError as error:
+            fail(EXIT_FAILED, *error.plain_explanation.splitlines())
+        except BrokenPipeError:
+            raise
+        except (DiskError, OSError) as error:
+            fail(EXIT_FAILED, str(error))
+
+
+@click.group("cluster", cls=_Group, sections={"Setting up": ("trial", "init", "install")})
+def cluster() -> None:
+    """Set up and change a secure cluster or single broker.
+
+    `install` runs on each machine. The other commands run on your own machine, and only write
+    files.
+    """
+
+
+def _certificate_options(command: Command) -> Command:
+    for name, text in (
+        ("--ca", "The CA of --certificate, unless the clients' systems already trust it."),
+        ("--key", "The key of --certificate, unless it is in the same file."),
+        ("--certificate", "Your own certificate for AMQP and HTTPS, followed by its chain."),
+    ):
+        command = click.option(name, type=_FILE, help=text)(command)
+    return command
+
+
+def _use_own(plan: Plan, certificate: Path | None, key: Path | None, ca: Path | None) -> None:
+    if certificate:
+        plan.own_pair = certificates.read_pair(certificate, key)
+    elif key or ca:
+        raise click.UsageError("--key and --ca need --certificate")
+    if ca:
+        plan.own_authority = certificates.read_certificates(ca)
+
+
+def _external_zookeeper(hosts: str, ca: Path | None, pair: Path | None) -> ExternalZooKeeper:
+    external = ExternalZooKeeper([])
+    for text in hosts.split(","):
+        address = parse_listener(text.strip(), 2181)
+        if address is None:
+            raise click.UsageError(f"--zookeeper needs HOST:PORT for each server, not {text!r}")
+        external.hosts.append(str(Listener(check_host(address.host), address.port)))
+    if ca:
+        external.ca_certificates = certificates.read_certificates(ca)
+        external.pair = certificates.read_pair(pair, None) if pair else None
+    elif pair:
+        raise click.UsageError("--zookeeper-certificate needs --zookeeper-ca")
+    else:
+        click.echo("warning: without --zookeeper-ca, ZooKeeper is used without TLS", err=True)
+    return external
+
+
+@cluster.command()
+@click.argument("name")
+@click.argument("hosts", nargs=-1, required=True)
+@click.option(
+    "--existing", is_flag=True, help="Keep the data and users of the first host's broker."
+)
+@click.option("--load-balancer", metavar="HOST", help="The name through which clients connect.")
+@_certificate_options
+@click.option("--zookeeper", metavar="HOST:PORT,...", help="Use these existing ZooKeeper servers.")
+@click.option("--zookeeper-ca", type=_FILE, help="Their CA, which turns on TLS.")
+@click.option("--zookeeper-certificate", type=_FILE, help="A client certificate and key for them.")
+def init(
+    name: str,
+    hosts: tuple[str, ...],
+    existing: bool,
+    load_balancer: str | None,
+    zookeeper: str | None,
+    zookeeper_ca: Path | None,
+    zookeeper_certificate: Path | None,
+    **own: Path | None,
+) -> None:
+    """Create the directory NAME, with a bundle for each host.
+
+    A host is a name or an IP address, optionally with its zone: mq1.example.com@zone-a. One host
+    gives a single broker, and three or more give a cluster.
+    """
+    plan, directory = Plan.new(name), Path(name)
+    plan.load_balancer = check_host(load_balancer) if load_balancer else ""
+    _use_own(plan, **own)
+    if zookeeper or zookeeper_ca or zookeeper_certificate:
+        external = _external_zookeeper(zookeeper or "", zookeeper_ca, zookeeper_certificate)
+        plan.external_zookeeper = external
+    plan.add_nodes([parse_node(host) for host in hosts])
+    if existing:
+        plan.founder = plan.nodes[0].name
+    else:
+        plan.add_user(ADMINISTRATOR)
+        plan.add_user(APPLICATION)
+    create(directory, plan)
+    for file, text in client_modules(plan).items():
+        click.echo(f"# ---- {directory}/clients/{file}\n{text}")
+    click.echo(f"Created {directory}/. It holds all keys: keep it private, and back it up.\n")
+    _print_ports(plan)
+    _print_installs(directory, plan.nodes, plan.founder)
+    front = plan.entry_points()[0]
+    login = "your users" if existing else f"{ADMINISTRATOR}; see {directory}/admin-password"
+    status = "cluster_status" if len(plan.nodes) > 1 else "status"
+    click.echo(f"\nCheck:    amqbroker ctl --remote {directory} {status}")
+    click.echo(f"Web UI:   https://{front.address(front.ports.https)}/ ({login})")
+    click.echo(f"Clients:  copy the files of {directory}/clients, shown above, to your application")
+    if existing:
+        click.echo(f"          and put one of your users in {directory}/clients/login")
+
+
+@cluster.command()
+@click.argument("bundle", type=click.File("rb"))
+@click.option("--dry-run", is_flag=True, help="Check the machine and list the changes.")
+@click.option(
+    "--replace-edited", is_flag=True, help="Replace files with conflicting edits, keeping copies."
+)
+@click.option("--behind-nat", is_flag=True, help="Accept a host address that this machine lacks.")
+@click.option(
+    "--force-vote",
+    is_flag=True,
+    help="Let ZooKeeper vote without data, after two of its three machines were lost.",
+)
+@click.option(
+    "--timeout",
+    metavar="SECONDS",
+    type=click.IntRange(min=1),
+    default=120,
+    help="How long to wait for each step of the start (default: 120).",
+)
+def install(bundle: BinaryIO, **options: Any) -> None:
+    """Install or update this machine's node, as root.
+
+    It checks the machine, writes the files and systemd units, starts or reloads the services, and
+    waits until the node is ready or needs another machine. It can be repeated, and keeps your
+    edits. If BUNDLE is -, it is read from standard input.
+    """
+    from amqbroker.cli.setup.install import Installation, Options
+
+    unpacked = Bundle.unpack(bundle.read(SIZE_MAX), bundle.name)
+    if os.geteuid() != 0:
+        raise SetupError("only root can install a node: repeat the command with sudo")
+    with locked(SYSTEM.config.parent):
+        Installation(unpacked, Options(**options)).run()
+
+
+@cluster.command()
+def trial() -> None:
+    """Run a temporary three-node cluster on this machine.
+
+    It needs Java and ZooKeeper, and listens only on 127.0.0.1.
+    """
+    from amqbroker.cli.setup.trial import run_trial
+
+    run_trial()
+
+
+@cluster.command()
+@_directory_argument
+@click.argument("hosts", nargs=-1, required=True)
+@_certificate_options
+def add(directory: Path, hosts: tuple[str, ...], **own: Path | None) -> None:
+    """Add nodes, or grow a single broker into a cluster."""
+    with changing(directory) as plan:
+        count = len(plan.nodes)
+        _use_own(plan, **own)
+        plan.add_nodes([parse_node(host) for host in hosts])
+    _print_ports(plan)
+    affects_all = count == 1 or own["certificate"]
+    _print_installs(directory, plan.nodes if affects_all else plan.nodes[count:], plan.founder)
+    click.echo(f"\nThen spread the queues:\n  {_ctl(directory)} rebalance")
+
+
+@cluster.command()
+@_directory_argument
+@click.argument("name", metavar="NODE")
+@click.argument("host", required=False)
+@_certificate_options
+def replace(directory: Path, name: str, host: str | None, **own: Path | None) -> None:
+    """Move a node whose machine or disk is lost to an empty machine.
+
+    Give HOST if the new machine has another host name. The node keeps its name.
+    """
+    with changing(directory) as plan:
+        node = plan.node(name)
+        old_host = node.host
+        _use_own(plan, **own)
+        plan.replace_node(node, parse_node(host or old_host))
+    others = [other for other in plan.nodes if other is not node]
+    if others:
+        click.echo("Make sure that the old machine stays off, and remove its membership:")
+        click.echo(f"  {_ctl(directory)} forget_cluster_node {node.name}\n")
+    # The other ZooKeeper servers must know a new host name before its server can join them.
+    affects_all = own["certificate"] or (node.server_id and node.host != old_host)
+    _print_installs(directory, [*others, node] if affects_all else [node])
+
+
+@cluster.command()
+@_directory_argument
+@click.argument("name", metavar="NODE")
+def remove(directory: Path, name: str) -> None:
+    """Remove a node that has left the cluster from the directory."""
+    with changing(directory) as plan:
+        node = plan.node(name)
+        plan.remove_node(node)
+    bundle_path(directory, node).unlink(missing_ok=True)
+    click.echo(f"If {node.name} is still a member, drain and stop it, and then run:")
+    click.echo(f"  {_ctl(directory)} forget_cluster_node {node.name}")
+
+
+@cluster.command()
+@_directory_argument
+@_certificate_options
+@click.option(
+    "--zookeeper-certificate", type=_FILE, help="A new certificate for an existing ZooKeeper."
+)
+def renew(directory: Path, zookeeper_certificate: Path | None, **own: Path | None) -> None:
+    """Issue new certificates for all nodes and their ZooKeeper servers.
+
+    The CA stays the same, so clients and operators need no new files.
+    """
+    with changing(directory) as plan:
+        _use_own(plan, **own)
+        if zookeeper_certificate:
+            if not (plan.external_zookeeper and plan.external_zookeeper.ca_certificates):
+                raise SetupError(f"{plan.name} was not created with --zookeeper-ca")
+            plan.external_zookeeper.pair = certificates.read_pair(zookeeper_certificate, None)
+        for node in plan.nodes:
+            plan.renew(node)
+    pairs = {"The new certificates expire": plan.node_pairs[plan.nodes[0].name]}
+    if plan.own_pair:
+        pairs["Your own certificate expires"] = plan.own_pair
+    for text, pair in pairs.items():
+        click.echo(f"{text} on {certificates.validity(pair.certificate)[1]:%Y-%m-%d}.")
+    _print_installs(directory, plan.nodes)
+
+
+@cluster.command("add-operator")
+@_directory_argument
+@click.argument("name")
+def add_operator(directory: Path, name: str) -> None:
+    """Give a person a certificate for `amqbroker ctl --remote`."""
+    with changing(directory) as plan:
+        plan.add_operator(name)
+    click.echo(f"Give {name} the directory {directory}/operators/{name}, for use with --remote.")
+    _print_installs(directory, plan.nodes)
+
+
+@cluster.command("revoke-operator")
+@_directory_argument
+@click.argument("name")
+def revoke_operator(directory: Path, name: str) -> None:
+    """Withdraw an operator's certificate."""
+    with changing(directory) as plan:
+        plan.revoke_operator(name)
+    click.echo(f"{name} KEEPS ACCESS until every node has its new bundle.")
+    _print_installs(directory, plan.nodes)
+
+
+def _ctl(directory: Path) -> str:
+    return f"amqbroker ctl --remote {shlex.quote(str(directory))}"
+
+
+def _print_ports(plan: Plan) -> None:
+    ports = Ports()
+    click.echo("Open these TCP ports:")
+    click.echo(f"  to clients:     {ports.amqp} (AMQP), {ports.https} (web UI and HTTP API)")
+    click.echo(f"  to operators:   {ports.control}")
+    if len(plan.nodes) > 1:
+        between = [ports.peers, ports.control]
+        between += [ports.zookeeper, ports.quorum, ports.election] if plan.servers() else []
+        click.echo(f"  between nodes:  {', '.join(map(str, between))}")
+    click.echo()
+    if len({node.zone for node in plan.servers()}) == 2:
+        click.echo("warning: only a cluster in three zones survives the loss of any zone", err=True)
+
+
+def _print_installs(directory: Path, nodes: Sequence[Node], founder: str = "") -> None:
+    click.echo("Install the bundles, one machine at a time:")
+    # A single broker comes last, so that it serves until the cluster can start.
+    for node in sorted(nodes, key=lambda node: node.name == founder):
+        path = shlex.quote(str(bundle_path(directory, node)))
+        click.echo(f"  ssh {node.host} sudo amqbroker cluster install - < {path}")

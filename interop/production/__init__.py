@@ -1,0 +1,1 @@
+"""Executes docs/PRODUCTION.md on test machines, while clients count their messages."""

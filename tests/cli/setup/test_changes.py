@@ -1,0 +1,114 @@
+"""A bundle changes a machine's files without undoing the operator's edits."""
+
+from pathlib import Path
+
+import pytest
+
+from amqbroker.cli.setup.changes import Changes
+from amqbroker.cli.setup.files import SetupError
+from amqbroker.cli.setup.node_files import Layout
+from amqbroker.errors import DiskError
+from tests.cli.setup.generated import bundle, run
+from tests.support.documents import ROOT, blocks
+
+CONFIG = Path("etc/amqbroker.yaml")
+
+
+def changes(given=None):
+    return Changes(given or bundle("a"), Layout(Path("etc")), Path("units"))
+
+
+def install():
+    found = changes()
+    assert found.conflicts == []
+    found.apply(-1)
+    assert changes().writes == {}
+    return found
+
+
+def edit(old, new):
+    assert old in CONFIG.read_text()
+    CONFIG.write_text(CONFIG.read_text().replace(old, new))
+
+
+def test_edits_and_comments_survive_growth_renewal_and_replacement():
+    run("init east a")
+    install()
+    edit("data_dir: /var/lib/amqbroker", "data_dir: /data  # the large disk")
+    for command in ("add east b c", "renew east", "replace east b z"):
+        run(command)
+        result = install()
+    assert "data_dir: /data  # the large disk" in CONFIG.read_text()
+    assert [each.host for each in result.config.cluster.zookeeper.hosts] == ["a", "z", "c"]
+    assert "ReadWritePaths=/data " in Path("units/amqbroker.service").read_text()
+    assert CONFIG.stat().st_mode & 0o777 == 0o640
+
+
+def test_a_conflicting_edit_is_reported_and_copied():
+    run("init east a b c")
+    install()
+    edit('"c:2281"', '"c:2282"')
+    run("replace east b z")
+    assert changes().conflicts == [CONFIG]
+    (copy,) = changes().apply(-1)
+    assert "c:2282" in copy.read_text()
+
+
+def test_an_invalid_edit_is_reported_with_its_place():
+    run("init east a b c")
+    install()
+    edit("copies: 3", "copies: many")
+    with pytest.raises(SetupError, match=r"amqbroker\.yaml.*copies"):
+        changes()
+
+
+@pytest.mark.parametrize("name", ["tls/.node.pem", ".amqbroker.yaml", ".installed.json"])
+def test_an_interrupted_installation_can_be_repeated(name):
+    obstacle = Path("etc", f"{name}.new")
+    for command in ("init east a b c", "replace east a z"):
+        run(command)
+        obstacle.mkdir(parents=True)
+        with pytest.raises(DiskError):
+            install()
+        obstacle.rmdir()
+        install()
+        edit("copies: 3", "copies: 3 # edited")
+    assert changes().config.cluster.address == "z:25672"
+
+
+def test_a_revoked_operator_stays_revoked():
+    for command in ("init east a", "add-operator east ann", "add-operator east bob"):
+        run(command)
+    old = install().bundle
+    Path("etc/operators/bob.pem").unlink()
+    run("revoke-operator east ann")
+    install()
+    assert [path.name for path in Path("etc/operators").iterdir()] == ["admin.pem"]
+    with pytest.raises(SetupError, match="has a newer bundle"):
+        changes(old)
+
+
+def test_a_bundle_of_another_node_or_cluster_is_refused():
+    run("init east a b c")
+    install()
+    with pytest.raises(SetupError, match="this machine is a"):
+        changes(bundle("b"))
+    Path("east").rename("lost")
+    run("init east a b c")
+    with pytest.raises(SetupError, match="another run"):
+        changes()
+
+
+def test_a_hand_written_configuration_is_extended_only_on_request():
+    text = blocks(ROOT / "docs" / "DEPLOY.md", "yaml")[0]
+    CONFIG.parent.mkdir()
+    CONFIG.write_text(text)
+    run("init west a b c")
+    assert changes(bundle("a", "west")).conflicts == [CONFIG]
+    run("init east --existing a b c")
+    install()
+    run("replace east b z")
+    config = install().config
+    assert CONFIG.read_text().startswith(text)
+    assert (config.cluster.founder, config.tls_listeners[0].port) == ("a", 5671)
+    assert config.management.listeners
