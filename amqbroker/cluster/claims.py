@@ -23,7 +23,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NewLeader, send_settlements_ignored
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.claim import RemoteClaim
-from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement
+from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement, SettlementsIgnored
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
@@ -209,19 +209,20 @@ class Claims:
         """Collect the settlements that a resigning leader ignored, so that they can be resent to
         the next leader.
         """
-        queue_id, last_processed = unpacker.number(), unpacker.number()
+        notice = SettlementsIgnored.read(unpacker)
+        queue_id = notice.queue_id
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if placement is None or placement.leader != node or queue_id in self._ignored_settlements:
             return
-        if unpacker.number() < placement.term:
+        if notice.term < placement.term:
             # The notice is stale: `node` leads the queue again in a later term, and all settlements
             # have been resent to it.
             return
         ignored: list[Settlement] = []
         remaining: deque[Settlement] = deque()
         for each in self._unacked_settlements.get(node, ()):
-            if each.queue_id == queue_id and each.position > last_processed:
+            if each.queue_id == queue_id and each.position > notice.position:
                 ignored.append(each)
             else:
                 remaining.append(each)

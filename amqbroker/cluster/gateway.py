@@ -41,7 +41,7 @@ from amqbroker.cluster.replication.reports import ReplacedNodeReports, Replicati
 from amqbroker.cluster.replication.upkeep import LeaderUpkeep
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages import queue_state
-from amqbroker.cluster.transport.messages.session import OpenSession
+from amqbroker.cluster.transport.messages.session import OpenSession, PrefetchGrant
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import POSITION_MAX, ClusterApi, CommitPart, Committer, Publisher
@@ -52,6 +52,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.settings import Settings
 from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.store.recovery.replay import Recovered
 from amqbroker.wire.handshake import ClientHello
 
@@ -536,12 +537,14 @@ class ClusterGateway(ClusterApi):
 
     def report_uncommitted(self, node: str, client_id: int, number: int, tags: list[int]) -> None:
         packer = Packer()
-        for field in [client_id, number, *tags]:
-            packer.number(field)
+        packer.numbers([client_id, number, *tags])
         self.nodes.send(node, protocol.SESSION_UNCOMMITTED, packer.take())
 
-    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
-        self.sessions.grant_prefetch(node, client_id, fields)
+    def grant_prefetch(
+        self, node: str, client_id: int, channel: i64, amount: i64, mode: i64, elsewhere: i64
+    ) -> None:
+        message = PrefetchGrant(client_id, Grant(channel, amount, mode, elsewhere))
+        self.nodes.send(node, protocol.SESSION_PREFETCH, message.pack())
 
     def end_session(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""

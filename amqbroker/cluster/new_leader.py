@@ -23,8 +23,8 @@ from amqbroker.cluster.pace import DELIVERIES_PER_STEP
 from amqbroker.cluster.replication.leader import QueueLeaders
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.claim import RemoteClaim
-from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement
-from amqbroker.cluster.transport.packing import Unpacker, pack_integers
+from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement, SettlementsIgnored
+from amqbroker.cluster.transport.packing import Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.core.broker import Broker
 from amqbroker.core.serving import begin_serving
@@ -68,10 +68,8 @@ def send_settlements_ignored(connection: PeerLink, queue: Queue) -> None:
     processed.
     """
     assert queue.placement is not None, queue.name
-    connection.send(
-        protocol.SETTLEMENTS_IGNORED,
-        pack_integers(queue.id, connection.seen_position, queue.placement.term),
-    )
+    notice = SettlementsIgnored(queue.id, connection.seen_position, queue.placement.term)
+    connection.send(protocol.SETTLEMENTS_IGNORED, notice.pack())
 
 
 @final

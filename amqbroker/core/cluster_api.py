@@ -342,7 +342,9 @@ class ClusterApi(Forwarder):
         """Tell a proxy which deliveries a transaction has settled. No tags mean a rollback."""
         raise NotImplementedError
 
-    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
+    def grant_prefetch(
+        self, node: str, client_id: int, channel: i64, amount: i64, mode: i64, elsewhere: i64
+    ) -> None:
         """Grant prefetch credit to a channel's proxy (sessions/remote/prefetch_credit.py)."""
         raise NotImplementedError
 

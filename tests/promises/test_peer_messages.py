@@ -11,7 +11,15 @@ from pathlib import Path
 import pytest
 
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.messages import claim, follow, hello, queue_state, session, settle
+from amqbroker.cluster.transport.messages import (
+    claim,
+    follow,
+    hello,
+    mirroring,
+    queue_state,
+    session,
+    settle,
+)
 from amqbroker.cluster.transport.packing import PacketError, Unpacker
 
 READERS = {
@@ -22,6 +30,14 @@ READERS = {
     protocol.FOLLOW: follow.FollowRequest.read,
     protocol.MIRROR_RANGES: follow.FollowReply.read,
     protocol.QUEUE_STATE: queue_state.read,
+    protocol.SESSION_PREFETCH: session.PrefetchGrant.read,
+    protocol.REVOKED: session.Revocation.read,
+    protocol.SETTLEMENTS_IGNORED: settle.SettlementsIgnored.read,
+    protocol.IN_SYNC: mirroring.InSyncProposal.read,
+    protocol.PUBLISH_NUMBERS: mirroring.LastPublishes.read,
+    protocol.DELIVERY_COUNT: mirroring.DeliveryCount.read,
+    protocol.DEDUPLICATION_IDS: mirroring.DeduplicationIds.read,
+    protocol.CATCH_UP_LIMIT: mirroring.CatchUpLimit.read,
 }
 RECORDED = json.loads(Path(__file__).with_name("peer-messages.json").read_text())
 

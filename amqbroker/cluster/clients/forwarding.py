@@ -505,11 +505,7 @@ class Forwarding(ReplicaCountListener):
 
     def on_publishes_stored(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's acknowledgements for single queues."""
-        numbers: dict[int, int] = {}
-        while unpacker.has_more():
-            queue_id = unpacker.number()
-            numbers[queue_id] = unpacker.number()
-        self._buffer_for(node).acknowledge_queues(numbers)
+        self._buffer_for(node).acknowledge_queues(dict(unpacker.remaining_pairs()))
 
     def _pause_stalled_publishers(self) -> None:
         """Pause the clients whose stalled publishes have half filled a buffer. A full buffer would

@@ -22,7 +22,7 @@ from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import STEPS_PER_SESSION_END
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.messages.session import OpenSession
+from amqbroker.cluster.transport.messages.session import OpenSession, PrefetchGrant, Revocation
 from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.errors import not_allowed
@@ -33,7 +33,6 @@ from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.ack_timeouts import note_uncommitted
 from amqbroker.sessions.consume.reply_to import deliver_reply
 from amqbroker.sessions.remote import proxies, remote_sessions, revoked
-from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.wire import methods as m
 
 
@@ -78,14 +77,6 @@ class RemoteSessions:
         """Grant a proxy credit for the bytes that its client has consumed."""
         self._nodes.send(node, protocol.SESSION_CREDIT, pack_integers(client_id, size))
 
-    def grant_prefetch(self, node: str, client_id: int, fields: list[int]) -> None:
-        """Grant prefetch credit to a proxy's channel."""
-        packer = Packer()
-        packer.number(client_id)
-        for field in fields:
-            packer.number(field)
-        self._nodes.send(node, protocol.SESSION_PREFETCH, packer.take())
-
     def end(self, node: str, client_id: int) -> None:
         """Notify `node` that a client's session has ended."""
         steps, connection = self._ending_steps.get(node, 0), self._nodes.connections.get(node)
@@ -125,13 +116,9 @@ class RemoteSessions:
         The notice is sent separately from the session's AMQP frames, which stall while the client
         is not reading.
         """
-        packer = Packer()
-        for field in (client_id, number, int(queue.id), remote_sessions.term_of(queue)):
-            packer.number(field)
-        for delivery in deliveries:
-            for field in delivery:
-                packer.number(field)
-        self._nodes.send(node, protocol.REVOKED, packer.take())
+        message = Revocation(client_id, number, int(queue.id), remote_sessions.term_of(queue))
+        message.deliveries = deliveries
+        self._nodes.send(node, protocol.REVOKED, message.pack())
 
     def end_turn(self) -> None:
         """Send the frames that each proxy produced in this turn to the node of the proxy's
@@ -231,8 +218,8 @@ class RemoteSessions:
 
     def on_session_prefetch(self, node: str, unpacker: Unpacker) -> None:
         """Pass prefetch credit to a proxy, behind the commands that it has already received."""
-        proxy = self.proxy(node, unpacker.number())
-        grant = Grant(unpacker.number(), unpacker.number(), unpacker.number(), unpacker.number())
+        message = PrefetchGrant.read(unpacker)
+        proxy, grant = self.proxy(node, message.client_id), message.grant
         if proxy is not None and proxy.pending_commands.commands:
             proxy.pending_commands.commands.append(grant)
         elif proxy is not None:
@@ -252,13 +239,9 @@ class RemoteSessions:
         """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
         is malformed.
         """
-        client = self._broker.clients.get(unpacker.number())
-        number = unpacker.number()
-        queue = self._broker.queues_by_id.get(unpacker.number())
-        term = unpacker.number()
-        deliveries: list[tuple[int, int, int]] = []
-        while unpacker.has_more():
-            deliveries.append((unpacker.number(), unpacker.number(), unpacker.number()))
+        message = Revocation.read(unpacker)
+        client, number = self._broker.clients.get(message.client_id), message.channel
+        queue, term = self._broker.queues_by_id.get(message.queue_id), message.term
         if client is None:
             return
         if queue is not None and (queue.leader != node or remote_sessions.term_of(queue) > term):
@@ -267,7 +250,7 @@ class RemoteSessions:
             return
         session, channel = client.remote_sessions.get(node), client.channels.get(number)
         if session is not None and channel is not None and number not in session.closing_channels:
-            revoked.on_revoked(channel, node, deliveries)
+            revoked.on_revoked(channel, node, message.deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """Close a proxy, or the remote session of a local client."""

@@ -17,10 +17,14 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.replication.append import CATCH_UP, begin_append, end_append
 from amqbroker.cluster.transport import protocol
+from amqbroker.cluster.transport.messages.mirroring import (
+    DeduplicationIds,
+    DeliveryCount,
+)
 from amqbroker.cluster.transport.messages.queue_state import (
     StateRecord,
 )
-from amqbroker.cluster.transport.packing import Packer, pack_integers, pack_ranges
+from amqbroker.cluster.transport.packing import pack_ranges
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import TERM_BITS, Message
 from amqbroker.queues.line import Line
@@ -111,17 +115,9 @@ def send_withdrawn(
             mirror.connection.send(protocol.WITHDRAWN, pack_ranges(queue.id, priority, unknown))
 
 
-def pack_id_records(queue_id: i64, records: bytes) -> bytes:
-    """Encode a DEDUPLICATION_IDS message."""
-    packer = Packer()
-    packer.number(queue_id)
-    packer.blob(records)
-    return packer.take()
-
-
 def announce_id_records(mirror: CatchUpTarget) -> None:
     """Tell a mirror that a snapshot of the deduplication cache follows."""
-    body = pack_id_records(mirror.queue_id, b"") + pack_integers(1)
+    body = DeduplicationIds(mirror.queue_id, b"", begins_copy=True).pack()
     mirror.connection.send(protocol.DEDUPLICATION_IDS, body)
 
 
@@ -177,7 +173,7 @@ class DeduplicationIdTransfer(Transfer):
             if cache is not None and cache.unfinished is not None:
                 # The mirror must not let an old record replace that of a newer message.
                 records = cache.unfinished.records_for_mirror(records)
-            body = pack_id_records(self.mirror.queue_id, records)
+            body = DeduplicationIds(self.mirror.queue_id, records).pack()
             self.mirror.connection.send(protocol.DEDUPLICATION_IDS, body)
         return sent
 
@@ -243,7 +239,8 @@ class DeliveryCountTransfer(Transfer):
         sent: i64 = 0
         while self._indexes and sent < STEP_BYTES_MAX:
             index = self._indexes.popleft()
-            data = pack_integers(queue_id, priority, index, self._replica.deliveries_of(index))
+            count = self._replica.deliveries_of(index)
+            data = DeliveryCount(queue_id, priority, index, count).pack()
             self.mirror.connection.send(protocol.DELIVERY_COUNT, data)
             sent += len(data)
         return sent

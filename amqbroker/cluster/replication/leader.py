@@ -29,7 +29,6 @@ from amqbroker.cluster.replication.catch_up import (
     CatchUpTarget,
     MissingMessages,
     announce_id_records,
-    pack_id_records,
     send_withdrawn,
 )
 from amqbroker.cluster.replication.placement import Placements
@@ -39,6 +38,12 @@ from amqbroker.cluster.replication.recent_origins import PublishOrigins, RecentO
 from amqbroker.cluster.replication.spread import movable_count
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.follow import FollowReply, FollowRequest
+from amqbroker.cluster.transport.messages.mirroring import (
+    CatchUpLimit,
+    DeduplicationIds,
+    DeliveryCount,
+    LastPublishes,
+)
 from amqbroker.cluster.transport.messages.queue_state import (
     StateRecord,
     SyncRequest,
@@ -113,10 +118,8 @@ class Mirror(CatchUpTarget):
         return self._queue_leader.publish_origins.find(line.id, index)
 
     def send_catch_up_limit(self, line: Line, missing_until: i64) -> None:
-        self.connection.send_later(
-            protocol.CATCH_UP_LIMIT,
-            pack_integers(self.queue_id, line.id - self.queue_id, missing_until, line.next_index),
-        )
+        limit = CatchUpLimit(self.queue_id, line.id - self.queue_id, missing_until, line.next_index)
+        self.connection.send_later(protocol.CATCH_UP_LIMIT, limit.pack())
 
     def caught_up(self) -> None:
         self._queue_leader.caught_up(self)
@@ -308,14 +311,15 @@ class QueueLeader(Replicator):
     def requeued(self, line: Line, entry: QueueEntry) -> None:
         """Send the mirrors the delivery count of a requeued message."""
         queue_id = self.queue.id
-        data = pack_integers(queue_id, line.id - queue_id, entry.index, entry.deliveries)
+        data = DeliveryCount(queue_id, line.id - queue_id, entry.index, entry.deliveries).pack()
         for connection in self._connections:
             connection.send(protocol.DELIVERY_COUNT, data)
 
     def send_id_records(self, records: bytes) -> None:
         """Send the mirrors records for their deduplication caches."""
+        body = DeduplicationIds(self.queue.id, records).pack()
         for connection in self._connections:
-            connection.send(protocol.DEDUPLICATION_IDS, pack_id_records(self.queue.id, records))
+            connection.send(protocol.DEDUPLICATION_IDS, body)
 
     def checkpoint_saved(self, record: bytes) -> None:
         """Send the mirrors the checkpoint of a stream or of a queue's dead letters."""
@@ -728,7 +732,8 @@ class QueueLeader(Replicator):
         if has_strays:
             # The mirror has publishes that reached no other node. These publishes will be resent,
             # so reset the mirror's publish numbers to keep it from treating them as duplicates.
-            connection.send(protocol.PUBLISH_NUMBERS, pack_integers(self.queue.id, 0))
+            reset = LastPublishes(self.queue.id, {}, is_complete=False)
+            connection.send(protocol.PUBLISH_NUMBERS, reset.pack())
         return missing
 
     def _drop_from_mirror(
@@ -767,15 +772,9 @@ class QueueLeader(Replicator):
         if mirror.surplus_ranges:
             mirror.connection.send(protocol.STORAGE_ACK_REQUEST, b"")
             self._led_queues.queues_with_settlements[self.queue.id] = self
-        packer = Packer()
-        packer.number(self.queue.id)
-        packer.number(1)
-        for source, number in self._led_queues.publish_numbers.last_numbers_of(
-            self.queue.id
-        ).items():
-            packer.number(source)
-            packer.number(number)
-        mirror.connection.send_later(protocol.PUBLISH_NUMBERS, packer.take())
+        numbers = self._led_queues.publish_numbers.last_numbers_of(self.queue.id)
+        body = LastPublishes(self.queue.id, numbers, is_complete=True).pack()
+        mirror.connection.send_later(protocol.PUBLISH_NUMBERS, body)
         self.refresh()
 
     # Takeover by a new leader.

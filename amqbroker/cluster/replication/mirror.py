@@ -21,6 +21,12 @@ from amqbroker.cluster.replication.repair import Repairs, has_damaged_segment
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.changes import read_run
 from amqbroker.cluster.transport.messages.follow import FollowRequest
+from amqbroker.cluster.transport.messages.mirroring import (
+    CatchUpLimit,
+    DeduplicationIds,
+    DeliveryCount,
+    LastPublishes,
+)
 from amqbroker.cluster.transport.messages.queue_state import (
     StateRecord,
     SyncRequest,
@@ -290,12 +296,12 @@ class MirroredQueues:
 
     def on_deduplication_ids(self, node: str, unpacker: Unpacker) -> None:
         """Store deduplication ids from the leader."""
-        cache = self._deduplication_cache(node, unpacker.number())
+        ids = DeduplicationIds.read(unpacker)
+        cache = self._deduplication_cache(node, ids.queue_id)
         if cache is not None:
-            records = unpacker.blob()
-            if unpacker.has_more():
+            if ids.begins_copy:
                 cache.expect_complete_copy()
-            cache.add_records(records)
+            cache.add_records(ids.records)
 
     def _deduplication_cache(self, node: str, queue_id: i64) -> DeduplicationCache | None:
         """Return a queue's deduplication cache, or None if the queue has no cache or this node is
@@ -317,10 +323,7 @@ class MirroredQueues:
         cache = self._deduplication_cache(node, queue_id)
         if replica is None or cache is None:
             return
-        ranges: list[tuple[int, int]] = []
-        while unpacker.has_more():
-            first = unpacker.number()
-            ranges.append((first, unpacker.number()))
+        ranges = unpacker.remaining_pairs()
         # Suspend the synchronization of deduplication ids during the removal. The leader has not
         # sent its ids yet, so no progress is lost.
         cache.abort_sync()
@@ -382,39 +385,33 @@ class MirroredQueues:
 
     def on_delivery_count(self, node: str, unpacker: Unpacker) -> None:
         """Update a message's delivery count."""
-        queue_id = unpacker.number()
-        replica = self._followed_replica(node, queue_id, unpacker.number())
+        update = DeliveryCount.read(unpacker)
+        replica = self._followed_replica(node, update.queue_id, update.priority)
         if replica is not None:
-            index = unpacker.number()
-            replica.set_delivery_count(index, unpacker.number())
+            replica.set_delivery_count(update.index, update.count)
 
     def on_catch_up_limit(self, node: str, unpacker: Unpacker) -> None:
         """Record the index below which the leader will send missing messages. An index of 0 ends
         the catch-up.
         """
-        queue_id = unpacker.number()
-        replica = self._followed_replica(node, queue_id, unpacker.number())
+        limit = CatchUpLimit.read(unpacker)
+        replica = self._followed_replica(node, limit.queue_id, limit.priority)
         if replica is None:
             return
-        before, replica.missing_until = replica.missing_until, unpacker.number()
+        before, replica.missing_until = replica.missing_until, limit.missing_until
         replica.caught_up_to = -1
         replica.truncated_from_index = NO_INDEX
-        replica.leader_next_index = unpacker.number()
+        replica.leader_next_index = limit.next_index
         if replica.missing_until != before:
             self._repairs.gap_changed(replica.line.queue)
 
     def on_publish_numbers(self, node: str, unpacker: Unpacker) -> None:
         """Adopt the leader's record of the last publish that a queue received from each node."""
-        queue_id = unpacker.number()
-        if self._followed_leaders.get(queue_id) == node:
-            is_complete = unpacker.number() != 0
-            if is_complete:
-                self._finish_catch_up(self._broker.queues_by_id[queue_id])
-            numbers: dict[int, int] = {}
-            while unpacker.has_more():
-                source = unpacker.number()
-                numbers[source] = unpacker.number()
-            self._publish_numbers.replace(queue_id, numbers, is_complete=is_complete)
+        last = LastPublishes.read(unpacker)
+        if self._followed_leaders.get(last.queue_id) == node:
+            if last.is_complete:
+                self._finish_catch_up(self._broker.queues_by_id[last.queue_id])
+            self._publish_numbers.replace(last.queue_id, last.numbers, is_complete=last.is_complete)
 
     def _finish_catch_up(self, queue: Queue) -> None:
         for name in self._unconfirmed_state.pop(queue.id, {}):

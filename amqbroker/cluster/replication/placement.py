@@ -42,7 +42,10 @@ from amqbroker.cluster.replication.replacements import Replacements, single_repl
 from amqbroker.cluster.replication.replica_states import DAMAGED, ReplicaStates
 from amqbroker.cluster.replication.succession import Succession
 from amqbroker.cluster.transport import protocol
-from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.cluster.transport.messages.mirroring import (
+    InSyncProposal,
+)
+from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.topology.delay_queues import create_shared_delay_queues
@@ -290,21 +293,14 @@ class Placements:
         if self._nodes.is_controller:
             self._add_in_sync_proposal(self._nodes.own_id, queue.id, version, in_sync)
             return
-        packer = Packer()
-        packer.number(queue.id)
-        packer.number(version)
-        for node in in_sync:
-            packer.text(node)
-        self._nodes.send(self._nodes.controller(), protocol.IN_SYNC, packer.take())
+        body = InSyncProposal(queue.id, version, in_sync).pack()
+        self._nodes.send(self._nodes.controller(), protocol.IN_SYNC, body)
 
     def on_in_sync(self, node: str, unpacker: Unpacker) -> None:
         """Handle a leader's proposal for a queue's in-sync set."""
-        queue_id, version = unpacker.number(), unpacker.number()
-        in_sync: list[str] = []
-        while unpacker.has_more():
-            in_sync.append(unpacker.text())
+        proposal = InSyncProposal.read(unpacker)
         if self._nodes.is_controller:
-            self._add_in_sync_proposal(node, queue_id, version, in_sync)
+            self._add_in_sync_proposal(node, proposal.queue_id, proposal.version, proposal.in_sync)
 
     def _add_in_sync_proposal(
         self, node: str, queue_id: int, version: int, in_sync: list[str]

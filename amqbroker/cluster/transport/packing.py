@@ -101,6 +101,13 @@ class Unpacker:
         """Read a count, and that many pairs of integers."""
         return [self.pair() for _ in range(self.number())]
 
+    def remaining_pairs(self) -> list[tuple[int, int]]:
+        """Read pairs of integers up to the end."""
+        found: list[tuple[int, int]] = []
+        while self.has_more():
+            found.append(self.pair())
+        return found
+
     def blob(self) -> bytes:
         """Read a length-prefixed byte string."""
         start = self._skip(i64(read_i32_be(self._data, self._skip(4))) & 0xFFFFFFFF)

@@ -83,16 +83,14 @@ SESSION_END: Final = 19
 SESSION_DELAY: Final = 20
 # Fields: client id, the name of the Celery worker that the client is.
 SESSION_WORKER: Final = 26
-# Grants or recalls prefetch credit (sessions/remote/prefetch_credit.py). Fields: client id,
-# channel, amount, mode, unused slots elsewhere.
+# Grants or recalls prefetch credit (messages/session.py).
 SESSION_PREFETCH: Final = 56
 # Suspends the consumer timeout of deliveries that a transaction has settled. Fields: client id,
 # channel, repeated delivery tag. Without tags, it reports a rollback.
 SESSION_UNCOMMITTED: Final = 57
 # Precedes the close of a client for maintenance. Field: client id.
 SESSION_DISMISSED: Final = 27
-# Revokes a client's deliveries (sessions/remote/revoked.py). Fields: client id, channel, queue id,
-# term, repeated (tag, line id, index).
+# Revokes a client's deliveries (messages/session.py).
 REVOKED: Final = 23
 # Carries a direct reply to a requester. Fields: reply key, address, header, body.
 REPLY: Final = 34
@@ -135,13 +133,12 @@ SETTLE: Final = 37
 # Reports that the sender has sent all CLAIM messages for a definitions version. Field: that
 # version.
 CLAIMS_COMPLETE: Final = 38
-# Reports that a resigning leader ignores settlements sent after a journal position. Fields: queue
-# id, position, term.
+# Reports that a resigning leader ignores later settlements (messages/settle.py).
 SETTLEMENTS_IGNORED: Final = 51
 
 # Updates to a queue's placement, sent to the controller (replication/placement.py).
 
-# Proposes a queue's in-sync set. Fields: queue id, placement version, repeated node ids.
+# Proposes a queue's in-sync set (messages/mirroring.py).
 IN_SYNC: Final = 39
 # Reports the sender's replicas that may be incomplete, to all nodes. Fields: repeated (queue id,
 # state), as listed in replication/replica_states.py.
@@ -158,8 +155,7 @@ MIRROR_RANGES: Final = 42
 # Notifies a leader that the sender is not mirroring its queue. Fields: queue id, and the round if
 # this message refuses a FOLLOW request (transport/messages/follow.py).
 NOT_FOLLOWING: Final = 43
-# Sends a mirror the last publish number from each publishing node. Fields: queue id, whether the
-# mirror has caught up, repeated (source id, publish number).
+# Begins or ends a mirror's catch-up (`LastPublishes` in messages/mirroring.py).
 PUBLISH_NUMBERS: Final = 44
 # Replicates one client message to a mirror. The fields are listed in replication/append.py.
 APPEND: Final = 45
@@ -167,16 +163,14 @@ APPEND: Final = 45
 APPEND_RUN: Final = 62
 # Notifies a mirror of settled messages. Fields: queue id, priority, repeated index ranges.
 SETTLED: Final = 46
-# Updates a message's delivery count on a mirror. Fields: queue id, priority, index, delivery count.
+# Updates a message's delivery count on a mirror (messages/mirroring.py).
 DELIVERY_COUNT: Final = 47
-# Sends deduplication ids to a mirror (queues/deduplication/cache.py). Fields: queue id, encoded
-# records, and a 1 if the leader is about to send all its ids.
+# Sends deduplication ids to a mirror (messages/mirroring.py).
 DEDUPLICATION_IDS: Final = 53
 # Makes a mirror drop messages that the leader has no record of, along with their deduplication ids.
 # Fields: queue id, priority, repeated index ranges.
 WITHDRAWN: Final = 54
-# Announces that missing messages below an index will be sent in order. Fields: queue id, priority,
-# that index (0 if no messages are missing), the line's next index.
+# Announces the messages of a catch-up (messages/mirroring.py).
 CATCH_UP_LIMIT: Final = 48
 # Sends a mirror a stream's checkpoint (queues/streams/checkpoint.py), or that of another queue's
 # dead letters (queues/dead_letters/checkpoint.py). Fields: queue id, record.

@@ -250,8 +250,9 @@ class RemoteSession:
     def send_grant(self, grant: Grant) -> None:
         """Grant or recall prefetch credit."""
         self.send_acks()
-        fields: list[int] = [grant.channel, grant.amount, grant.mode, grant.elsewhere]
-        self.cluster.grant_prefetch(self.node, self.client.id, fields)
+        self.cluster.grant_prefetch(
+            self.node, self.client.id, grant.channel, grant.amount, grant.mode, grant.elsewhere
+        )
 
     def send_acks(self) -> None:
         """Send the batched acks."""

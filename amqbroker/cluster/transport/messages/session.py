@@ -1,10 +1,11 @@
-"""SESSION, which opens a remote session (cluster/clients/remote_sessions.py)."""
+"""The messages that open and control a remote session (cluster/clients/remote_sessions.py)."""
 
 from __future__ import annotations
 
 from typing import final
 
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
+from amqbroker.sessions.remote.prefetch_credit import Grant
 from amqbroker.wire.handshake import SHARED_CLIENT_PROPERTIES, ClientHello, string_field
 
 
@@ -44,3 +45,51 @@ class OpenSession:
             session.properties = {key: unpacker.text() for key in SHARED_CLIENT_PROPERTIES}
             session.consumer_cancel_notify = unpacker.text() == ""
         return session
+
+
+@final
+class PrefetchGrant:
+    """Grants or recalls the prefetch credit of a client's channel."""
+
+    def __init__(self, client_id: int, grant: Grant) -> None:
+        self.client_id = client_id
+        self.grant = grant
+
+    def pack(self) -> bytes:
+        grant = self.grant
+        return pack_integers(
+            self.client_id, grant.channel, grant.amount, grant.mode, grant.elsewhere
+        )
+
+    @staticmethod
+    def read(unpacker: Unpacker) -> PrefetchGrant:
+        client_id, channel = unpacker.pair()
+        grant = Grant(channel, unpacker.number(), unpacker.number(), unpacker.number())
+        return PrefetchGrant(client_id, grant)
+
+
+@final
+class Revocation:
+    """Revokes deliveries (sessions/remote/revoked.py), each a tag, a line id and an index."""
+
+    def __init__(self, client_id: int, channel: int, queue_id: int, term: int) -> None:
+        self.client_id = client_id
+        self.channel = channel
+        self.queue_id = queue_id
+        self.term = term
+        self.deliveries: list[tuple[int, int, int]] = []
+
+    def pack(self) -> bytes:
+        packer = Packer()
+        packer.numbers([self.client_id, self.channel, self.queue_id, self.term])
+        for tag, line_id, index in self.deliveries:
+            packer.numbers([tag, line_id, index])
+        return packer.take()
+
+    @staticmethod
+    def read(unpacker: Unpacker) -> Revocation:
+        client_id, channel = unpacker.pair()
+        found = Revocation(client_id, channel, unpacker.number(), unpacker.number())
+        while unpacker.has_more():
+            found.deliveries.append((unpacker.number(), unpacker.number(), unpacker.number()))
+        return found

@@ -6,7 +6,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
-from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.queues.waiting.groups import NO_KEY
 from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.sessions.transactions.buffer import ACK, FAIL, REQUEUE
@@ -92,3 +92,20 @@ class ConsumerLeft(Settlement):
     """Reports that a consumer has left an auto-delete queue. It names no message."""
 
     __slots__ = ()
+
+
+@final
+class SettlementsIgnored:
+    """Reports that a resigning leader ignores the settlements sent after a journal position."""
+
+    def __init__(self, queue_id: i64, position: i64, term: i64) -> None:
+        self.queue_id = queue_id
+        self.position = position
+        self.term = term
+
+    def pack(self) -> bytes:
+        return pack_integers(self.queue_id, self.position, self.term)
+
+    @staticmethod
+    def read(unpacker: Unpacker) -> SettlementsIgnored:
+        return SettlementsIgnored(unpacker.number(), unpacker.number(), unpacker.number())
