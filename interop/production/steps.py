@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -30,18 +31,27 @@ def install(machine: str, bundle: str = "", options: str = "", refusal: str = ""
     return shell(f"ssh {machine} amqbroker cluster install {options} - < {bundle}", refusal=refusal)
 
 
-def wait_until_whole(cluster: str, machines: str, queue: str = "pika") -> None:
+def wait_until_whole(cluster: str, machines: str) -> None:
     def is_whole() -> bool:
         with suppress(FailedError):
             ctl = f"2>/dev/null amqbroker ctl --remote {cluster}"
             nodes = json.loads(shell(f"{ctl} cluster_status --json"))
             queues = json.loads(shell(f"{ctl} list_queues name in_sync --json"))
             states = sorted((each["name"], each["running"], each["lacking"]) for each in nodes)
-            replicas = [len(each["in_sync"]) for each in queues if each["name"] == queue]
+            replicas = [len(each["in_sync"]) for each in queues if each["name"] == "pika"]
             return states == [(name, True, 0) for name in machines.split()] and replicas == [3]
         return False
 
     wait_until(is_whole, f"{machines} have all replicas", WAIT_S, 2)
+
+
+def wait_for_ensemble() -> None:
+    def modes() -> list[str]:
+        status = shell("amqbroker ctl --remote east cluster_status")
+        return sorted(re.findall(r"ZooKeeper server \S+ (\w+)", status))
+
+    expected = ["follower", "follower", "leader"]
+    wait_until(lambda: modes() == expected, "three ZooKeeper servers are serving", WAIT_S, 2)
 
 
 def cluster(pause_max_s: float) -> None:
@@ -75,6 +85,7 @@ def cluster(pause_max_s: float) -> None:
     with step("Cut the power of all machines", load):
         shell("machine off mq1 mq2 mq3 mq4 && machine boot mq4 mq3 mq2 mq1")
         wait_until_whole("east", "mq1 mq2 mq3 mq4")
+        wait_for_ensemble()
     with step("Count the messages"):
         load.stop("publisher")
         for library in LIBRARIES:
