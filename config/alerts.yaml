@@ -194,12 +194,12 @@ groups:
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#clientsrefused"
       - alert: NodeAtRisk
         expr: >-
-          rabbitmq_finding_node{kind=~"certificate_not_loaded|credentials_rejected|signing_keys_stale|listener_failed"}
+          rabbitmq_finding_node{kind=~"certificate_not_loaded|credentials_rejected|signing_keys_stale|listener_failed|edits_pending"}
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.kind }} ({{ $labels.subject }})"
-          description: "Correct it before the node restarts. `amqbroker ctl list_findings` gives the reason."
+          description: "`amqbroker ctl list_findings` gives the reason."
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#nodeatrisk"
       - alert: ReplicasMissing
         expr: >-

@@ -25,7 +25,7 @@ listeners:
 # AMQP listeners with TLS, in the same format. The default port is 5671. Requires tls.certificate.
 tls_listeners: []
 
-# Settings for all TLS listeners. Files are in PEM format. A reload picks up new files without dropping connections. If a new
+# Settings for all TLS listeners. Files are in PEM format. Changed files are loaded automatically, for new connections. If a new
 # file is invalid, the broker logs an error and keeps the old one.
 tls:
   # The broker's certificate, followed by the intermediate certificates.

@@ -122,7 +122,9 @@ def reload_() -> None:
             click.echo(f"amqbroker: needs a restart: {', '.join(restart)}", err=True)
     if warnings := result.get("warnings"):
         print_warnings(warnings)
-        fail(EXIT_UNAVAILABLE, "the settings are in use: correct this before you restart any node")
+        fail(
+            EXIT_UNAVAILABLE, "the settings are loaded, but the problems above need your attention"
+        )
 
 
 @ctl_command()

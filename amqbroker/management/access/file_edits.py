@@ -75,14 +75,21 @@ def edits_between(old: Fields, new: Fields) -> Fields:
 
 
 def differences(broker: Broker, file: Fields) -> list[str]:
-    """Describe each object of a file that the cluster lacks, or has with other values."""
+    """Describe where a file and the cluster disagree, apart from objects that `ctl` has created."""
     lines = []
     for subject, fields in _by_subject(file).items():
         if not (stored := _stored(broker, subject)):
             lines.append(f"{_label(subject)} is in the file, but not in the cluster")
         elif paths := edits_between(stored, fields):
             lines.append(f"{_label(subject)} differs from the file in: {_field_names(paths)}")
-    return lines
+    # This node cannot tell a file that is out of date from one with a removal.
+    latest = _latest_edits(broker)
+    return lines + [
+        f"user '{name}' is not in the file, but keeps access, because another node's file has "
+        "added it: reload all nodes, or run `amqbroker ctl delete_user`"
+        for name in broker.users.users
+        if (USER, name) not in file and latest.get(_digest((USER, name))) == _digest(value=True)
+    ]
 
 
 def apply_edits(broker: Broker, edits: Fields) -> tuple[list[str], list[str]]:
@@ -123,14 +130,17 @@ def _rank(subject: Path, edits: Fields) -> int:
 
 def _remember(broker: Broker, edits: Fields) -> Fields:
     """Record the edits as the latest of their fields, and return those that are no repetition."""
-    name = encoding.FILE_EDITS_PARAMETER
-    latest = json.loads(broker.global_parameters.get(name, "{}"))
+    name, latest = encoding.FILE_EDITS_PARAMETER, _latest_edits(broker)
     fresh = {p: value for p, value in edits.items() if latest.get(_digest(p)) != _digest(value)}
     if fresh:
         latest |= {_digest(path): _digest(value) for path, value in fresh.items()}
         value = encoding.parameter_value(json.dumps(latest))
         apply_definition(broker, encoding.global_parameter_key(name), value, is_transient=False)
     return fresh
+
+
+def _latest_edits(broker: Broker) -> dict[str, str]:
+    return dict(json.loads(broker.global_parameters.get(encoding.FILE_EDITS_PARAMETER, "{}")))
 
 
 def _digest(value: object) -> str:

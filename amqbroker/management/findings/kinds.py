@@ -60,6 +60,7 @@ REFUSING_CLIENTS: Final = "refusing_clients"  # New clients cannot connect or lo
 MAINTENANCE: Final = "maintenance"  # An operator has drained the node or suspended its listeners.
 SIGNING_KEYS_STALE: Final = "signing_keys_stale"  # The keys for tokens cannot be refreshed.
 CREDENTIALS_REJECTED: Final = "credentials_rejected"  # A new connection to a peer would fail.
+EDITS_PENDING: Final = "edits_pending"  # The controller has not applied the edits of a file.
 LISTENER_FAILED: Final = "listener_failed"  # An HTTP listener could not be opened.
 ZOOKEEPER_SERVER_DOWN: Final = "zookeeper_server_down"  # One server does not serve this node.
 ZOOKEEPER_SPLIT: Final = "zookeeper_split"  # The servers are not one ensemble.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, final
@@ -27,10 +27,12 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.apply_config import GUEST, configured_definitions
 from amqbroker.core.events.audit import BROKER, Event
+from amqbroker.core.resources.alarms import Condition
 from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.access import file_edits
 from amqbroker.management.access.file_edits import PASSWORD, USER, Fields
 from amqbroker.management.errors import ManagementError
+from amqbroker.management.findings import kinds
 from amqbroker.server.loop.runner import Runner
 from amqbroker.store.journal.local_records import local_key, write_local_record
 from amqbroker.wire.tables import decode_table
@@ -57,8 +59,10 @@ class FileDefinitions:
         self._hash = lru_cache(CACHED_HASHES_MAX)(hash_password)
         self._verify = lru_cache(CACHED_HASHES_MAX)(verify)
         self._has_joined = self._must_retry = False
-        self._logged: dict[str, list[str]] = {}
+        # The outcome of the last attempt, if that must be repeated.
+        self._unfinished: dict[str, list[str]] = {}
         self.first_attempt = anyio.Event()
+        self._broker.alarms.checks.append(self._conditions)
         commands.add(On.CONTROLLER, self.apply_file_edits)
 
     async def run(self) -> None:
@@ -80,13 +84,17 @@ class FileDefinitions:
             return _postponed("the node has not joined its cluster") if is_edited else {}
         async with self._lock:
             outcome = await self._synchronize()
-        if outcome != self._logged:
+        if outcome != self._unfinished:
             for kind, lines in outcome.items():
                 for line in lines:
                     level = logging.INFO if kind == "applied" else logging.WARNING
                     logger.log(level, "configuration file: %s", line)
-        self._logged = outcome if self._must_retry else {}
+        self._unfinished = outcome if self._must_retry else {}
         return {kind: lines for kind, lines in outcome.items() if lines}
+
+    def _conditions(self) -> Iterator[Condition]:
+        for text in self._unfinished.get("warnings", ()):
+            yield kinds.EDITS_PENDING, "users", text
 
     async def _synchronize(self) -> dict[str, list[str]]:
         config = self._broker.config

@@ -64,3 +64,9 @@ def test_the_record_of_edits_is_hidden_from_users(node):
         parameters.set_global_parameter(node.node.broker, FILE_EDITS_PARAMETER, 1)
     with pytest.raises(ManagementError, match="does not exist"):
         parameters.clear_global_parameter(node.node.broker, FILE_EDITS_PARAMETER)
+
+
+def test_a_user_from_another_nodes_file_is_a_difference(node):
+    edit(node, "", ANN % "")
+    (line,) = file_edits.differences(node.node.broker, {})
+    assert "'ann' is not in the file, but keeps access" in line

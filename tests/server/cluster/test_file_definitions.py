@@ -137,6 +137,8 @@ class Model:
             assert (name in str(result.get("applied"))) == (before.get(name) != user)
             if name in file:
                 assert (name in str(result.get("differences"))) == (file[name] != user)
+            elif user and self.latest_edits.get(name):
+                assert name in str(result["differences"])
 
     def restart(self, node):
         self.cluster.start(node, sections={"users": section(self.files[node])})

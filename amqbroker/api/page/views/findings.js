@@ -132,6 +132,7 @@ const KINDS = {
   certificate_not_loaded: nodeProblem("cannot use its changed certificate files"),
   credentials_rejected: nodeProblem("could not reconnect to its cluster"),
   signing_keys_stale: nodeProblem("cannot refresh the keys that verify tokens"),
+  edits_pending: nodeProblem("has not applied its configuration file"),
   listener_failed: nodeProblem("lacks a listener"),
   expired: droppedByLimit("a TTL"),
   overflow: droppedByLimit("a length limit"),
