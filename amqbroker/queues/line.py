@@ -418,10 +418,14 @@ class Line:
         backlog.seal()
         not_evicted = backlog.evict([cast("Entry", entry) for entry in paged_out])
         assert not not_evicted, not_evicted[0].index
+        counts_deliveries = self.queue.rules.counts_deliveries
+        # A blocked message passes through here on its way to a consumer, which must see its count.
+        keeps_counts = counts_deliveries or self.queue.groups is not None
         for entry in paged_out:
+            is_journaled = counts_deliveries and entry.state != VOLATILE
+            if keeps_counts and entry.deliveries > 0 and not is_journaled:
+                self.requeue_counts[entry.index] = entry.deliveries
             if entry.state == VOLATILE:
-                if self.queue.rules.counts_deliveries:
-                    self.requeue_counts[entry.index] = entry.deliveries
                 backlog.adjust_unacked_transient(entry.index, -1)
         self.memory.evicted_unacked_count -= len(paged_out)
         self.ready.add_paged_out(len(paged_out), backlog.next_index, paged_out[-1].index)

@@ -22,7 +22,9 @@ CONSUME_BEFORE_DROP, COUNT_BEFORE_DROP = 7100030, 920408
 TARGET_DELETED_FIRST = 900290
 # A no-ack consumer must not earn its node an extra prefetch slot.
 NO_ACK_TURN = 920179
-RARE_PLANNED_CASES = [COUNT_BEFORE_DROP, TARGET_DELETED_FIRST, NO_ACK_TURN]
+# An operator gets a requeued message that is blocked and paged out.
+BLOCKED_COUNT = 9300032
+RARE_PLANNED_CASES = [BLOCKED_COUNT, COUNT_BEFORE_DROP, TARGET_DELETED_FIRST, NO_ACK_TURN]
 
 
 @pytest.mark.parametrize("seed", [*range(12), 3329, 3393, CONSUME_BEFORE_DROP])
