@@ -250,7 +250,7 @@ store:
   # all files starts at most every 4 seconds. 0 turns verification off.
   verify_bytes_per_second: 1MiB
 
-# Encryption of the data directory and its backups. Needs the extra `encryption`. Set at most one source of keys. A key is 64
+# Encryption of the data directory and its backups. Set at most one source of keys. A key is 64
 # hexadecimal digits (openssl rand -hex 32). The first key encrypts, and all keys decrypt. A reload reads the keys again. To
 # encrypt an existing data directory, use `amqbroker journal convert --in-place`.
 encryption:
@@ -302,7 +302,7 @@ server_properties:
 
 # Definitions (users, virtual hosts, permissions, policies, queues and so on) to import at every start, in the JSON format of
 # `rabbitmqctl export_definitions` and `amqbroker ctl export_definitions`. The import overwrites later changes to its entries,
-# except that existing queues and exchanges are left unchanged.
+# except that existing queues and exchanges are left unchanged. A cluster imports the file only when it is created.
 definitions:
   # Path of the file. If empty, nothing is imported.
   file: ""

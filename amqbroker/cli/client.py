@@ -333,7 +333,7 @@ def _ask_local(
     except (FileNotFoundError, ConnectionRefusedError):
         text = (
             f"no broker is running in the data directory {path}; select another with --data-dir "
-            "or --config"
+            "or --config, or use `amqbroker ctl --remote`"
         )
     except PermissionError:
         text = (

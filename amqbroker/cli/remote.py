@@ -22,7 +22,7 @@ CONNECT_TIMEOUT_S: Final = 5.0
 NODE_COMMANDS: Final = (
     *("await_startup", "backup", "drain", "environment", "listeners", "reload", "renew_cluster"),
     *("report", "resume_listeners", "revive", "set_disk_free_limit", "set_log_level", "shutdown"),
-    *("set_vm_memory_high_watermark", "status", "suspend_listeners", "take_over"),
+    *("set_vm_memory_high_watermark", "status", "suspend_listeners", "take_over", "ping"),
 )
 # The commands that work only on a node's machine, with the reason.
 LOCAL_COMMANDS: Final = {
@@ -50,7 +50,8 @@ class Remote:
         try:
             settings = msgspec.yaml.decode(file.read_bytes(), type=_File)
         except OSError as error:
-            raise click.UsageError(f"--remote: cannot read {file}: {error.strerror}") from None
+            text = f"cannot read {file}: {error.strerror}"
+            raise click.UsageError(f"--remote needs the cluster's directory: {text}") from None
         except msgspec.DecodeError as error:
             raise click.UsageError(f"{file}: {error}") from None
         self._context = _load_context(file, settings.tls)
@@ -58,7 +59,7 @@ class Remote:
         for name, text in settings.nodes.items():
             if (address := parse_listener(text, DEFAULT_CONTROL_PORT)) is None:
                 raise click.UsageError(f"{file}: nodes.{name}: expected host:port, got {text!r}")
-            if node in ("", name, f"rabbit@{name}"):
+            if node in ("", name, f"rabbit@{name}", address.host):
                 self._addresses[name] = address
         names = ", ".join(settings.nodes) or "none"
         if not self._addresses:

@@ -279,7 +279,9 @@ class BrokerHost(ClusterHost):
         self.gateway.retry_waiting()
 
     def bootstrap_cluster(self) -> None:
-        bootstrap_cluster(self._broker, self.gateway.node_id)
+        bootstrap_cluster(
+            self._broker, self.gateway.node_id, self.gateway.nodes.election.cluster_id
+        )
         self.gateway.node_loads.invalidate()
 
     def became_controller(self, epoch: int) -> None:

@@ -267,6 +267,16 @@ class Churn:
         self.queues_deleted = 0
         # Login counts by protocol, as [accepted, refused].
         self.logins: dict[str, list[int]] = {"amqp091": [0, 0], "http": [0, 0]}
+        # The logins and failed TLS handshakes since an AMQP connection was last opened.
+        self.attempt_count = 0
+        self.first_attempt_at = self.last_attempt_at = 0.0
+
+    def count_attempt(self, now: float) -> None:
+        """Count an attempt to connect, which is forgotten as soon as any succeeds."""
+        if self.attempt_count == 0:
+            self.first_attempt_at = now
+        self.attempt_count += 1
+        self.last_attempt_at = now
 
     def count_login(self, protocol: str, is_refused: bool) -> None:
         """Count one login attempt."""

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pika
 import pytest
 
+from amqbroker.admin.commands import health
 from amqbroker.server.auth import http_backend
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
@@ -107,3 +108,15 @@ def test_only_a_work_queue_that_drops_messages_has_a_finding(name, arguments, ex
         for _ in range(3):
             channel.basic_publish("", name, b"task")
         assert findings(running).keys() & {"expired", "overflow"} == expected
+
+
+def test_repeated_refusals_are_a_finding_until_a_client_connects(monkeypatch):
+    monkeypatch.setattr(health, "FAILING_MIN_S", 0)
+    with broker() as running:
+        for _ in range(health.FAILING_ATTEMPTS_MIN):
+            assert findings(running) == {}
+            with pytest.raises(pika.exceptions.AMQPConnectionError):
+                pika.BlockingConnection(pika.URLParameters(running.url_of(vhost="absent")))
+        assert list(findings(running)) == ["connections_failing"]
+        connect(running).close()
+        assert findings(running) == {}

@@ -26,6 +26,10 @@ from amqbroker.server.resources.file_limit import has_spare_files
 from amqbroker.server.sockets.listeners import Listeners
 
 STARTING: Final = "the node is starting"
+# Connections count as failing after this many attempts in a row, over at least this time.
+FAILING_ATTEMPTS_MIN: Final = 5
+FAILING_MIN_S: Final = 2.0
+FAILING_REPORTED_S: Final = 120.0
 
 
 @final
@@ -73,6 +77,13 @@ class HealthCommands:
         ):
             if not is_met:
                 yield kinds.REFUSING_CLIENTS, subject, text
+        # Other causes show only in the outcome. One faulty client on a quiet node looks the same.
+        churn = broker.churn
+        has_lasted = churn.last_attempt_at - churn.first_attempt_at >= FAILING_MIN_S
+        is_recent = broker.now - churn.last_attempt_at < FAILING_REPORTED_S
+        if churn.attempt_count >= FAILING_ATTEMPTS_MIN and has_lasted and is_recent:
+            text = f"the last {churn.attempt_count} attempts to connect have failed: see the log"
+            yield kinds.CONNECTIONS_FAILING, "amqp", text
 
     def _not_serving_reason(self) -> str:
         gateway = self._node.broker.cluster

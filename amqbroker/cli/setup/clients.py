@@ -59,12 +59,24 @@ import ssl
 import sys
 from pathlib import Path
 
+from kombu.transport.pyamqp import SSLTransport
+
 {common}
+
+
+class Transport(SSLTransport):
+    def establish_connection(self):
+        connection = super().establish_connection()
+        # py-amqp keeps its connect timeout with TLS, and would repeat a slow publish.
+        connection.sock.settimeout(None)
+        return connection
+
 
 broker_url = [f"amqps://{{LOGIN}}@{{node}}//" for node in NODES]
 # Celery verifies all nodes against one name. This one is in every node's certificate.
 broker_use_ssl = {{"ca_certs": CA, "cert_reqs": ssl.CERT_REQUIRED, "server_hostname": "{name}"}}
-broker_transport_options = {{"confirm_publish": True}}
+broker_transport = f"{{__name__}}:Transport"
+broker_transport_options = {{"confirm_publish": True, "connect_retries_timeout": 30}}
 if sys.platform == "linux":  # notice a dead machine, even while a long task runs
     broker_transport_options["socket_settings"] = {{
         socket.TCP_KEEPIDLE: 2,

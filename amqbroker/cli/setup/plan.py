@@ -184,6 +184,8 @@ class Plan(Struct, forbid_unknown_fields=True):
     def _check_layout(self) -> None:
         if len(self.nodes) == 2:
             raise SetupError(
+                f"the cluster {self.name} would have only {self.nodes[0].host} and "
+                f"{self.nodes[1].host}, but "
                 "two machines cannot fail over safely: neither can tell whether the other is dead "
                 "or cut off, so a third has to decide. Use three machines, or one for a single "
                 "broker that can grow later"
@@ -210,7 +212,10 @@ def check_host(text: str) -> str:
     except ValueError:
         address = None
     if address is None or address.is_unspecified or "%" in text:
-        raise SetupError(f"{text!r} is not a host: write a name or an IP address, without a port")
+        raise SetupError(
+            f"{text!r} is not a host: write names or IP addresses, separated by spaces and "
+            "without ports"
+        )
     return str(address)
 
 

@@ -18,6 +18,7 @@ Source: RabbitMQ's `rabbit_mnesia:insert_default_data` and its import of definit
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import Final
 
 from amqbroker.auth.passwords import SALT_SIZE, hash_password, rabbit_hash, verify
@@ -109,7 +110,12 @@ def guest_has_default_password(broker: Broker) -> bool:
     return guest is not None and verify(guest.password_hash, GUEST.encode())
 
 
-def bootstrap_cluster(broker: Broker, node_id: str) -> None:
+def cluster_salt(cluster_id: str, user: str) -> bytes:
+    """Return the salt of a file's password. All nodes derive it, to compare hashes."""
+    return sha256(cluster_id.encode() + encoding.user_key(user)).digest()[:SALT_SIZE]
+
+
+def bootstrap_cluster(broker: Broker, node_id: str, cluster_id: str) -> None:
     """Make this broker the first node of a new cluster.
 
     The broker's stored and configured definitions become the cluster's definitions, and this node
@@ -119,8 +125,9 @@ def bootstrap_cluster(broker: Broker, node_id: str) -> None:
     for user in broker.config.users:
         stored_user = broker.users.get(user.name)
         if stored_user is not None:
-            if user.password is not None:
-                stored_user.set_password_hash(_hash_to_store(broker, user.password))
+            if user.password is not None and user.password != GUEST:
+                salt = cluster_salt(cluster_id, user.name)
+                stored_user.set_password_hash(hash_password(user.password.encode(), salt))
             broker.journal.define(encoding.user_key(user.name), encoding.user_value(stored_user))
     for vhost in broker.vhosts.values():
         for queue in [*vhost.queues.values(), *vhost.delay_queues.values()]:
@@ -228,21 +235,18 @@ def _change_user(broker: Broker, configured: ConfiguredUser, is_new: bool) -> in
     return position
 
 
-def _hash_to_store(broker: Broker, password: str) -> str:
-    """Hash a password for the journal. Only the well-known default gets the fast hash."""
-    if password == GUEST:
-        return rabbit_hash(password.encode(), broker.random.randbytes(RABBIT_SALT_SIZE))
-    return hash_password(password.encode(), broker.random.randbytes(SALT_SIZE))
-
-
 def _create_first_user(broker: Broker, first: FirstStart) -> None:
-    password_hash = _hash_to_store(broker, first.password)
-    if first.password == GUEST and first.user != GUEST:
-        text = (
-            f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
-            f"(amqbroker ctl change_password {first.user})"
-        )
-        broker.log(log.WARNING, text)
+    password = first.password.encode()
+    if first.password == GUEST:
+        password_hash = rabbit_hash(password, broker.random.randbytes(RABBIT_SALT_SIZE))
+        if first.user != GUEST:
+            text = (
+                f"user '{first.user}' has the password '{GUEST}', a well-known default: change it "
+                f"(amqbroker ctl change_password {first.user})"
+            )
+            broker.log(log.WARNING, text)
+    else:
+        password_hash = hash_password(password, broker.random.randbytes(SALT_SIZE))
     allowed = first.permissions
     permissions = Permissions(allowed.configure, allowed.write, allowed.read)
     user = User(first.user, password_hash, first.tags, {first.vhost: permissions})

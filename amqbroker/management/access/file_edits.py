@@ -3,9 +3,10 @@
 An *edit* is the difference in one field between a node's file and what that node last read from it.
 A file that has not changed therefore changes nothing, whatever `ctl` has done in the meantime.
 
-The same edit reaches the nodes at different times, so the cluster remembers the latest edit of each
-field, and ignores a repetition. For example, node a reloads a file with the new user ann, and an
-operator deletes ann. When node b gets that file, ann stays deleted.
+The same edit reaches the nodes at different times. The cluster therefore keeps the *history* of
+each field, and each node its *position* in it. An edit is a repetition if its value is the latest,
+or lies ahead of the node's position. For example, node a reloads a file with the new user ann, and
+an operator deletes ann. When node b gets that file, ann stays deleted.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ _EMPTY: Final = {
 Path = tuple[str, ...]
 # In edits, None removes a field or an object.
 Fields = dict[Path, object]
+# For each field's digest, the number of values in its history that a node has passed.
+Positions = dict[str, int]
 
 
 def flatten(definitions: Mapping[bytes, bytes]) -> Fields:
@@ -83,18 +86,18 @@ def differences(broker: Broker, file: Fields) -> list[str]:
         elif paths := edits_between(stored, fields):
             lines.append(f"{_label(subject)} differs from the file in: {_field_names(paths)}")
     # This node cannot tell a file that is out of date from one with a removal.
-    latest = _latest_edits(broker)
+    history, exists = _history(broker), _digest(value=True)
     return lines + [
         f"user '{name}' is not in the file, but keeps access, because another node's file has "
         "added it: reload all nodes, or run `amqbroker ctl delete_user`"
         for name in broker.users.users
-        if (USER, name) not in file and latest.get(_digest((USER, name))) == _digest(value=True)
+        if (USER, name) not in file and exists in history.get(_digest((USER, name)), [])[-1:]
     ]
 
 
-def apply_edits(broker: Broker, edits: Fields) -> tuple[list[str], list[str]]:
+def apply_edits(broker: Broker, edits: Fields, positions: Positions) -> tuple[list[str], list[str]]:
     """Apply a node's edits on the controller. Describe the changes, and the objects that stay."""
-    fresh = _remember(broker, edits)
+    fresh = _remember(broker, edits, positions)
     applied, kept = [], []
     by_subject = _by_subject(edits)
     # Virtual hosts are created before their permissions, and removed after them.
@@ -128,18 +131,40 @@ def _rank(subject: Path, edits: Fields) -> int:
     return 1 if subject[0] == USER else 0 if edits.get(subject, True) else 2
 
 
-def _remember(broker: Broker, edits: Fields) -> Fields:
-    """Record the edits as the latest of their fields, and return those that are no repetition."""
-    name, latest = encoding.FILE_EDITS_PARAMETER, _latest_edits(broker)
-    fresh = {p: value for p, value in edits.items() if latest.get(_digest(p)) != _digest(value)}
+def advance(broker: Broker, file: Fields, positions: Positions) -> Positions:
+    """Return a node's positions after it has read a file and had its edits applied."""
+    values = {_digest(path): value for path, value in file.items()}
+    return {
+        key: _position_of(values.get(key), past, positions.get(key, 0)) or positions.get(key, 0)
+        for key, past in _history(broker).items()
+    }
+
+
+def _position_of(value: object, past: list[str], position: int) -> int:
+    """Return the position to which a value takes a node, or 0 if the value is a new edit."""
+    digest = _digest(value)
+    if digest in past[-1:]:
+        return len(past)
+    return past.index(digest, position) + 1 if digest in past[position:] else 0
+
+
+def _remember(broker: Broker, edits: Fields, positions: Positions) -> Fields:
+    """Add the edits that are no repetition to the history, and return them."""
+    history, fresh = _history(broker), {}
+    for path, value in edits.items():
+        past = history.setdefault(_digest(path), [])
+        if not _position_of(value, past, positions.get(_digest(path), 0)):
+            past.append(_digest(value))
+            fresh[path] = value
     if fresh:
-        latest |= {_digest(path): _digest(value) for path, value in fresh.items()}
-        value = encoding.parameter_value(json.dumps(latest))
-        apply_definition(broker, encoding.global_parameter_key(name), value, is_transient=False)
+        key = encoding.global_parameter_key(encoding.FILE_EDITS_PARAMETER)
+        apply_definition(
+            broker, key, encoding.parameter_value(json.dumps(history)), is_transient=False
+        )
     return fresh
 
 
-def _latest_edits(broker: Broker) -> dict[str, str]:
+def _history(broker: Broker) -> dict[str, list[str]]:
     return dict(json.loads(broker.global_parameters.get(encoding.FILE_EDITS_PARAMETER, "{}")))
 
 

@@ -57,6 +57,7 @@ CERTIFICATE_EXPIRED: Final = "certificate_expired"
 # Findings about what a node depends on (`Alarms.checks`).
 CERTIFICATE_NOT_LOADED: Final = "certificate_not_loaded"  # Changed files cannot be used.
 REFUSING_CLIENTS: Final = "refusing_clients"  # New clients cannot connect or log in.
+CONNECTIONS_FAILING: Final = "connections_failing"  # No recent attempt to connect has succeeded.
 MAINTENANCE: Final = "maintenance"  # An operator has drained the node or suspended its listeners.
 SIGNING_KEYS_STALE: Final = "signing_keys_stale"  # The keys for tokens cannot be refreshed.
 CREDENTIALS_REJECTED: Final = "credentials_rejected"  # A new connection to a peer would fail.

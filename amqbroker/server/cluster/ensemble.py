@@ -13,6 +13,7 @@ from amqbroker.core.resources.alarms import Condition
 from amqbroker.management.findings import kinds
 
 SURVEY_INTERVAL_S: Final = 10.0
+DEGRADED_INTERVAL_S: Final = 3.0
 
 logger = logging.getLogger("amqbroker.cluster")
 
@@ -29,7 +30,8 @@ class EnsembleWatch:
         """Survey the servers periodically, until cancelled."""
         while True:
             await self.refresh()
-            await anyio.sleep(SURVEY_INTERVAL_S)
+            is_degraded = any(each.error for each in self.latest.servers)
+            await anyio.sleep(DEGRADED_INTERVAL_S if is_degraded else SURVEY_INTERVAL_S)
 
     async def refresh(self) -> None:
         """Survey the servers now, and log each new problem."""

@@ -11,26 +11,24 @@ import json
 import logging
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
-from hashlib import sha256
-from typing import Any, Final, final
+from typing import Any, Final, cast, final
 
 import anyio
 import anyio.to_thread
 
 from amqbroker.admin.registry import Commands, On, Result
-from amqbroker.auth.passwords import SALT_SIZE, hash_password, verify
+from amqbroker.auth.passwords import hash_password, verify
 from amqbroker.auth.users import ADMINISTRATOR
 from amqbroker.cluster.membership.election import Election
 from amqbroker.config import Config
 from amqbroker.config.hashes import is_argon2
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
-from amqbroker.core.definitions.apply_config import GUEST, configured_definitions
+from amqbroker.core.definitions.apply_config import GUEST, cluster_salt, configured_definitions
 from amqbroker.core.events.audit import BROKER, Event
 from amqbroker.core.resources.alarms import Condition
-from amqbroker.errors import ChangeAbandonedError, DiskError
 from amqbroker.management.access import file_edits
-from amqbroker.management.access.file_edits import PASSWORD, USER, Fields
+from amqbroker.management.access.file_edits import PASSWORD, USER, Fields, Positions
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings import kinds
 from amqbroker.server.loop.runner import Runner
@@ -98,37 +96,44 @@ class FileDefinitions:
 
     async def _synchronize(self) -> dict[str, list[str]]:
         config = self._broker.config
-        file, last_read = await self._fields_of(config), self._last_read()
-        if last_read is None:
-            last_read = await self._fields_of(self._first_config)
-            self._record(last_read)
+        file = await self._fields_of(config)
+        last_read, positions = self._last_read() or (await self._fields_of(self._first_config), {})
+        self._record(last_read, positions)
         edits = file_edits.edits_between(last_read, file)
-        # Earlier releases stored the file's passwords with the fast hash.
+        # Earlier releases stored the file's passwords with the fast hash. An edit to the current
+        # password also replaces only the hash, and is not reported as a change.
         hashes = {
             name: [stored, file[USER, name, PASSWORD]]
-            for name, stored in (await self._matching_hashes(config)).items()
-            if not is_argon2(stored) and name != GUEST
+            for name, stored in (await self._matching_hashes(config, file)).items()
+            if (USER, name, PASSWORD) in edits or not (is_argon2(stored) or name == GUEST)
         }
         result: Any = {"applied": [], "kept": []}
         self._must_retry = True
         try:
             if edits or hashes:
                 with anyio.fail_after(CONTROLLER_TIMEOUT_S):
-                    arguments = {"changes": list(edits.items()), "password_hashes": hashes}
+                    arguments = {
+                        "changes": list(edits.items()),
+                        "password_hashes": hashes,
+                        "positions": positions,
+                    }
                     result = await self._commands.run("apply_file_edits", arguments)
-                    await self._runner.wait_durable(self._record(file))
             self._must_retry = False
-        except (ManagementError, DiskError, ChangeAbandonedError, TimeoutError) as error:
+        except (ManagementError, TimeoutError) as error:
             if edits:
                 cause = error.text if isinstance(error, ManagementError) else str(error)
                 return _postponed(cause or "the controller has not responded")
-        for name, stored in (await self._matching_hashes(config)).items():
+        self._record(file, file_edits.advance(self._broker, file, positions))
+        for name, stored in (await self._matching_hashes(config, file)).items():
             file[USER, name, PASSWORD] = stored
         differences = result["kept"] + file_edits.differences(self._broker, file)
         return {"applied": result["applied"], "differences": differences}
 
     async def apply_file_edits(
-        self, changes: object, password_hashes: Mapping[str, object]
+        self,
+        changes: object,
+        positions: Mapping[str, object],
+        password_hashes: Mapping[str, object],
     ) -> Result:
         """Apply the edits of one node's configuration file cluster-wide."""
 
@@ -136,7 +141,9 @@ class FileDefinitions:
             for name, pair in password_hashes.items():
                 assert isinstance(pair, list), name
                 file_edits.replace_hash(broker, name, *pair)
-            return file_edits.apply_edits(broker, file_edits.from_pairs(changes))
+            return file_edits.apply_edits(
+                broker, file_edits.from_pairs(changes), cast("Positions", positions)
+            )
 
         applied, kept = self._runner.administer(apply)
         await self._runner.wait_durable(int(self._broker.journal.barrier_position()))
@@ -146,37 +153,40 @@ class FileDefinitions:
         fields = file_edits.flatten(configured_definitions(self._broker, config))
         for user in config.users:
             if user.password is not None:
-                # All nodes derive the same salt, so that they can compare passwords by their hash.
-                owner = self._election.cluster_id.encode() + encoding.user_key(user.name)
+                salt = cluster_salt(self._election.cluster_id, user.name)
                 fields[USER, user.name, PASSWORD] = await anyio.to_thread.run_sync(
-                    self._hash, user.password.encode(), sha256(owner).digest()[:SALT_SIZE]
+                    self._hash, user.password.encode(), salt
                 )
         return fields
 
-    async def _matching_hashes(self, config: Config) -> dict[str, str]:
+    async def _matching_hashes(self, config: Config, file: Fields) -> dict[str, str]:
         """Return the stored hash of each user who has the password in the file."""
         found = {}
         for user in config.users:
             stored, password = self._broker.users.password_hash(user.name), user.password
             if stored is None or password is None:
                 continue
-            if await anyio.to_thread.run_sync(self._verify, stored, password.encode()):
+            if stored == file[USER, user.name, PASSWORD] or await anyio.to_thread.run_sync(
+                self._verify, stored, password.encode()
+            ):
                 found[user.name] = stored
         return found
 
-    def _last_read(self) -> Fields | None:
+    def _last_read(self) -> tuple[Fields, Positions] | None:
         value = self._broker.journal.definitions.get(local_key(RECORD_NAME))
         table = {} if value is None else decode_table(value, 0)
         if table.get("cluster") != self._election.cluster_id:
             return None
-        return file_edits.from_pairs(json.loads(str(table["json"])))
+        pairs, positions = json.loads(str(table["json"]))
+        return file_edits.from_pairs(pairs), positions
 
-    def _record(self, fields: Fields) -> int:
-        text = json.dumps(list(fields.items()))
-        value = encoding.encode({"cluster": self._election.cluster_id, "json": text})
-        return self._runner.administer(
-            lambda broker: int(write_local_record(broker.journal, RECORD_NAME, value))
-        )
+    def _record(self, fields: Fields, positions: Positions) -> None:
+        if self._last_read() != (fields, positions):
+            text = json.dumps([list(fields.items()), positions])
+            value = encoding.encode({"cluster": self._election.cluster_id, "json": text})
+            self._runner.administer(
+                lambda broker: write_local_record(broker.journal, RECORD_NAME, value)
+            )
 
 
 def _postponed(cause: str) -> dict[str, list[str]]:

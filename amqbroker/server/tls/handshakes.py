@@ -113,6 +113,7 @@ class TlsHandshake:
                 extra={"connection": name},
             )
             return
+        self._runner.node.broker.churn.count_attempt(self._runner.now)
         logger.warning("connection %s refused: %s", name, explanation, extra={"connection": name})
 
     def _describe_error(self, error: ssl.SSLError) -> str:

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import time
+from contextlib import suppress
 from typing import Any, Final, final
 
 import anyio
@@ -31,6 +33,7 @@ from amqbroker.server.traces.spans import SpanFactory
 # A thread encodes each batch. It holds the interpreter's lock meanwhile, so batches are small.
 BATCH_SIZE: Final = 64
 IDLE_INTERVAL_S: Final = 0.25
+CA_VARIABLES: Final = ("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE")
 # The pause after a failed export.
 RETRY_INTERVAL_S: Final = 5.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -51,24 +54,25 @@ class _LatestMessage(logging.Handler):
 
 @final
 class _TlsAdapter(HTTPAdapter):
-    """Uses the broker's TLS context, to which requests adds the files that the SDK names."""
+    """Uses the broker's TLS context, with the CAs that the SDK's variables name."""
 
     def init_poolmanager(self, *arguments: Any, **options: Any) -> None:
-        context = client_context(trusts_system=not _has_sdk_variable("CERTIFICATE"))
+        ca_file = next(filter(None, map(os.environ.get, CA_VARIABLES)), "")
+        context = client_context(trusts_system=not ca_file)
+        # requests would prefer REQUESTS_CA_BUNDLE. An unusable file makes each export fail.
+        with suppress(OSError):
+            context.load_verify_locations(ca_file)
         super().init_poolmanager(*arguments, ssl_context=context, **options)
 
 
 def _session(url: str) -> Session | None:
     """Return the HTTP session for the SDK, or None if the SDK should create it."""
-    if not url.startswith("https:") or _has_sdk_variable("CREDENTIAL_PROVIDER"):
+    has_provider = any(re.fullmatch("OTEL_.*_CREDENTIAL_PROVIDER", name) for name in os.environ)
+    if has_provider or not url.startswith("https:"):
         return None
     session = Session()
     session.mount("https://", _TlsAdapter())
     return session
-
-
-def _has_sdk_variable(suffix: str) -> bool:
-    return any(name.startswith("OTEL_") and name.endswith(suffix) for name in os.environ)
 
 
 @final

@@ -30,6 +30,7 @@ def login(client: Client, user: str, error: str = "") -> None:
         "error": error or None,
     }
     client.broker.churn.count_login("amqp091", bool(error))
+    client.broker.churn.count_attempt(client.broker.now)
     result = "failure" if error else "success"
     client.broker.events.emit_local(f"user.authentication.{result}", fields)
 
@@ -37,6 +38,7 @@ def login(client: Client, user: str, error: str = "") -> None:
 def connection_created(client: Client) -> None:
     if client.id:
         client.broker.churn.connections_opened += 1
+        client.broker.churn.attempt_count = 0
     client.broker.events.emit_local("connection.created", _connection_fields(client))
 
 

@@ -118,8 +118,9 @@ def test_an_own_certificate_must_cover_the_names_that_clients_use():
     run("init east a b c --certificate own.pem --key other.key", "is not the key")
     run("init east a b c --certificate own.pem --load-balancer mq.example.com")
     assert own.cert_chain_pems[0].bytes().decode() in bundle("b").files["tls/clients.pem"]
-    tls = runpy.run_path("east/clients/celery_settings.py")["broker_use_ssl"]
-    assert (tls["ca_certs"], tls["server_hostname"]) == (None, "mq.example.com")
+    settings = Path("east/clients/celery_settings.py").read_text()
+    assert "CA = None" in settings
+    assert '"server_hostname": "mq.example.com"' in settings
 
 
 def test_an_existing_zookeeper_replaces_the_generated_one():

@@ -17,9 +17,10 @@ def fields(node, text):
     return file_edits.flatten(configured_definitions(node.node.broker, load(text)))
 
 
-def edit(node, old, new):
+def edit(node, old, new, *, is_late=False):
     edits = file_edits.edits_between(fields(node, old), fields(node, new))
-    return file_edits.apply_edits(node.node.broker, edits)
+    positions = {} if is_late else file_edits.advance(node.node.broker, fields(node, old), {})
+    return file_edits.apply_edits(node.node.broker, edits, positions)
 
 
 def test_every_field_can_be_set_and_cleared(node):
@@ -70,3 +71,10 @@ def test_a_user_from_another_nodes_file_is_a_difference(node):
     edit(node, "", ANN % "")
     (line,) = file_edits.differences(node.node.broker, {})
     assert "'ann' is not in the file, but keeps access" in line
+
+
+def test_a_node_that_lags_two_edits_behind_restores_nothing(node):
+    edit(node, "", ANN % "")
+    edit(node, ANN % "", "")
+    assert edit(node, "", ANN % "", is_late=True) == ([], [])
+    assert edit(node, "", ANN % "") == (["created user 'ann'"], [])

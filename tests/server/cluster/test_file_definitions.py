@@ -6,6 +6,7 @@ FILE_MODEL_SEEDS sets the number of runs.
 import json
 import os
 import signal
+from collections import defaultdict
 from copy import deepcopy
 from functools import cache
 from random import Random
@@ -81,6 +82,8 @@ class Model:
         self.users, self.latest_edits = deepcopy(FIRST), {}
         self.files = {node: deepcopy(FIRST) for node in "abc"}
         self.loaded = deepcopy(self.files)
+        # For each node and field, the edits that the node has yet to read.
+        self.unread = {node: defaultdict(list) for node in self.files}
 
     def change(self, users):
         """Add, remove or change a user, and return the equivalent commands."""
@@ -99,19 +102,27 @@ class Model:
             ]
         return [("change_password" if field == "password" else "set_user_tags", name, value)]
 
-    def is_new_edit(self, key, old, new):
-        if old == new or self.latest_edits.get(key, ...) == new:
-            return False
-        self.latest_edits[key] = new
-        return True
+    def is_new_edit(self, node, key, old, new):
+        unread = self.unread[node][key]
+        if self.latest_edits.get(key, ...) == new:
+            unread.clear()
+        elif new in unread:
+            del unread[: unread.index(new) + 1]
+        elif old != new:
+            self.latest_edits[key] = new
+            for each in self.unread.values():
+                each[key].append(new)
+            unread.clear()
+            return True
+        return False
 
     def load(self, node):
         for name in NAMES:
             old, new = self.loaded[node].get(name, {}), self.files[node].get(name, {})
-            if self.is_new_edit(name, bool(old), bool(new)):
+            if self.is_new_edit(node, name, bool(old), bool(new)):
                 self.users.setdefault(name, dict(new)) if new else self.users.pop(name, None)
             for field in VALUES:
-                is_new = self.is_new_edit((name, field), old.get(field), new.get(field))
+                is_new = self.is_new_edit(node, (name, field), old.get(field), new.get(field))
                 if is_new and new and name in self.users:
                     self.users[name][field] = new[field]
         self.loaded[node] = deepcopy(self.files[node])

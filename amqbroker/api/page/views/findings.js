@@ -128,6 +128,7 @@ const KINDS = {
   zookeeper_server_down: nodeProblem("cannot use one of ZooKeeper's servers"),
   zookeeper_split: nodeProblem("may belong to one of several clusters with the same name"),
   refusing_clients: nodeProblem("refuses clients"),
+  connections_failing: nodeProblem("has admitted no client lately"),
   maintenance: nodeProblem("is under maintenance"),
   certificate_not_loaded: nodeProblem("cannot use its changed certificate files"),
   credentials_rejected: nodeProblem("could not reconnect to its cluster"),
