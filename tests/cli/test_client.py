@@ -46,14 +46,14 @@ def test_a_missing_broker_is_reported_with_exit_code_69(
     assert result.exit_code == 69
     assert result.stderr == (
         f"amqbroker: no broker is running in the data directory {tmp_path}; "
-        "select another with --data-dir or --config\n"
+        "select another with --data-dir or --config, or use `amqbroker ctl --remote`\n"
     )
     with socket.socket(socket.AF_UNIX) as left:
         left.bind(str(tmp_path / "control.sock"))
     result = invoke(*command, "--data-dir", str(tmp_path))
     assert result.stderr == (
         f"amqbroker: no broker is running in the data directory {tmp_path}; "
-        "select another with --data-dir or --config\n"
+        "select another with --data-dir or --config, or use `amqbroker ctl --remote`\n"
     )
 
 

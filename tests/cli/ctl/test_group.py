@@ -75,7 +75,7 @@ def test_command_names_may_use_hyphens(tmp_path: Path) -> None:
     result = invoke("list-queues", "--data-dir", str(tmp_path))
     assert result.stderr == (
         f"amqbroker: no broker is running in the data directory {tmp_path}; "
-        "select another with --data-dir or --config\n"
+        "select another with --data-dir or --config, or use `amqbroker ctl --remote`\n"
     )
 
 
