@@ -54,7 +54,7 @@ def test_a_mirror_keeps_its_publish_numbers_after_a_repeated_follow_request(clus
     cluster.slow_disks = set()
     cluster.until(lambda: not _is_settling(copied))
     broker(cluster, "c").cluster.mirrored_queues.on_follow(
-        "b", Unpacker(pack_integers(copied.id, 0))
+        "b", Unpacker(pack_integers(copied.id, 0, 1, 0))
     )
     channel(cluster, "b").fill("q", b"3")
     cluster.advance(1.0)
