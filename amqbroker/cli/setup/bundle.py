@@ -33,13 +33,15 @@ class Bundle(Struct):
     founder: str
     revoked_operators: list[Name]
     files: dict[RelativePath, str]
+    earlier_revisions: tuple[int, ...] = ()
 
     @classmethod
     def of(cls, plan: Plan, node: Node, layout: Layout) -> Bundle:
         peers = [other for other in plan.nodes if other is not node]
         revoked = [name for name, pair in plan.operators.items() if pair is None]
         files = node_files(plan, node, layout)
-        return cls(plan.name, plan.revision, node, peers, plan.founder, revoked, files)
+        earlier = tuple(plan.earlier_revisions)
+        return cls(plan.name, plan.revision, node, peers, plan.founder, revoked, files, earlier)
 
     def expects_data(self) -> bool:
         """Return whether the bundle is for a machine that has been running a single broker."""

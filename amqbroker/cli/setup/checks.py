@@ -46,6 +46,16 @@ def succession_problems(bundle: Bundle, installed: Bundle) -> Iterator[str]:
         yield _OUTDATED.format("this machine")
 
 
+def lineage_problems(bundle: Bundle, installed: Bundle) -> Iterator[str]:
+    """Check that a bundle's directory has all the changes of the installed bundle."""
+    if installed.revision not in (bundle.revision, *bundle.earlier_revisions):
+        yield (
+            "the bundle is from an outdated copy of the cluster's directory, and could restore "
+            "revoked access: use the current directory. If that is lost, repeat the missing "
+            "changes in this copy, and pass --from-backup"
+        )
+
+
 def peer_problems(bundle: Bundle) -> Iterator[str]:
     """Check that the reachable nodes belong to the bundle's cluster, and have no newer bundle."""
     context = client_context(trusts_system=False)

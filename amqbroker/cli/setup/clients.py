@@ -27,15 +27,31 @@ def connect():
 """
 
 _AIO_PIKA: Final = """\
+import socket
 import ssl
+import sys
 from itertools import cycle
 from pathlib import Path
 
 import aio_pika
+from aiormq.connection import TLSTransportFactory
 from yarl import URL
 
 {common}
-OPTIONS = "heartbeat=5&reconnect_interval=1&fail_fast=0"
+OPTIONS = "reconnect_interval=1&fail_fast=0"
+
+
+class Keepalive(TLSTransportFactory):
+    # Unlike a short heartbeat, TCP keepalive does not disturb a handler that blocks the loop.
+    async def create(self, url, **options):
+        reader, writer = await super().create(url, **options)
+        if sys.platform == "linux":
+            tcp = writer.get_extra_info("socket")
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            tcp.setsockopt(socket.SOL_TCP, socket.TCP_KEEPIDLE, 2)
+            tcp.setsockopt(socket.SOL_TCP, socket.TCP_KEEPINTVL, 1)
+            tcp.setsockopt(socket.SOL_TCP, socket.TCP_USER_TIMEOUT, 10_000)
+        return reader, writer
 
 
 async def connect():
@@ -45,6 +61,10 @@ async def connect():
     class Failover(aio_pika.RobustConnection):
         # aio-pika knows only one URL, but reads it for each attempt.
         url = property(lambda self: next(urls), lambda self, url: None)
+
+        def __init__(self, *args, **kwargs):
+            super().__init__(*args, **kwargs)
+            self.kwargs["transport_factory"] = Keepalive()
 
         def __str__(self):
             return ", ".join(NODES)
@@ -59,6 +79,7 @@ import ssl
 import sys
 from pathlib import Path
 
+from kombu.transport import TRANSPORT_ALIASES
 from kombu.transport.pyamqp import SSLTransport
 
 {common}
@@ -75,7 +96,7 @@ class Transport(SSLTransport):
 broker_url = [f"amqps://{{LOGIN}}@{{node}}//" for node in NODES]
 # Celery verifies all nodes against one name. This one is in every node's certificate.
 broker_use_ssl = {{"ca_certs": CA, "cert_reqs": ssl.CERT_REQUIRED, "server_hostname": "{name}"}}
-broker_transport = f"{{__name__}}:Transport"
+TRANSPORT_ALIASES["amqps"] = f"{{__name__}}:Transport"
 broker_transport_options = {{"confirm_publish": True, "connect_retries_timeout": 30}}
 if sys.platform == "linux":  # notice a dead machine, even while a long task runs
     broker_transport_options["socket_settings"] = {{

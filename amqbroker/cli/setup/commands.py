@@ -155,6 +155,7 @@ def init(
 @click.option(
     "--replace-edited", is_flag=True, help="Replace files with conflicting edits, keeping copies."
 )
+@click.option("--from-backup", is_flag=True, help="Accept a bundle from an outdated directory.")
 @click.option("--behind-nat", is_flag=True, help="Accept a host address that this machine lacks.")
 @click.option(
     "--force-vote",

@@ -67,6 +67,7 @@ def changing(directory: Path) -> Iterator[Plan]:
 
 def _save(directory: Path, plan: Plan, previous: dict[str, str]) -> None:
     plan.check_own_certificate()
+    plan.earlier_revisions.append(plan.revision)
     plan.revision = max(plan.revision + 1, int(time.time()))
     files = _derived_files(plan)
     for name, text in files.items():

@@ -43,6 +43,7 @@ class Options(NamedTuple):
     replace_edited: bool
     behind_nat: bool
     force_vote: bool
+    from_backup: bool
     timeout: float
 
 
@@ -85,6 +86,8 @@ class Installation:
             yield from checks.peer_problems(bundle)
         if installed is None:
             yield from checks.data_problems(bundle, data)
+        elif not self._options.from_backup:
+            yield from checks.lineage_problems(bundle, installed)
         user = _service_user()
         if not checks.is_empty(data) and not (user and data.stat().st_uid == user.pw_uid):
             create = "" if user else f"useradd --system --user-group {USER} && "

@@ -74,6 +74,7 @@ class Plan(Struct, forbid_unknown_fields=True):
     zookeeper_password: str = field(default_factory=secrets.token_hex)
     # The Unix time of the last change, which orders the bundles.
     revision: int = 0
+    earlier_revisions: list[int] = field(default_factory=list)
     nodes: list[Node] = field(default_factory=list)
     node_pairs: dict[str, KeyPair] = field(default_factory=dict)
     users: dict[Name, User] = field(default_factory=dict)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from typing import Final, final
 
 import anyio
@@ -11,9 +11,12 @@ import anyio
 from amqbroker.cluster.membership.coordinator import Survey
 from amqbroker.core.resources.alarms import Condition
 from amqbroker.management.findings import kinds
+from amqbroker.server.cluster.coordination import Coordination
 
-SURVEY_INTERVAL_S: Final = 10.0
-DEGRADED_INTERVAL_S: Final = 3.0
+# Each survey costs every server a TLS handshake. The servers often start with the node, so the
+# interval begins short and doubles.
+INTERVAL_MIN_S: Final = 2.0
+INTERVAL_MAX_S: Final = 30.0
 
 logger = logging.getLogger("amqbroker.cluster")
 
@@ -22,20 +25,22 @@ logger = logging.getLogger("amqbroker.cluster")
 class EnsembleWatch:
     """The latest survey of the servers, as seen from this node."""
 
-    def __init__(self, survey: Callable[[], Awaitable[Survey]]) -> None:
-        self._survey = survey
+    def __init__(self, coordination: Coordination) -> None:
+        self._coordination = coordination
         self.latest = Survey()
 
     async def run(self) -> None:
         """Survey the servers periodically, until cancelled."""
+        interval_s = INTERVAL_MIN_S
         while True:
             await self.refresh()
-            is_degraded = any(each.error for each in self.latest.servers)
-            await anyio.sleep(DEGRADED_INTERVAL_S if is_degraded else SURVEY_INTERVAL_S)
+            is_healthy = not any(each.error for each in self.latest.servers)
+            interval_s = INTERVAL_MAX_S if is_healthy else min(2 * interval_s, INTERVAL_MAX_S)
+            await anyio.sleep(interval_s)
 
     async def refresh(self) -> None:
         """Survey the servers now, and log each new problem."""
-        found = await self._survey()
+        found = await self._coordination.survey()
         known = [condition[:2] for condition in self.conditions()]
         self.latest = found
         for kind, subject, text in self.conditions():
@@ -47,7 +52,8 @@ class EnsembleWatch:
         if self.latest.split:
             yield kinds.ZOOKEEPER_SPLIT, "zookeeper", self.latest.split
         down = [each for each in self.latest.servers if each.error]
-        for each in down if len(down) < len(self.latest.servers) else ():
+        is_outage = len(down) == len(self.latest.servers) and not self._coordination.has_register
+        for each in () if is_outage else down:
             text = f"ZooKeeper server {each.address} is not serving: {each.error}"
             yield kinds.ZOOKEEPER_SERVER_DOWN, each.address, text
 

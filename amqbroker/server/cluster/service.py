@@ -172,7 +172,7 @@ class ClusterService:
             partial(find_duplicate, self._peers),
         )
         self.reachability = Reachability(self._peers, self._coordination)
-        self._ensemble = EnsembleWatch(self._coordination.survey)
+        self._ensemble = EnsembleWatch(self._coordination)
         runner.node.broker.alarms.checks += [
             self._ensemble.conditions,
             self.reachability.conditions,

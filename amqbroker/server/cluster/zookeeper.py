@@ -215,7 +215,7 @@ class ZooKeeper(Coordinator):
     async def survey(self) -> Survey:
         states = await self._ask_servers()
         serving = {server: state for server, state in states.items() if not state.error}
-        if self._split or serving != self._compared:
+        if self._split or not serving.items() <= self._compared.items():
             await self._compare(serving)
         return Survey(tuple(states.values()), self._split)
 

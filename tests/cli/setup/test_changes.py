@@ -1,10 +1,12 @@
 """A bundle changes a machine's files without undoing the operator's edits."""
 
+import json
 from pathlib import Path
 
 import pytest
 
 from amqbroker.cli.setup.changes import Changes
+from amqbroker.cli.setup.checks import lineage_problems
 from amqbroker.cli.setup.files import SetupError
 from amqbroker.cli.setup.node_files import Layout
 from amqbroker.errors import DiskError
@@ -112,3 +114,17 @@ def test_a_hand_written_configuration_is_extended_only_on_request():
     assert CONFIG.read_text().startswith(text)
     assert (config.cluster.founder, config.tls_listeners[0].port) == ("a", 5671)
     assert config.management.listeners
+
+
+def test_a_bundle_from_an_outdated_copy_of_the_directory_is_refused():
+    run("init east a b c")
+    first, plan = bundle("a"), Path("east/plan.json").read_text()
+    run("add-operator east ann")
+    run("revoke-operator east ann")
+    installed = bundle("a")
+    assert not list(lineage_problems(installed, first))
+    # The copy is used much later.
+    outdated = json.loads(plan) | {"revision": installed.revision + 100}
+    Path("east/plan.json").write_text(json.dumps(outdated))
+    run("renew east")
+    assert "outdated copy" in next(lineage_problems(bundle("a"), installed))

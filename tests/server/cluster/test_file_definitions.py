@@ -201,3 +201,10 @@ def test_sighup_applies_a_removal(cluster):
     os.kill(json.loads(run(a, "status", "--json"))["pid"], signal.SIGHUP)
     a.expect_log("deleted user 'bob'")
     assert list(users_on(a)) == ["ann"]
+
+
+def test_an_edit_before_a_restart_takes_effect(cluster):
+    cluster.start("a", sections={"users": section(FIRST)})
+    a = cluster.start("a", sections={"users": section(FIRST)[:1]})
+    a.expect_log("deleted user 'bob'")
+    assert list(users_on(a)) == ["ann"]
