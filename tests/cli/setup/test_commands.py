@@ -40,7 +40,7 @@ def test_a_new_cluster_is_secure_and_keeps_its_secrets():
         ("init ../west a", "not a valid cluster name"),
         ("init 'west\n' a", "not a valid cluster name"),
         ("init west 'a\nb: c'", "not a host"),
-        ("init west a:5672", "without a port"),
+        ("init west a:5672", "without ports"),
         ("init west 10.0.0.256", "not a host"),
         ("init west 0.0.0.0", "not a host"),
         ("init west a@x b c@y", "b has no zone"),
