@@ -753,7 +753,7 @@ class Queue:
         limit, consumers = self.rate_limit, self.consumers
         if limit is None or not consumers.shares_prefetch or limit.tokens(WHOLE_QUEUE) > 0:
             return False
-        if self.ready_count() == 0 or consumers.available_credit(1) > 0:
+        if self.ready_count() == 0:
             return False
         limit.wait(WHOLE_QUEUE)
         return True

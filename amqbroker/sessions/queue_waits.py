@@ -38,6 +38,9 @@ def defer_until_committed(channel: Channel, queue: Queue, frame: Frame) -> bool:
     A deferred command is later executed again from the start. A command is deferred at most once,
     so that a steady flow of publishes cannot starve it. Administrative commands are never deferred.
     """
+    if queue.needs_message_checks and queue.consumers.shares_prefetch:
+        # Such a queue requests credit in its delivery pass, and not when a message arrives.
+        queue.catch_up()
     is_pending = queue.watermark is not None and queue.watermark.is_pending()
     must_wait = is_pending or bool(queue.consumers.undecided) or has_excess_on_disk(queue)
     if not must_wait or not _may_defer(channel, frame):

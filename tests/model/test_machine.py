@@ -63,7 +63,10 @@ LETTERS_BEFORE_REQUEUE = 1670, 2417
 EXPIRED_ON_DISK = 403
 # A message expires during its retry delay, while the node is down.
 RETRY_EXPIRES_WHILE_DOWN = 7100037
+# A throttled queue's consumer regains its share of a channel's prefetch limit.
+CREDIT_WITHOUT_TOKEN = 9100762
 RARE_CASES = [
+    CREDIT_WITHOUT_TOKEN,
     RETRY_EXPIRES_WHILE_DOWN,
     EXPIRED_ON_DISK,
     *LETTERS_BEFORE_REQUEUE,

@@ -24,10 +24,12 @@ TARGET_DELETED_FIRST = 900290
 NO_ACK_TURN = 920179
 # An operator gets a requeued message that is blocked and paged out.
 BLOCKED_COUNT = 9300032
+# A client counts a message before its queue has requested prefetch credit for it.
+COUNT_BEFORE_GRANT = 9200125
 RARE_PLANNED_CASES = [BLOCKED_COUNT, COUNT_BEFORE_DROP, TARGET_DELETED_FIRST, NO_ACK_TURN]
 
 
-@pytest.mark.parametrize("seed", [*range(12), 3329, 3393, CONSUME_BEFORE_DROP])
+@pytest.mark.parametrize("seed", [*range(12), 3329, 3393, CONSUME_BEFORE_DROP, COUNT_BEFORE_GRANT])
 @pytest.mark.essential
 def test_a_cluster_matches_the_reference_model(seed):
     outcome = play(seed, cluster=True)
