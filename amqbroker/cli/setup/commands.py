@@ -1,36 +1,27 @@
-"""The subcommands of `amqbroker cluster`, and the instructions that they print."""
+"""The subcommands of `amqbroker cluster`, and the instructions that they print.
+
+Imports are local, because `amqbroker --help` loads this module.
+"""
 
 from __future__ import annotations
 
 import os
 import shlex
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import click
 
 from amqbroker.cli.client import BrokerError
 from amqbroker.cli.common import EXIT_FAILED, Command, fail
 from amqbroker.cli.help import SectionedGroup
-from amqbroker.cli.setup import certificates
-from amqbroker.cli.setup.bundle import SIZE_MAX, Bundle
-from amqbroker.cli.setup.clients import client_modules
-from amqbroker.cli.setup.directory import bundle_path, changing, create
 from amqbroker.cli.setup.files import SetupError, locked
-from amqbroker.cli.setup.node_files import SYSTEM
-from amqbroker.cli.setup.plan import (
-    ADMINISTRATOR,
-    APPLICATION,
-    ExternalZooKeeper,
-    Node,
-    Plan,
-    Ports,
-    check_host,
-    parse_node,
-)
-from amqbroker.config import Listener, parse_listener
 from amqbroker.errors import DiskError
+
+if TYPE_CHECKING:
+    from amqbroker.cli.setup.plan import ExternalZooKeeper, Node, Plan
 
 _FILE: Final = click.Path(exists=True, dir_okay=False, path_type=Path)
 _directory_argument: Final = click.argument("directory", type=click.Path(path_type=Path))
@@ -70,6 +61,8 @@ def _certificate_options(command: Command) -> Command:
 
 
 def _use_own(plan: Plan, certificate: Path | None, key: Path | None, ca: Path | None) -> None:
+    from amqbroker.cli.setup import certificates
+
     if certificate:
         plan.own_pair = certificates.read_pair(certificate, key)
     elif key or ca:
@@ -79,6 +72,10 @@ def _use_own(plan: Plan, certificate: Path | None, key: Path | None, ca: Path | 
 
 
 def _external_zookeeper(hosts: str, ca: Path | None, pair: Path | None) -> ExternalZooKeeper:
+    from amqbroker.cli.setup import certificates
+    from amqbroker.cli.setup.plan import ExternalZooKeeper, check_host
+    from amqbroker.config import Listener, parse_listener
+
     external = ExternalZooKeeper([])
     for text in hosts.split(","):
         address = parse_listener(text.strip(), 2181)
@@ -121,6 +118,10 @@ def init(
     A host is a name or an IP address, optionally with its zone: mq1.example.com@zone-a. One host
     gives a single broker, and three or more give a cluster.
     """
+    from amqbroker.cli.setup.clients import client_modules
+    from amqbroker.cli.setup.directory import create
+    from amqbroker.cli.setup.plan import ADMINISTRATOR, APPLICATION, Plan, check_host, parse_node
+
     plan, directory = Plan.new(name), Path(name)
     plan.load_balancer = check_host(load_balancer) if load_balancer else ""
     _use_own(plan, **own)
@@ -176,7 +177,9 @@ def install(bundle: BinaryIO, **options: Any) -> None:
     waits until the node is ready or needs another machine. It can be repeated, and keeps your
     edits. If BUNDLE is -, it is read from standard input.
     """
+    from amqbroker.cli.setup.bundle import SIZE_MAX, Bundle
     from amqbroker.cli.setup.install import Installation, Options
+    from amqbroker.cli.setup.node_files import SYSTEM
 
     unpacked = Bundle.unpack(bundle.read(SIZE_MAX), bundle.name)
     if os.geteuid() != 0:
@@ -202,7 +205,9 @@ def trial() -> None:
 @_certificate_options
 def add(directory: Path, hosts: tuple[str, ...], **own: Path | None) -> None:
     """Add nodes, or grow a single broker into a cluster."""
-    with changing(directory) as plan:
+    from amqbroker.cli.setup.plan import parse_node
+
+    with _changing(directory) as plan:
         count = len(plan.nodes)
         _use_own(plan, **own)
         plan.add_nodes([parse_node(host) for host in hosts])
@@ -222,7 +227,9 @@ def replace(directory: Path, name: str, host: str | None, **own: Path | None) ->
 
     Give HOST if the new machine has another host name. The node keeps its name.
     """
-    with changing(directory) as plan:
+    from amqbroker.cli.setup.plan import parse_node
+
+    with _changing(directory) as plan:
         node = plan.node(name)
         old_host = node.host
         _use_own(plan, **own)
@@ -241,7 +248,9 @@ def replace(directory: Path, name: str, host: str | None, **own: Path | None) ->
 @click.argument("name", metavar="NODE")
 def remove(directory: Path, name: str) -> None:
     """Remove a node that has left the cluster from the directory."""
-    with changing(directory) as plan:
+    from amqbroker.cli.setup.directory import bundle_path
+
+    with _changing(directory) as plan:
         node = plan.node(name)
         plan.remove_node(node)
     bundle_path(directory, node).unlink(missing_ok=True)
@@ -260,7 +269,9 @@ def renew(directory: Path, zookeeper_certificate: Path | None, **own: Path | Non
 
     The CA stays the same, so clients and operators need no new files.
     """
-    with changing(directory) as plan:
+    from amqbroker.cli.setup import certificates
+
+    with _changing(directory) as plan:
         _use_own(plan, **own)
         if zookeeper_certificate:
             if not (plan.external_zookeeper and plan.external_zookeeper.ca_certificates):
@@ -281,7 +292,7 @@ def renew(directory: Path, zookeeper_certificate: Path | None, **own: Path | Non
 @click.argument("name")
 def add_operator(directory: Path, name: str) -> None:
     """Give a person a certificate for `amqbroker ctl --remote`."""
-    with changing(directory) as plan:
+    with _changing(directory) as plan:
         plan.add_operator(name)
     click.echo(f"Give {name} the directory {directory}/operators/{name}, for use with --remote.")
     _print_installs(directory, plan.nodes)
@@ -292,10 +303,16 @@ def add_operator(directory: Path, name: str) -> None:
 @click.argument("name")
 def revoke_operator(directory: Path, name: str) -> None:
     """Withdraw an operator's certificate."""
-    with changing(directory) as plan:
+    with _changing(directory) as plan:
         plan.revoke_operator(name)
     click.echo(f"{name} KEEPS ACCESS until every node has its new bundle.")
     _print_installs(directory, plan.nodes)
+
+
+def _changing(directory: Path) -> AbstractContextManager[Plan]:
+    from amqbroker.cli.setup.directory import changing
+
+    return changing(directory)
 
 
 def _ctl(directory: Path) -> str:
@@ -303,6 +320,8 @@ def _ctl(directory: Path) -> str:
 
 
 def _print_ports(plan: Plan) -> None:
+    from amqbroker.cli.setup.plan import Ports
+
     ports = Ports()
     click.echo("Open these TCP ports:")
     click.echo(f"  to clients:     {ports.amqp} (AMQP), {ports.https} (web UI and HTTP API)")
@@ -317,6 +336,8 @@ def _print_ports(plan: Plan) -> None:
 
 
 def _print_installs(directory: Path, nodes: Sequence[Node], founder: str = "") -> None:
+    from amqbroker.cli.setup.directory import bundle_path
+
     click.echo("Install the bundles, one machine at a time:")
     # A single broker comes last, so that it serves until the cluster can start.
     for node in sorted(nodes, key=lambda node: node.name == founder):
