@@ -94,8 +94,9 @@ def test_an_earlier_release_reads_a_current_directory(
     make(release / "data", SETTINGS | settings_for(kind), version)
     copy = shutil.copytree(release / "data", tmp_path / "copy")
     with broker(data_dir=copy, **settings_for(kind)) as running:
-        # Releases before 0.6 end retry delays after a crash.
-        assert ask(running, "retry_now", vhost="/", name="retrying")
+        if version in ("0.4.0", "0.5.0"):
+            # These releases end retry delays after a crash.
+            assert ask(running, "retry_now", vhost="/", name="retrying")
         current = contents(running)
     # The working directory precedes PYTHONPATH, so the release's package is imported.
     output = subprocess.check_output(

@@ -538,7 +538,9 @@ def test_the_quorum_critical_check_lists_the_queues_that_need_the_node(tmp_path)
             first.expect_log("nodes of the cluster: a, b, c;")
             declared(first, 2)
             check = "check_if_node_is_quorum_critical"
-            assert run(third, check) == "no quorum queue depends on this node\n"
+            warning, verdict = run(third, check).splitlines()
+            assert "ZooKeeper cannot spare a server" in warning
+            assert verdict == "no quorum queue depends on this node"
             second.stop(signal.SIGKILL)
             names = ["queue 'q0' in vhost '/'", "queue 'q1' in vhost '/'"]
             wait_until(lambda: names[1] in run(third, check, code=None), "the queues need c")

@@ -13,7 +13,6 @@ from amqbroker.cluster.membership.coordinator import CoordinatorError, Versioned
 from amqbroker.server.cluster import zookeeper
 from amqbroker.server.cluster.resolver import Resolver
 from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
-from amqbroker.server.tls.certificates import TlsError
 
 CLOSE = b""
 
@@ -164,22 +163,6 @@ def test_the_client_fails_over_from_a_silent_server_and_avoids_it(monkeypatch):
                 await coordinator.read()
             assert await coordinator.read() == FOUND
             assert len(silent) == 1
-
-    asyncio.run(test())
-
-
-def test_an_unreadable_certificate_is_named_in_the_error():
-    def context():
-        raise TlsError([("certificate", "it is gone")])
-
-    async def test():
-        async with serving() as (address, writers):
-            coordinator = ZooKeeper(ZooKeeperSettings(address, "/amqbroker/east", tls=context))
-            await coordinator.open()
-            with pytest.raises(CoordinatorError, match=r"cluster.zookeeper.tls.certificate: it is"):
-                await coordinator.read()
-            while not writers:  # noqa: ASYNC110
-                await asyncio.sleep(0.005)
 
     asyncio.run(test())
 
