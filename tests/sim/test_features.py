@@ -12,3 +12,7 @@ def test_queue_guarantees_hold_under_each_kind_of_failure(kind):
 
 def test_a_publish_that_is_refused_again_after_a_reset_has_a_marked_dead_letter():
     assert runs.play("isolations", 14) > 0
+
+
+def test_a_repeated_follow_request_does_not_restart_a_finished_catch_up():
+    assert runs.play("rate-limits", 94007) > 0

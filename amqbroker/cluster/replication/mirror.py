@@ -159,15 +159,18 @@ class MirroredQueues:
         node, queue_id, term = request.leader, request.queue_id, request.term
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
+        is_repeated = request.repeats(self._answered_follows.get(queue_id))
         if queue is None or placement is None or request.is_ahead_of(placement):
-            self._deferred_follows[queue_id] = request
+            # A deferred repetition would restart the catch-up that the first reply has begun,
+            # unknown to the leader. A leader that still needs a reply asks again.
+            if not (is_repeated and queue_id in self._followed_leaders):
+                self._deferred_follows[queue_id] = request
             return
         if not self._may_follow(node, queue_id, term, placement):
             return
         if has_damaged_segment(queue):
             # The leader may be using an earlier reply, which lists the segment's messages.
             self._stop_following(queue_id)
-        is_repeated = request.repeats(self._answered_follows.get(queue_id))
         if is_repeated and queue_id not in self._followed_leaders:
             self._nodes.send(node, protocol.NOT_FOLLOWING, request.refusal())
             return
