@@ -113,7 +113,7 @@ class Channel(Holder):
         self.cluster_state = None if client.broker.cluster is None else ClusterChannelState()
         self.traffic = Traffic()
         self.next_delivery_tag: i64 = 1
-        self.unacked = UnackedDeliveries()
+        self.unacked: UnackedDeliveries = UnackedDeliveries()
         # Samples for estimating the age of unacknowledged deliveries; None if all are acknowledged.
         self.delivery_times: ArrivalTimes | None = None
         self.examined_tag: i64 = 0  # The position of sessions/monitoring/old_deliveries.py.
