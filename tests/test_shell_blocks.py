@@ -60,6 +60,8 @@ def run(block: str, folder: Path, failing_step: int) -> tuple[int, list[str]]:
     steps.write_text("")
     # Without slashes, the block can name no real program, and no file outside the folder.
     script = STAND_INS + block.replace("/", "_")
+    for name in re.findall(r" < (\S+)", script):
+        (folder / name).touch()
     environment = {"HOME": str(folder), "FAILING_STEP": str(failing_step)}
     done = subprocess.run(
         [BASH, "-c", script], cwd=folder, env=environment, stdin=subprocess.DEVNULL, check=False

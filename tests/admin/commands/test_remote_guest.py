@@ -36,7 +36,7 @@ def test_guest_needs_its_password_and_a_public_listener_that_takes_it(settings, 
 
 def test_a_remote_guest_is_a_critical_finding_until_the_password_changes():
     proxied = {"address": "127.0.0.1:0", "proxy_protocol": ["127.0.0.2/32"]}
-    management = {"listeners": ["127.0.0.1:0"]}
+    management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.broker(listeners=[proxied], management=management, loopback_users=[]) as broker:
         api = Api(broker)
         (finding,) = api.get("attention")["findings"]

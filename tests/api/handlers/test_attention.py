@@ -28,7 +28,9 @@ def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     ("read", "expected"), [("^other$", ["", ""]), ("^q$", ["id:42", ""]), ("^amq", ["", "secret"])]
 )
 def test_the_parts_of_a_message_need_the_permission_to_read(read, expected):
-    with testing.broker(management={"listeners": ["127.0.0.1:0"]}) as broker:
+    with testing.broker(
+        management={"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
+    ) as broker:
         api, thread = Api(broker), broker._require_thread()
         api.put("users/ann", {"password": "ann", "tags": "monitoring"})
         api.put("permissions/%2F/ann", {"configure": "", "write": "", "read": read})
@@ -46,7 +48,8 @@ def test_the_parts_of_a_message_need_the_permission_to_read(read, expected):
 
 def test_an_alarm_is_a_finding():
     with testing.broker(
-        management={"listeners": ["127.0.0.1:0"]}, disk={"free_limit": 1 << 48}
+        management={"listeners": ["127.0.0.1:0"], "metrics_listeners": []},
+        disk={"free_limit": 1 << 48},
     ) as broker:
         (row,) = wait_until(lambda: Api(broker).get("attention")["findings"], "the alarm is raised")
     assert (row["kind"], row["severity"]) == ("alarm", "critical")
