@@ -101,12 +101,12 @@ def test_a_renewal_changes_only_the_nodes_certificates():
 
 def test_edited_client_settings_survive_a_new_node():
     run("init east a b c")
-    path = Path("east/clients/celery_settings.py")
+    path = Path("east/clients/pika_settings.py")
     path.write_text(path.read_text() + "timezone = 'UTC'\n")
     Path("east/clients/login").write_text("ann:secret\n")
     run("add east d")
     settings = runpy.run_path(str(path))
-    assert settings["broker_url"][-1] == "amqps://ann:secret@d:5671//"
+    assert (settings["LOGIN"], settings["NODES"][-1]) == ("ann:secret", "d:5671")
     assert settings["timezone"] == "UTC"
 
 
