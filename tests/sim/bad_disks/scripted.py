@@ -326,7 +326,7 @@ def damage_between_two_follow_requests_is_repaired(_seed=0):
     cluster.late = {("a", "b")}
     cluster.advance(0.3)
     report_damaged_segment(queue(cluster, "a"), damage_segment(cluster, "a"), 0, "damaged")
-    repeated = pack_integers(led.queue.id, led.placement.term, led.follow_rounds["a"])
+    repeated = pack_integers(led.queue.id, led.placement.term, led.follow_rounds["a"], 0)
     broker(cluster, "a").cluster.mirrored_queues.on_follow("b", Unpacker(repeated))
     cluster.advance(0.3)
     cluster.late = set()
