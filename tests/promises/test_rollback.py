@@ -18,14 +18,8 @@ from tests.promises.data import ask, lost
 
 from .data import ENCRYPTED, contents, settings_for
 from .make_data import SETTINGS, connected, make
+from .releases import RELEASE_COMMITS, ROOT, MissingHistory, extract_package
 
-ROOT = Path(__file__).parents[2]
-RELEASE_COMMITS = {
-    "0.3.0": "be1eaf17",
-    "0.4.0": "9f6ef2d0",
-    "0.5.0": "494ea008",
-    "0.6.0": "95d4566b",
-}
 SINCE_0_4 = list(RELEASE_COMMITS)[1:]
 PRINT_CONTENTS = """
 import json, sys
@@ -47,12 +41,13 @@ with amqbroker.testing.broker(data_dir="data") as running:
 
 def extract(version: str, tmp_path: Path) -> Path:
     """Return a directory with the package of a release, taken from the repository's history."""
-    command = ["git", "archive", RELEASE_COMMITS[version], "amqbroker"]
     try:
-        archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip("needs git and the repository's history")
-    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
+        extract_package(version, tmp_path)
+    except MissingHistory as error:
+        # A source distribution has no history, even if a packager's CI tests it.
+        if os.environ.get("CI") and not (ROOT / "PKG-INFO").exists():
+            raise
+        pytest.skip(str(error))
     return tmp_path
 
 
