@@ -4,6 +4,7 @@ import pytest
 
 from amqbroker import __version__
 from amqbroker.releases import OLDEST_PEER_RELEASE, release_for, release_of
+from tests.promises.releases import RELEASE_COMMITS
 
 
 @pytest.mark.parametrize(
@@ -19,4 +20,5 @@ def test_only_newer_features_require_a_minimum_release():
 
 
 def test_the_oldest_peer_is_the_previous_release():
-    assert release_of(__version__) == OLDEST_PEER_RELEASE + 1
+    earlier = [each for each in map(release_of, RELEASE_COMMITS) if each < release_of(__version__)]
+    assert earlier[-1] == OLDEST_PEER_RELEASE

@@ -107,12 +107,16 @@ def shown(body: object) -> object:
 
 def unpack(release: str, folder: Path) -> Path:
     """Extract the data directory recorded for a release, and return its path."""
-    with tarfile.open(HERE / f"data-{release}.tar.xz") as packed:
+    extract_archive(f"data-{release}.tar.xz", folder)
+    return folder / "data"
+
+
+def extract_archive(name: str, folder: Path) -> None:
+    with tarfile.open(HERE / name) as packed:
         # `extractall` has no `filter` parameter before Python 3.11.4, but 3.12 warns without a
         # filter.
         packed.extraction_filter = getattr(tarfile, "data_filter", None)
         packed.extractall(folder)
-    return folder / "data"
 
 
 def lost(was: object, now: object, path: str = "") -> Iterator[str]:

@@ -18,7 +18,7 @@ import time
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from hashlib import new
 from pathlib import Path
@@ -30,6 +30,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 from amqbroker import __version__
 from amqbroker.releases import release_of
 from amqbroker.testing import Broker, broker
+from tests.support.polling import wait_until
 
 from .data import (
     ENCRYPTED,
@@ -74,6 +75,8 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
                 fill_job_queues(channel)
             if release_of(version) >= release_of("0.6.0"):
                 fill_timed_queues(channel)
+            if release_of(version) >= release_of("0.7.0"):
+                fill_tasks(running, channel)
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -374,6 +377,19 @@ def fill_timed_queues(channel: BlockingChannel) -> None:
     for body in (b"today", b"tomorrow"):
         publish(channel, "quota", body)
     channel.basic_get("quota", auto_ack=True)
+
+
+def fill_tasks(running: Broker, channel: BlockingChannel) -> None:
+    """Add a due and a scheduled Celery task to a queue that has a length limit and had a worker."""
+    arguments = {"x-schedule-header": "eta", "x-max-length": 1, "x-overflow": "reject-publish"}
+    channel.queue_declare("tasks", durable=True, arguments=arguments)
+    channel.basic_cancel(channel.basic_consume("tasks", lambda *_: None))
+    task = {"lang": "py", "task": "remind"}
+    later = task | {"eta": "2100-02-01T00:00:00+00:00"}
+    publish(channel, "tasks", b"later", headers=later, expiration="1")
+    soon = datetime.now(UTC) + timedelta(seconds=0.5)
+    publish(channel, "tasks", b"due", headers=task | {"eta": soon.isoformat()})
+    wait_until(lambda: running.messages("tasks", state="ready"), "the task is due")
 
 
 PROPERTIES: dict[str, object] = {

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from amqbroker.releases import release_of
 from amqbroker.testing import broker
 from amqbroker.testing.broker_thread import ThreadEnvironment
 from tests.promises.data import lost
@@ -27,9 +28,11 @@ from .data import (
 from .make_data import STREAM_LENGTH, connected, publish, publish_job
 
 RELEASES = sorted(file.stem.removeprefix("data-") for file in HERE.glob("data-*.json"))
+RELEASES.sort(key=release_of)
 SINCE_0_4 = RELEASES[RELEASES.index("0.4.0") :]
 SINCE_0_5 = RELEASES[RELEASES.index("0.5.0") :]
 SINCE_0_6 = RELEASES[RELEASES.index("0.6.0") :]
+SINCE_0_7 = RELEASES[RELEASES.index("0.7.0") :]
 
 
 def recorded(release: str) -> dict[str, object]:
@@ -135,6 +138,16 @@ def test_schedules_retry_delays_and_quotas_from_an_earlier_release_still_hold(
         assert [each.body for each in running.messages("retrying", state="delayed")] == [b"body 0"]
         assert channel.basic_get("quota")[2] is None
         assert running.queues()["quota"] == 1
+
+
+@pytest.mark.parametrize("release", SINCE_0_7)
+def test_celery_tasks_from_an_earlier_release_neither_expire_nor_fill_their_queue(
+    release: str, tmp_path: Path
+) -> None:
+    with opened(release, tmp_path) as running, connected(running) as channel:
+        publish(channel, "tasks", b"new")
+        assert [each.body for each in running.messages("tasks", state="scheduled")] == [b"later"]
+        assert [channel.basic_get("tasks")[2] for _ in range(3)] == [b"due", b"new", None]
 
 
 @pytest.mark.parametrize("release", SINCE_0_4)

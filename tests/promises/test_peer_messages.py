@@ -1,6 +1,6 @@
 """Peer messages that the previous release has sent are read correctly, and encoded identically.
 
-peer-messages.json has bodies from the packets of a 0.6.0 cluster, each with its expected fields.
+peer-messages.json has bodies from the packets of released versions, each with its expected fields.
 """
 
 import json

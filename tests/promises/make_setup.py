@@ -1,0 +1,50 @@
+"""Record the files of `amqbroker cluster`: python -m tests.promises.make_setup VERSION
+
+The archive has the cluster directory `east` with its bundles, and the files that node a has
+installed, in `etc` and `units`. Its keys and passwords protect nothing.
+"""
+
+import sys
+import tarfile
+import tempfile
+from contextlib import chdir
+from pathlib import Path
+from unittest.mock import patch
+
+from amqbroker.cli.setup.changes import Changes
+from amqbroker.cli.setup.node_files import Layout
+from tests.cli.setup.generated import bundle, run
+
+from .data import HERE
+
+COMMANDS = (
+    "init east a@one b@two c@three --load-balancer front",
+    "replace east c z",
+    "add-operator east ann",
+    "add-operator east bob",
+    "revoke-operator east bob",
+)
+# An operator's edits, in the cluster directory and on the node.
+EDIT = "# An edit.\n"
+EDITED = (Path("east/remote.yaml"), Path("etc/amqbroker.yaml"))
+
+
+def changes() -> Changes:
+    """Return the effect of node a's bundle on the installed files."""
+    return Changes(bundle("a"), Layout(Path("etc")), Path("units"))
+
+
+def record(version: str) -> None:
+    with tempfile.TemporaryDirectory() as directory, chdir(directory):
+        for command in COMMANDS:
+            run(command)
+        with patch("sys.executable", "/opt/amqbroker/bin/python"):
+            changes().apply(-1)
+        for path in EDITED:
+            path.write_text(EDIT + path.read_text())
+        with tarfile.open(HERE / f"setup-{version}.tar.xz", "w:xz") as packed:
+            packed.add(".")
+
+
+if __name__ == "__main__":
+    record(sys.argv[1])

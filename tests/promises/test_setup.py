@@ -1,0 +1,45 @@
+"""The cluster directories, bundles and installed files of earlier releases keep working."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from amqbroker.cli.setup.checks import lineage_problems
+from tests.cli.setup.generated import bundle, run
+
+from .data import HERE, extract_archive, lost
+from .make_setup import EDIT, EDITED, changes
+
+
+@pytest.fixture(autouse=True, params=sorted(path.name for path in HERE.glob("setup-*.tar.xz")))
+def _in_recorded_files(request, tmp_path, monkeypatch):
+    extract_archive(request.param, tmp_path)
+    monkeypatch.chdir(tmp_path)
+
+
+def test_a_released_bundle_installs_the_same_files_on_an_empty_machine():
+    installed = changes().record.bundle.files
+    shutil.rmtree("etc")
+    shutil.rmtree("units")
+    changes().apply(-1)
+    assert {name: Path("etc", name).read_text() for name in installed} == installed
+
+
+@pytest.mark.parametrize(
+    "command", ["renew east", "add east d@one", "replace east b y", "add-operator east eve"]
+)
+def test_a_released_cluster_can_be_changed_and_keeps_its_secrets_and_edits(command):
+    plan, installed = Path("east/plan.json"), bundle("a")
+    before = json.loads(plan.read_text())
+    run(command)
+    for field in ("nodes", "node_pairs", "revision", "earlier_revisions"):
+        del before[field]
+    assert not list(lost(before, json.loads(plan.read_text())))
+    assert not list(lineage_problems(bundle("a"), installed))
+    assert changes().conflicts == []
+    changes().apply(-1)
+    assert all(path.read_text().startswith(EDIT) for path in EDITED)
+    assert Path("etc/operators/ann.pem").exists()
+    assert not Path("etc/operators/bob.pem").exists()
