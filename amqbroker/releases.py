@@ -12,8 +12,8 @@ from typing import Final
 
 from amqbroker.queue_options import ARGUMENTS, OPTIONS, STREAM
 
-# The oldest release (6 means 0.6) with which this one shares a cluster: always the previous one.
-OLDEST_PEER_RELEASE: Final = 6
+# The oldest release (7 means 0.7) with which this one shares a cluster: always the previous one.
+OLDEST_PEER_RELEASE: Final = 7
 
 # Each of the following is the first release that has the behaviour in its comment. They describe
 # stored data, so they stay when OLDEST_PEER_RELEASE passes them.
@@ -30,8 +30,6 @@ STREAMS_RELEASE: Final = 4
 DELETION_INTENTS_RELEASE: Final = 5
 # Leaves disks that can be compared after a restart (cluster/membership/witnesses.py).
 WITNESS_RELEASE: Final = 5
-# Records a queue's standbys (queues/replication/placement.py).
-STANDBY_RELEASE: Final = 7
 # Replicates non-durable queues (queues/replication/non_durable.py).
 NON_DURABLE_REPLICAS_RELEASE: Final = 7
 

@@ -61,7 +61,7 @@ spec:
                 matchLabels: {app: amqbroker}
       containers:
         - name: amqbroker
-          image: amqbroker:0.7.0
+          image: amqbroker:0.8.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: ["--bind", "0.0.0.0:5672"]
           env:

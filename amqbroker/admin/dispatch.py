@@ -54,7 +54,7 @@ from amqbroker.server.loop.runner import Runner
 CALL_TIMEOUT_S: Final = 600.0
 # The width of the counter in a call id. The higher bits hold the calling node's incarnation.
 CALL_COUNTER_BITS: Final = 32
-# The request flag without which release 0.6 would send all rows in one packet.
+# A request's last field. Release 0.7 requires it, but ignores its value.
 ACCEPTS_PARTS: Final = 1
 # The response flag that marks a packet as not the last one of its response.
 MORE_FOLLOWS: Final = 1
@@ -315,10 +315,6 @@ class CommandDispatcher:
         unpacker = Unpacker(call.body)
         call_id, name = unpacker.number(), unpacker.text()
         arguments = json.loads(unpacker.blob())
-        unpacker.number()  # ACCEPTS_PARTS
-        # Release 0.6 divides the arguments among several objects.
-        while unpacker.has_more():
-            arguments |= json.loads(unpacker.blob())
         try:
             async with reserved_output(self._runner, name, arguments):
                 response = await self._commands.run_locally(name, arguments)

@@ -42,7 +42,7 @@ def is_only_node() -> bool:
 
 def warn_about_zookeeper() -> None:
     """Print a warning if stopping a ZooKeeper server would stop the cluster."""
-    # A single broker and a node of the previous release lack the command.
+    # A single broker lacks the command.
     commands = request("ping")["commands"]
     if isinstance(commands, list) and "list_zookeeper_warnings" in commands:
         print_warnings(request("list_zookeeper_warnings")["warnings"])

@@ -143,20 +143,6 @@ def test_an_exclusive_queue_is_not_replicated(cluster):
     assert (queue(cluster, "b").placement, queue(cluster, "b").line.log) == (None, None)
 
 
-def test_replication_begins_once_no_node_runs_an_older_release(cluster):
-    gateway = cluster.administered.cluster
-    gateway.nodes.election.neighbours["c"].version = "0.6.0"
-    mirror(cluster)
-    filled(cluster)
-    assert queue(cluster, "b").placement is None
-    assert gateway.cluster.commits.log.describe_first_unsupported(6) == ""
-    cluster.nodes["c"].stop()
-    cluster.nodes["c"].start()
-    cluster.advance(3.0)
-    assert in_sync(cluster) == "abc"
-    assert "non-durable" in gateway.cluster.commits.log.describe_first_unsupported(6)
-
-
 def test_a_stop_names_the_queues_with_messages_or_consumers_elsewhere(cluster):
     ch, node = filled(cluster), broker(cluster, "b")
     for name in ("empty", "local", "remote", "exclusive"):

@@ -114,7 +114,7 @@ def test_a_feature_is_refused_while_a_stopped_node_last_ran_an_older_release():
 
 
 @pytest.mark.parametrize("away_s", [0, 1])
-@pytest.mark.parametrize("version", ["0.2.0", "0.5.9", "nonsense"])
+@pytest.mark.parametrize("version", ["0.2.0", "0.6.9", "nonsense"])
 def test_every_node_refuses_a_peer_before_the_previous_release(version, away_s):
     cluster = MemoryCluster()
     run_version(cluster, "b", version, away_s)

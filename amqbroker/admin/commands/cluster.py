@@ -77,7 +77,7 @@ class ClusterCommands:
         commands.add(On.NAMED_NODE, self.take_over)
 
     async def apply_configuration(self, changes: object) -> Result:
-        """Replace users and virtual hosts, for a reload on a node of the previous release."""
+        """Replace users and virtual hosts. No node sends this command, but it was released."""
         assert isinstance(changes, list), changes
 
         def apply(broker: Broker) -> int:

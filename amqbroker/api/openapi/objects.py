@@ -146,7 +146,7 @@ CONSUMER: Final = named(
     **alike("ack_required exclusive", flag()),
     active=flag("False while another consumer is the single active one."),
     activity_status=choice(("up", "waiting")),
-    consumer_timeout=nullable(integer("In milliseconds; 0 for none, null from an older node.")),
+    consumer_timeout=integer("In milliseconds; 0 for none."),
     idle_reason=text("Why the consumer receives nothing, or empty."),
     **alike("prefetch_count messages_unacknowledged", integer()),
 )

@@ -27,7 +27,6 @@ from mypy_extensions import i64, mypyc_attr
 from amqbroker.cluster.membership.register import TAKEOVER_EPOCH_SKIP
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.older_nodes import first_unsupported_definition
-from amqbroker.releases import NON_DURABLE_REPLICAS_RELEASE
 
 # The number of recent changes kept for members that reconnect after a brief outage.
 RECENT_ENTRIES_MAX: Final = 1_000
@@ -453,11 +452,8 @@ class DefinitionLog:
         """Describe the first definition that `release` does not support, or return an empty
         string.
         """
-        for each in self._snapshot():
-            if found := first_unsupported_definition([(each.key, each.value or b"")], release):
-                is_mirrored = each.is_transient and release < NON_DURABLE_REPLICAS_RELEASE
-                return f"{found} (delete all mirrored non-durable queues)" if is_mirrored else found
-        return ""
+        stored = [(each.key, each.value or b"") for each in self._snapshot()]
+        return first_unsupported_definition(stored, release)
 
     def _snapshot(self) -> list[Change]:
         """Return all current definitions, updated with any pending changes."""

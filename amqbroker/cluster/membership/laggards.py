@@ -21,7 +21,6 @@ from amqbroker.cluster.membership.slow_disks import RECOVERY_S
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
-from amqbroker.releases import STANDBY_RELEASE
 from amqbroker.runtime import log
 from amqbroker.runtime.timers import TimerTarget
 
@@ -79,8 +78,7 @@ class Laggards(TimerTarget):
         return self._records[node]
 
     def _can_demote(self) -> bool:
-        has_enough = len(self._nodes.members()) > FULL_MEMBERS_MIN
-        return self.is_enabled and has_enough and self._nodes.do_all_members_run(STANDBY_RELEASE)
+        return self.is_enabled and len(self._nodes.members()) > FULL_MEMBERS_MIN
 
     # Measuring.
 

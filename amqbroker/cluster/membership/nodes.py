@@ -123,10 +123,6 @@ class Nodes:
         absent = None if election.register is None else election.register.absent_members.get(node)
         return 0 if absent is None else release_of(absent.version)
 
-    def do_all_members_run(self, release: int) -> bool:
-        """Return whether every member runs, or last ran, this release or a later one."""
-        return all(self.release_of(node) >= release for node in self.members())
-
     def _present_neighbours(self) -> list[Neighbour]:
         return [
             found

@@ -26,7 +26,6 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 from amqbroker.queues.rules.policies import MIN_IN_SYNC, effective_definition
 from amqbroker.queues.types import CLIENT_LOCAL, QUORUM_REPLICAS, RANDOM
-from amqbroker.releases import NON_DURABLE_REPLICAS_RELEASE
 from amqbroker.store.format.checksum import crc32
 
 
@@ -59,7 +58,7 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
     if count is not None:
         return ReplicaSpec(count)
     mode, params = definition.get("ha-mode"), definition.get("ha-params")
-    if not queue.durable and (mode is None or _has_older_node(broker, queue)):
+    if not queue.durable and mode is None:
         return None
     if mode == "all":
         return ReplicaSpec(0)
@@ -69,13 +68,6 @@ def configured_replicas(broker: Broker, queue: Queue) -> ReplicaSpec | None:
         return ReplicaSpec(0, [str(name) for name in params])
     default = broker.config.cluster.copies
     return ReplicaSpec(default) if default > 1 else None
-
-
-def _has_older_node(broker: Broker, queue: Queue) -> bool:
-    """Return whether a non-durable queue must stay unreplicated until an upgrade is complete."""
-    if queue.placement is not None or broker.cluster is None:
-        return False
-    return broker.cluster.why_too_old(NON_DURABLE_REPLICAS_RELEASE, include_stopped=True) != ""
 
 
 def policies_naming(broker: Broker, nodes: Nodes, node: str) -> list[str]:

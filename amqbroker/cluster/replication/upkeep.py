@@ -11,7 +11,6 @@ from typing import final
 
 from amqbroker.cluster.replication.leader import QueueLeader, QueueLeaders
 from amqbroker.core.broker import Broker
-from amqbroker.releases import STANDBY_RELEASE
 
 
 @final
@@ -42,8 +41,6 @@ class LeaderUpkeep:
     def set_slow_nodes(self, slow: frozenset[str], demoted: frozenset[str]) -> None:
         """Record the nodes with slow disks and the demoted ones, and reconsider all mirrors."""
         leaders = self._leaders
-        if (slow or demoted) and not self._nodes.do_all_members_run(STANDBY_RELEASE):
-            slow = demoted = frozenset()
         if slow != leaders.slow_nodes or demoted != leaders.demoted_nodes:
             leaders.slow_nodes, leaders.demoted_nodes = slow, demoted
             self._to_refresh.update(dict.fromkeys(leaders.queues))

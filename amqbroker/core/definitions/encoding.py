@@ -64,8 +64,7 @@ REQUIRED_RELEASE_FIELD: Final = "needs"
 # The name of a marker stored once the default user and virtual host have been created, so that they
 # are not created again.
 DEFAULTS_CREATED: Final = "defaults"
-# The hidden global parameter of management/access/file_edits.py. The previous release replicates
-# parameters, but would reject a new kind of definition.
+# The hidden global parameter of management/access/file_edits.py.
 FILE_EDITS_PARAMETER: Final = "amqbroker-file-edits"
 
 

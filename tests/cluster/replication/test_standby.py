@@ -106,14 +106,6 @@ def test_new_leaders_and_mirrors_avoid_a_slow_node():
         assert sorted(queue(cluster, "a", name).placement.replicas) == ["a", "b"]
 
 
-def test_nobody_is_demoted_while_a_member_runs_an_older_release():
-    cluster = loaded_cluster(leader="a", client_nodes="a")
-    demote_c(cluster)
-    cluster.administered.cluster.nodes.election.neighbours["b"].version = "0.6.0"
-    cluster.play(2.0)
-    assert (cluster.demotions, in_sync(cluster)) == (["", "c", ""], "abc")
-
-
 @pytest.mark.parametrize("steps", [0, 1])
 def test_a_long_batch_counts_as_a_hung_disk_only_without_progress(steps):
     cluster = loaded_cluster(leader="a", client_nodes="a")
