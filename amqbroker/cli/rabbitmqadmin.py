@@ -26,9 +26,11 @@ from inspect import signature
 from typing import Any
 from urllib.parse import quote, urlsplit
 
-from amqbroker.server.tls.clients import client_context
-
 Arguments = dict[str, Any]
+
+# As in server/tls/clients.py, which a downloaded script cannot import. The default flags of Python
+# 3.13 reject many private CAs.
+VERIFY_FLAGS = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
 
 # Maps each argument of `list` to (API path, whether a virtual host can be appended to the path,
 # default columns).
@@ -144,7 +146,8 @@ class Broker:
         }
         if not options.ssl:
             return http.client.HTTPConnection(**address)
-        context = client_context(options.ssl_ca_cert_file)
+        context = ssl.create_default_context(cafile=options.ssl_ca_cert_file)
+        context.verify_flags = VERIFY_FLAGS
         if options.ssl_insecure or options.ssl_disable_hostname_verification:
             context.check_hostname = False
         if options.ssl_insecure:

@@ -1,10 +1,13 @@
 """The standalone rabbitmqadmin script that the broker serves."""
 
+import subprocess
+import sys
 import urllib.request
 
 import pytest
 
 from amqbroker.cli import rabbitmqadmin
+from amqbroker.server.tls.clients import client_context
 from amqbroker.testing import broker
 
 # Each step's command line and expected output.
@@ -47,9 +50,18 @@ def url():
         yield running.management_url.replace("guest:guest@", "")
 
 
-def test_the_broker_serves_the_script_for_download(url):
+@pytest.mark.essential
+def test_the_downloaded_script_needs_only_the_standard_library(url, tmp_path):
+    script = tmp_path / "rabbitmqadmin"
     with urllib.request.urlopen(f"{url}/cli/rabbitmqadmin", timeout=5) as answer:
-        assert answer.read().startswith(b"#!/usr/bin/env python3\n")
+        script.write_bytes(answer.read())
+    assert script.read_bytes().startswith(b"#!/usr/bin/env python3\n")
+    command = [sys.executable, "-I", "-S", script, "--base-uri", url, "--config", ""]
+    assert b"amq.direct" in subprocess.check_output([*command, "list", "exchanges"], timeout=15)
+
+
+def test_the_script_verifies_certificates_like_the_brokers_other_clients():
+    assert client_context().verify_flags == rabbitmqadmin.VERIFY_FLAGS
 
 
 def test_each_command_prints_the_expected_output(url, tmp_path, capsys):
