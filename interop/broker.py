@@ -18,16 +18,25 @@ DEFAULT_COMMAND: Final = "{python} -m amqbroker serve --bind {bind} --data-dir {
 
 
 @contextmanager
-def started(command: str = DEFAULT_COMMAND) -> Iterator[BrokerProcess]:
-    """Run a broker on a free loopback port, with a temporary data directory."""
+def started(
+    command: str = DEFAULT_COMMAND,
+    *,
+    python: str = sys.executable,
+    cwd: Path = SUITE.parent,
+    log_file: Path | None = None,
+) -> Iterator[BrokerProcess]:
+    """Run a broker on a free loopback port, with a temporary data directory.
+
+    A package in `cwd` takes precedence over the one that is installed for `python`.
+    """
     with TemporaryDirectory(prefix="amqbroker-interop-") as folder:
         port = free_port()
         data = Path(folder, "data")
         words = [
-            word.replace("{python}", sys.executable)
+            word.replace("{python}", python)
             .replace("{bind}", f"127.0.0.1:{port}")
             .replace("{data}", str(data))
             for word in shlex.split(command)
         ]
-        with BrokerProcess(words, data, cwd=SUITE.parent) as broker:
+        with BrokerProcess(words, data, python=python, cwd=cwd, log_file=log_file) as broker:
             yield broker

@@ -35,20 +35,28 @@ class Others:
 
 
 @contextmanager
-def others(copies: int = 1) -> Iterator[Others]:
-    """Start ZooKeeper and two nodes. Each durable queue has `copies` replicas."""
+def running_zookeeper() -> Iterator[RealZooKeeper]:
+    """Start a standalone ZooKeeper server with a temporary data directory."""
     if not is_installed():
         raise FailedError("ZooKeeper is not installed: apt-get install zookeeper")
     with TemporaryDirectory(prefix="amqbroker-interop-") as name, ExitStack() as stack:
-        zookeeper = RealZooKeeper(Path(name, "zookeeper"))
+        zookeeper = RealZooKeeper(name)
         stack.callback(zookeeper.stop)
         zookeeper.start_all()
+        yield zookeeper
+
+
+@contextmanager
+def others(copies: int = 1) -> Iterator[Others]:
+    """Start ZooKeeper and two nodes. Each durable queue has `copies` replicas."""
+    with TemporaryDirectory(prefix="amqbroker-interop-") as name, ExitStack() as stack:
+        zookeeper = stack.enter_context(running_zookeeper())
         nodes = []
         for node in _OTHERS:
             settings = Path(name, f"{node}.yaml")
-            settings.write_text(_section(node, zookeeper.hosts, copies))
+            settings.write_text(cluster_section(node, zookeeper.hosts, copies))
             nodes.append(stack.enter_context(started(f"{DEFAULT_COMMAND} --config {settings}")))
-        yield Others(_section(_FRONT, zookeeper.hosts, copies), nodes)
+        yield Others(cluster_section(_FRONT, zookeeper.hosts, copies), nodes)
 
 
 @contextmanager
@@ -118,7 +126,8 @@ def _is_ready(front: BrokerProcess) -> bool:
     return draining == {_FRONT: True} | dict.fromkeys(_OTHERS, False)
 
 
-def _section(node: str, hosts: str, copies: int) -> str:
+def cluster_section(node: str, hosts: str, copies: int) -> str:
+    """Return the `cluster` section of a node's configuration file."""
     cluster = {
         "name": "interop",
         "node": node,

@@ -14,6 +14,13 @@ if worker := os.environ.get("PYTEST_XDIST_WORKER"):
 _CANDIDATES = itertools.cycle(random.sample(PORTS, len(PORTS)))
 
 
+def use_share(index, count):
+    """Limit this process to one of `count` disjoint subsets of its ports."""
+    global _CANDIDATES
+    ports = PORTS[index::count]
+    _CANDIDATES = itertools.cycle(random.sample(ports, len(ports)))
+
+
 def free_port():
     """Return an unused loopback port."""
     while True:

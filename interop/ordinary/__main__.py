@@ -1,0 +1,99 @@
+"""Run ordinary applications on two builds, and fail if the current one serves them worse."""
+
+import argparse
+import os
+import shutil
+import sys
+import textwrap
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from interop.ordinary.accepted import EXPECTED_FAILURES, INTENDED
+from interop.ordinary.comparison import Verdict, judge, upgrade_notes
+from interop.ordinary.deployment import LAYOUTS, prepare
+from interop.ordinary.run import APPLICATIONS, observe
+from tests.promises.releases import LATEST_RELEASE, RELEASE_COMMITS, ROOT, MissingHistory
+from tests.support.ports import use_share
+
+SIDES = ("previous", "current")
+LOGS = ROOT / "build" / "ordinary"
+
+
+def release_name(version_or_commit):
+    """Return the version of a release's commit, and any other argument unchanged."""
+    versions = (
+        name for name, each in RELEASE_COMMITS.items() if version_or_commit.startswith(each)
+    )
+    return next(versions, version_or_commit)
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(prog="python -m interop.ordinary", description=__doc__)
+    build = {"metavar": "VERSION_OR_COMMIT", "type": release_name}
+    parser.add_argument("--previous", default=LATEST_RELEASE, help="default: %(default)s", **build)
+    parser.add_argument("--current", help="default: this checkout", **build)
+    parser.add_argument(
+        "--only", nargs="+", choices=APPLICATIONS, metavar="APP", help="any of: %(choices)s"
+    )
+    parser.add_argument("--layout", choices=LAYOUTS, help="default: both")
+    return parser.parse_args()
+
+
+def observe_side(side, build, layout, names):
+    use_share(SIDES.index(side), len(SIDES))
+    return observe(build, layout, names, LOGS / layout / side)
+
+
+def observe_both(builds, layout, names):
+    """Run both builds at the same time, so that they share the machine's conditions."""
+    with ProcessPoolExecutor(len(SIDES), get_context("fork")) as pool:
+        runs = [
+            pool.submit(observe_side, side, build, layout, names)
+            for side, build in zip(SIDES, builds, strict=True)
+        ]
+        return [run.result() for run in runs]
+
+
+def report(previous, current, options):
+    """Print the observations that are wrong or differ, and return all verdicts."""
+    notes = upgrade_notes((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), options.previous)
+    # The table describes this checkout.
+    failures = () if options.current else EXPECTED_FAILURES
+    verdicts = []
+    for key in sorted(previous.keys() | current.keys()):
+        pair = previous.get(key), current.get(key)
+        verdict, reason = judge(key, *pair, failures, INTENDED, notes)
+        verdicts.append(verdict)
+        if verdict != Verdict.SAME:
+            print(f"{verdict.value}: {key}" + (f" ({reason})" if reason else ""))
+            for side, each in zip(SIDES, pair, strict=True):
+                value = "not observed" if each is None else textwrap.shorten(repr(each.value), 300)
+                print(f"    {side + ':':9} {value}", flush=True)
+    return verdicts
+
+
+def main():
+    options, started_at, verdicts = parse_arguments(), time.monotonic(), Counter()
+    # Otherwise every start of a node would compile all modules again.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    print(f"{options.current or 'this checkout'} beside {options.previous}; logs in {LOGS}")
+    with TemporaryDirectory(prefix="amqbroker-ordinary-") as directory:
+        try:
+            builds = [prepare(getattr(options, side), Path(directory, side)) for side in SIDES]
+        except MissingHistory as error:
+            return str(error)
+        names = [name for name in APPLICATIONS if name in (options.only or APPLICATIONS)]
+        for layout in [options.layout] if options.layout else LAYOUTS:
+            shutil.rmtree(LOGS / layout, ignore_errors=True)
+            verdicts.update(report(*observe_both(builds, layout, names), options))
+    print(", ".join(f"{verdicts[each]} {each.value}" for each in Verdict if verdicts[each]))
+    print(f"{time.monotonic() - started_at:.0f} s, and {sum(os.times()[:4]):.0f} s of CPU time")
+    return any(verdict.fails for verdict in verdicts)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,79 @@
+"""Runs the applications together on one deployment, and collects their observations."""
+
+import inspect
+import pprint
+import threading
+import time
+import traceback
+from contextlib import ExitStack, redirect_stderr, redirect_stdout
+
+from interop.ordinary.applications import scripts, services, tasks, workers
+from interop.ordinary.deployment import TIMEOUT_S, deployed
+from interop.ordinary.phases import Phase, Schedule
+from interop.ordinary.tenant import Tenant
+from tests.support.polling import FailedError
+
+APPLICATIONS = {
+    name: function
+    for module in (workers, services, tasks, scripts)
+    for name, function in inspect.getmembers(module, inspect.isfunction)
+    if function.__module__ == module.__name__ and not name.startswith("_")
+}
+PHASE_TIMEOUT_S = 3 * TIMEOUT_S
+_OPERATOR = "the operator"
+
+
+def observe(build, layout, names, directory):
+    """Return the observations by `layout/application/name`. Needs a process of its own."""
+    directory.mkdir(parents=True)
+    with ExitStack() as stack:
+        log = stack.enter_context((directory / "clients.log").open("w", buffering=1))
+        stack.enter_context(redirect_stdout(log))
+        stack.enter_context(redirect_stderr(log))
+        deployment = stack.enter_context(deployed(build, layout, directory))
+        schedule = Schedule([_OPERATOR, *names])
+        tenants = [Tenant(name, deployment, schedule, directory) for name in names]
+        for tenant in tenants:
+            tenant.create_vhost()
+            stack.enter_context(tenant.resources)
+        for tenant in tenants:
+            threading.Thread(target=_run_application, args=(tenant,), daemon=True).start()
+        _operate(deployment, schedule, tenants)
+        observations = {
+            f"{layout}/{tenant.name}/{name}": observation
+            for tenant in tenants
+            for name, observation in tenant.observations.items()
+        }
+        pprint.pprint(observations, width=200)
+        return observations
+
+
+def _run_application(tenant):
+    failure = None
+    try:
+        with tenant.resources:
+            APPLICATIONS[tenant.name](tenant)
+            # Stopping its clients earlier would change the findings.
+            tenant.await_phase(Phase.PAUSE)
+    except Exception as error:
+        traceback.print_exc()
+        failure = repr(error)
+    tenant.check("exception", failure, None)
+    tenant.check("interruptions", sorted(tenant.interruptions), [])
+    tenant.await_phase(Phase.FINISHED)
+
+
+def _operate(deployment, schedule, tenants):
+    for phase in Phase:
+        if not schedule.advance(_OPERATOR, phase, PHASE_TIMEOUT_S):
+            raise FailedError(f"{phase.name} still waits for {schedule.behind(phase)}")
+        print(time.strftime("%X"), phase.name)
+        if phase == Phase.FINDINGS:
+            for tenant in tenants:
+                tenant.note("findings", tenant.findings())
+        elif phase == Phase.PAUSE and deployment.is_cluster:
+            deployment.pause()
+        elif phase == Phase.ROLLING_RESTART and deployment.is_cluster:
+            deployment.restart_in_turn()
+        for node in deployment.nodes:
+            node.check()

@@ -1,0 +1,113 @@
+"""An application's view of a run: its virtual host, the phases, and its observations."""
+
+import copy
+import itertools
+import time
+from contextlib import ExitStack, suppress
+
+from interop.ordinary.comparison import Observation
+from interop.ordinary.deployment import FIRST, TIMEOUT_S
+from interop.ordinary.phases import Phase
+from tests.support.polling import FailedError, wait_until
+
+PATIENCE_ROUNDS = 60
+POLL_S = 0.25
+TRAFFIC_INTERVAL_S = 0.5
+# These findings depend on the speed of the machine.
+_TIMED_FINDINGS = ("idle", "growing", "slow", "too_few_replicas")
+
+
+class Tenant:
+    def __init__(self, name, deployment, schedule, directory):
+        self.name = self.vhost = name
+        self.deployment = deployment
+        self.schedule = schedule
+        self.directory = directory
+        self.observations = {}
+        #: Closed connections, cancelled consumers and nacks that no fault explains.
+        self.interruptions = set()
+        #: Closed once the application has returned, and the findings have been read.
+        self.resources = ExitStack()
+
+    def create_vhost(self):
+        self.deployment.api("PUT", f"vhosts/{self.vhost}", {})
+        rights = dict.fromkeys(("configure", "write", "read"), ".*")
+        self.deployment.api("PUT", f"permissions/{self.vhost}/guest", rights)
+        if self.deployment.is_cluster:
+            self.set_policy({})
+
+    def neighbour(self):
+        """Return a tenant with another virtual host, whose observations count as this one's."""
+        other = copy.copy(self)
+        other.vhost = f"{self.vhost}_neighbour"
+        other.create_vhost()
+        return other
+
+    def set_policy(self, definition, queue=None):
+        """Set the policy of one queue, or of all others. In a cluster, it also mirrors them."""
+        mirroring = {"ha-mode": "all"} if self.deployment.is_cluster else {}
+        policy = {
+            "pattern": f"^{queue}$" if queue else ".*",
+            "priority": 1 if queue else 0,
+            "apply-to": "queues",
+            "definition": mirroring | definition,
+        }
+        self.deployment.api("PUT", f"policies/{self.vhost}/{queue or 'all'}", policy)
+
+    def uri(self, node=FIRST):
+        return f"amqp://guest:guest@{self.deployment.node(node).address}/{self.vhost}"
+
+    def findings(self):
+        """Return the warnings and critical findings of the virtual host."""
+        return sorted(
+            f"{each['kind']} {each['name']}"
+            for each in self.deployment.api("GET", "attention")["findings"]
+            if each["vhost"] == self.vhost
+            and each["severity"] != "info"
+            and each["kind"] not in _TIMED_FINDINGS
+        )
+
+    # Observations.
+
+    def check(self, name, value, correct):
+        """Record an outcome that has one correct value, whatever the previous release does."""
+        self.observations[name] = Observation(value, value == correct)
+
+    def note(self, name, value):
+        """Record an outcome that must equal the previous release's, unless it is also checked."""
+        self.observations.setdefault(name, Observation(value))
+
+    # Waiting.
+
+    def await_phase(self, phase):
+        self.schedule.advance(self.name, phase)
+
+    def traffic(self):
+        """Yield message ids at a steady rate until the last phase, and one more in it."""
+        for number in itertools.count():
+            is_last = self.schedule.advance(self.name, Phase.END, TRAFFIC_INTERVAL_S)
+            yield str(number)
+            if is_last:
+                return
+
+    def require(self, condition, description):
+        """Wait for a condition without which the application cannot continue."""
+        wait_until(condition, description, TIMEOUT_S, POLL_S)
+
+    def eventually(self, condition):
+        """Wait for a condition that every release meets, and return whether it holds."""
+        with suppress(FailedError):
+            self.require(condition, "")
+        return bool(condition())
+
+    def soon(self, condition):
+        """Wait for a condition that a release may never meet, and return whether it holds.
+
+        The limit is a number of replies from every node, so it grows on a busy machine.
+        """
+        for _ in range(PATIENCE_ROUNDS):
+            if condition():
+                return True
+            self.deployment.ask_all("health")
+            time.sleep(POLL_S)
+        return False

@@ -1,0 +1,99 @@
+"""The verdicts and the phases of the suite of ordinary applications (interop/ordinary/)."""
+
+import pytest
+
+from interop.ordinary.accepted import INTENDED
+from interop.ordinary.comparison import (
+    ExpectedFailure,
+    Intended,
+    Observation,
+    Verdict,
+    judge,
+    upgrade_notes,
+)
+from interop.ordinary.phases import Phase, Schedule
+from tests.promises.releases import RELEASE_COMMITS, ROOT
+
+KEY = "node/export/saved"
+CORRECT, WRONG = Observation(100, True), Observation(66, False)
+CHANGELOG = """\
+## 0.3.0, not released yet
+### Upgrade notes
+- `get` returns
+  fewer messages.
+### Fixed
+- A crash.
+## 0.2.0, 2026-01-01
+### Upgrade notes
+- An older change.
+"""
+
+
+@pytest.mark.parametrize(
+    ("previous", "current", "verdict", "fails"),
+    [
+        (CORRECT, CORRECT, Verdict.SAME, False),
+        (CORRECT, Observation(101, True), Verdict.SAME, False),
+        (WRONG, CORRECT, Verdict.BETTER, False),
+        (CORRECT, WRONG, Verdict.WORSE, True),
+        (WRONG, WRONG, Verdict.WRONG, True),
+        (None, WRONG, Verdict.WRONG, True),
+        (CORRECT, None, Verdict.WORSE, True),
+        (Observation(200), Observation(200), Verdict.SAME, False),
+        (Observation(200), Observation(204), Verdict.CHANGED, True),
+        (None, Observation(200), Verdict.NOT_COMPARED, False),
+    ],
+)
+def test_worse_wrong_and_changed_outcomes_fail(previous, current, verdict, fails):
+    assert judge(KEY, previous, current)[0] == verdict
+    assert verdict.fails == fails
+
+
+@pytest.mark.parametrize(
+    ("pattern", "current", "is_deterministic", "verdict", "fails"),
+    [
+        ("*/export/saved", WRONG, True, Verdict.EXPECTED_FAILURE, False),
+        (KEY, CORRECT, True, Verdict.UNEXPECTED_PASS, True),
+        (KEY, CORRECT, False, Verdict.NOT_REPRODUCED, False),
+        (KEY, None, True, Verdict.WORSE, True),
+        ("cluster/export/saved", WRONG, True, Verdict.WORSE, True),
+    ],
+)
+def test_expected_failures(pattern, current, is_deterministic, verdict, fails):
+    table = [ExpectedFailure(pattern, "a defect", is_deterministic)]
+    assert judge(KEY, CORRECT, current, table)[0] == verdict
+    assert verdict.fails == fails
+
+
+@pytest.mark.parametrize(
+    ("previous", "value", "phrase", "verdict"),
+    [
+        (CORRECT, 66, "returns fewer messages", Verdict.INTENDED),
+        (CORRECT, 67, "returns fewer messages", Verdict.WORSE),
+        (WRONG, 66, "returns fewer messages", Verdict.WRONG),
+        (CORRECT, 66, "A crash", Verdict.UNANNOUNCED),
+        (CORRECT, 66, "An older change", Verdict.UNANNOUNCED),
+        (CORRECT, 66, "", Verdict.UNANNOUNCED),
+    ],
+)
+def test_an_intended_change_needs_its_value_and_a_new_upgrade_note(
+    previous, value, phrase, verdict
+):
+    table, notes = [Intended(KEY, value, "a reason", phrase)], upgrade_notes(CHANGELOG, "0.2.0")
+    assert judge(KEY, previous, WRONG, (), table, notes)[0] == verdict
+    assert verdict.fails == (verdict != Verdict.INTENDED)
+
+
+def test_the_changelog_announces_every_intended_change():
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    notes = upgrade_notes(changelog, next(iter(RELEASE_COMMITS)))
+    assert [each for each in INTENDED if not each.reason or each.phrase not in notes] == []
+
+
+def test_a_phase_waits_for_every_participant():
+    schedule = Schedule(["early", "late"])
+    assert not schedule.advance("early", Phase.END, 0)
+    assert schedule.behind(Phase.PAUSE) == ["late"]
+    assert schedule.advance("late", Phase.PAUSE, 0)
+    assert schedule.advance("early", Phase.START, 0)
+    assert schedule.phase == Phase.PAUSE
