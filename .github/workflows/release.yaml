@@ -9,7 +9,11 @@ permissions:
   contents: read
 
 jobs:
+  complete:
+    uses: ./.github/workflows/complete.yaml
+
   sdist:
+    needs: complete
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5

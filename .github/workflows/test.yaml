@@ -1,4 +1,4 @@
-# The checks and tests on each Python. `.ci/run` is the complete suite.
+# The checks and tests on each Python. `.ci/run --all` is the complete suite.
 name: Test
 
 on:
@@ -19,6 +19,9 @@ jobs:
         python: ["3.11", "3.12", "3.13", "3.14"]
     steps:
       - uses: actions/checkout@v5
+        with:
+          # The rollback tests run earlier releases.
+          fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}

@@ -1,0 +1,42 @@
+# `.ci/run --all`, for the nightly and release workflows.
+name: Complete
+
+on:
+  workflow_call:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  all:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    # The script runs as root, installs Debian's packages, and creates namespaces and mounts.
+    container:
+      image: debian:bookworm
+      options: --privileged --init --shm-size 2g
+    env:
+      CI_TIME_FACTOR: "2"
+      LANG: C.UTF-8
+    steps:
+      # Without git, the checkout would have no history.
+      - name: Install git and Python
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends ca-certificates curl git python3 xz-utils
+          git config --system --add safe.directory '*'
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "20"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install Python 3.12 for the socket tests
+        run: |
+          micromamba create -y -q -p /opt/python3.12 --override-channels -c conda-forge python=3.12
+          ln -s /opt/python3.12/bin/python3.12 /usr/local/bin/
+      - run: .ci/run --all
