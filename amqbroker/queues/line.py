@@ -280,7 +280,7 @@ class Line:
             assert self.queue.stream is not None, self.id
             self.queue.stream.settle(entry)
             return
-        record(self.queue, reason, 1)
+        record(self.queue, reason, 1, entry)
         if self.traced is not None:
             self.traced.settled(entry, reason)
         self.release(entry)

@@ -18,12 +18,15 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.drops import Drops, LineBudget, Losses, is_limit
 from amqbroker.queues.statistics.reasons import Reason
 from amqbroker.runtime import log
+from amqbroker.wire.properties import expiration_ms
 
 if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
     from amqbroker.queues.queue import Queue
 
 # The keys of a ledger's totals, besides the names of reasons.
@@ -161,15 +164,15 @@ def close_ledger(queue: Queue, vhost: str) -> None:
         )
 
 
-def record(queue: Queue, reason: Reason, count: i64) -> None:
-    """Count messages that a queue has removed or refused."""
+def record(queue: Queue, reason: Reason, count: i64, entry: QueueEntry | None = None) -> None:
+    """Count messages that a queue has removed or refused. `entry` is a single one, if known."""
     if reason is reasons.ACKNOWLEDGED:
         queue.ledger._acknowledged += count
     elif count > 0:
-        _record_other(queue, reason, count)
+        _record_other(queue, reason, count, entry)
 
 
-def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
+def _record_other(queue: Queue, reason: Reason, count: i64, entry: QueueEntry | None) -> None:
     ledger, context = queue.ledger, queue.context
     if ledger._tally is None:
         ledger._tally = Tally()
@@ -178,8 +181,20 @@ def _record_other(queue: Queue, reason: Reason, count: i64) -> None:
     if not (queue.is_delay_queue and reason is reasons.MOVED):
         # Leaving an internal delay queue is not a removal from the node's point of view.
         context.ledger.totals.add(reason, count)
+    if reason is reasons.EXPIRED and queue.consumers.all and _has_own_deadline(queue, entry):
+        # The sender has asked that the message be skipped while the consumers are busy.
+        return
     is_unexpected = reason is reasons.CYCLE or reason is reasons.NO_DEAD_LETTER_TARGET
     is_lasting = queue.owner == 0 and not queue.auto_delete
     if (is_unexpected or (is_lasting and is_limit(reason))) and queue.vhost is not None:
         exchange = queue.rules.dead_letter_exchange or ""
         context.ledger.drops.add(context, reason, queue.vhost.name, queue.name, exchange, count)
+
+
+def _has_own_deadline(queue: Queue, entry: QueueEntry | None) -> bool:
+    """Return whether messages have reached their `expiration`, rather than the queue's TTL."""
+    ttl_ms = queue.rules.message_ttl_ms
+    if entry is None or entry.message.is_evicted():
+        return ttl_ms == NO_LIMIT
+    own_ms = expiration_ms(entry.message.header)
+    return own_ms >= 0 and (ttl_ms == NO_LIMIT or own_ms <= ttl_ms)

@@ -1,6 +1,7 @@
 """Queues that need attention."""
 
 import pytest
+from pamqp.commands import Basic
 
 from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX
 from amqbroker.management.findings.report import Findings
@@ -186,6 +187,21 @@ def test_only_work_queues_count_as_lacking_consumers(node, ch):
     node.advance(0.1)
     reasons = {n: row["reason"] for (k, n), row in findings(node)[0].items() if k == "unconsumed"}
     assert reasons == {"parked": "the queue holds dead letters", "jobs": ""}
+
+
+@pytest.mark.parametrize("has_worker", [False, True])
+@pytest.mark.parametrize("ttl_ms", [None, 500, 9000])
+def test_a_senders_own_expiration_is_reported_only_without_workers(node, ch, has_worker, ttl_ms):
+    ch.declare_queue("q", arguments={} if ttl_ms is None else {"x-message-ttl": ttl_ms})
+    if has_worker:
+        worker = node.channel()
+        worker.call(Basic.Qos(prefetch_count=1), Basic.QosOk)
+        worker.consume("q")
+        ch.publish(b"long job", key="q")
+    ch.publish(b"poll", key="q", properties=Basic.Properties(expiration="1000"))
+    node.advance(2.0)
+    assert node.queue("q").ledger.totals()["expired"] == 1
+    assert (("expired", "q") in findings(node)[0]) == (ttl_ms == 500 or not has_worker)
 
 
 def test_unchanged_queues_are_reported_without_being_judged_again(node, ch):
