@@ -267,6 +267,10 @@ class Queue:
         trust_earlier_ttls(self, rules)
         if rules.schedule_header and rules.schedule_header != self.rules.schedule_header:
             self.ensure_schedule().doubt_deadlines()
+        gains_limit = rules.has_length_limit() and not self.rules.has_length_limit()
+        if gains_limit and self.schedule is not None and self.due_times is not None:
+            # The rows of tasks that are already due would exempt them after a restart.
+            self.due_times.all_changed()
         self.rules = rules
         if rules.has_strict_priorities:
             self._ensure_priority_lines()
@@ -402,7 +406,7 @@ class Queue:
             return self.stream.storage.count()
         count: i64 = 0 if self.skipped is None else self.skipped.entries.count
         if self.schedule is not None:
-            count -= self.schedule.stubs.count
+            count += self.schedule.due_tasks.entries.count - self.schedule.stubs.count
         if self.priority_lines is None:
             count += self.line.ready.count
             return count if self.groups is None else count + self.groups.entries.count
@@ -416,7 +420,7 @@ class Queue:
             return self.stream.storage.body_bytes()
         size: i64 = 0 if self.skipped is None else self.skipped.body_bytes
         if self.schedule is not None:
-            size -= self.schedule.stub_bytes
+            size += self.schedule.due_tasks.body_bytes - self.schedule.stub_bytes
         if self.priority_lines is None:
             size += self.line.body_bytes()
             return size if self.groups is None else size + self.groups.body_bytes
@@ -426,10 +430,10 @@ class Queue:
 
     def limited_count(self) -> i64:
         """Return the number of messages that count towards the length limits."""
-        return self.ready_count() - (0 if self.schedule is None else self.schedule.due_tasks.count)
+        return self.ready_count() - (0 if self.schedule is None else self.schedule.exemptions.count)
 
     def limited_bytes(self) -> i64:
-        return self.ready_bytes() - (0 if self.schedule is None else self.schedule.due_task_bytes)
+        return self.ready_bytes() - (0 if self.schedule is None else self.schedule.exempt_bytes)
 
     def unacked_messages(self) -> i64:
         """Return the number of unacknowledged messages. A stream has none, although its consumers
@@ -661,10 +665,10 @@ class Queue:
         while sent < limit and (pruner is None or not self._yields_prefetch()):
             if pruner is not None and (pruner.is_overdue or not is_head_live(self, wall_ms)):
                 drops += drop_expired(self, drops_max - drops, False)
-                if pruner.is_overdue or (self.skipped is not None and self._awaits_token()):
+                if pruner.is_overdue or (self.has_ready_aside() and self._awaits_token()):
                     break
                 if groups is None:
-                    if self.skipped is not None and self._restore_skipped_for_consumer():
+                    if self.has_ready_aside() and self._restore_for_consumer():
                         continue
                 elif self._is_awaited():
                     newly_blocked = groups.block_busy_heads(limit - sent)
@@ -751,7 +755,7 @@ class Queue:
         """Return whether a consumer wants a message. An empty queue blocks no consumer, which
         would make it claim a share of the channel's prefetch limit.
         """
-        if self.line.ready.count == 0 and self.skipped is None:
+        if self.line.ready.count == 0 and not self.has_ready_aside():
             return self.consumers.can_any_take()
         return self.consumers.next_consumer() is not None
 
@@ -778,8 +782,20 @@ class Queue:
         limit.wait(WHOLE_QUEUE)
         return True
 
-    def _restore_skipped_for_consumer(self) -> bool:
-        return self.consumers.next_consumer() is not None and self.restore_skipped()
+    def has_ready_aside(self) -> bool:
+        """Return whether skipped messages or due tasks are outside the ready lists."""
+        has_tasks = self.schedule is not None and self.schedule.due_tasks.entries.count > 0
+        return has_tasks or self.skipped is not None
+
+    def _restore_for_consumer(self) -> bool:
+        if self.consumers.next_consumer() is None:
+            self.consumers.mark_busy(self.context)
+            return False
+        return self.restore_skipped() or self.recall_task()
+
+    def recall_task(self) -> bool:
+        """Bring a due task back to the head if it is next. A delivery pass may undo this."""
+        return self.schedule is not None and self.schedule.due_tasks.recall()
 
     def restore_skipped(self) -> bool:
         """Move messages that a move has skipped back to the ready list if they are next in delivery
@@ -824,6 +840,9 @@ class Queue:
         exchange. The entries must be neither ready nor unacknowledged."""
         if reason in (REJECTED, DELIVERY_LIMIT) and self.stream is None and not self.deleted:
             self.ensure_failures().discarded(entries, reason == REJECTED)
+        if self.schedule is not None:
+            for entry in entries:
+                self.schedule.forget_task(entry)
         if self.rules.dead_letter_exchange is not None and not self.deleted:
             self.ensure_dead_letters().add(entries, reason)
             return
@@ -962,6 +981,7 @@ class Queue:
             self.groups,
             self.skipped,
             self.schedule,
+            None if self.schedule is None else self.schedule.due_tasks,
         ]
         return [each for each in lists if each is not None]
 
@@ -1055,6 +1075,7 @@ def _bring_next_to_head(queue: Queue, is_administrator: bool) -> bool:
     is_caught_up = queue.catch_up()
     while is_caught_up and queue.restore_skipped():
         is_caught_up = queue.catch_up()
+    queue.recall_task()
     if groups is not None:
         groups.release_oldest()
     return is_caught_up
@@ -1066,7 +1087,7 @@ def take_next(queue: Queue, is_administrator: bool) -> QueueEntry | None:
     if queue.is_suspended or not queue.has_unclaimed_messages():
         return None
     groups = queue.groups
-    if (groups is not None or queue.skipped is not None) and not _bring_next_to_head(
+    if (groups is not None or queue.has_ready_aside()) and not _bring_next_to_head(
         queue, is_administrator
     ):
         return None

@@ -69,7 +69,7 @@ def has_only_ready_messages(queue: Queue) -> bool:
         queue.unacked_count == 0
         and queue.retrying_count() == 0
         and queue.scheduled_count() == 0
-        and (queue.skipped is None or queue.skipped.entries.count == 0)
+        and not queue.has_ready_aside()
         and (queue.groups is None or queue.groups.entries.count == 0)
         and _dead_lettering_count(queue) == 0
     )
@@ -199,7 +199,10 @@ def entry_lists(queue: Queue, state: str) -> list[SortedEntries]:
     if state == DEAD_LETTERING:
         return [line.dead_letters for line in queue.lines() if line.dead_letters is not None]
     waiting = _waiting_messages(queue, state)
-    return [] if waiting is None else [waiting.entries]
+    lists = [] if waiting is None else [waiting.entries]
+    if state == READY and queue.schedule is not None:
+        lists.append(queue.schedule.due_tasks.entries)
+    return lists
 
 
 def blocked_groups(queue: Queue, count_max: int) -> list[tuple[str, int]]:

@@ -8,6 +8,7 @@ and prints the rest.
 import argparse
 import sys
 import time
+from collections import Counter
 from itertools import count
 
 from tests.model.machine import play, shorten
@@ -16,16 +17,23 @@ from tests.model.machine import play, shorten
 def explore(first, runs, minutes, **options):
     """Play `runs` seeds, or for `minutes` if that is set. Return the number of findings."""
     started, played, steps, findings = time.monotonic(), 0, 0, 0
+    early_ends = Counter()
     for seed in count(first) if minutes else range(first, first + runs):
         if minutes and time.monotonic() - started > minutes * 60:
             break
         outcome = play(seed, **options)
         played, steps = played + 1, steps + len(outcome.steps)
+        if outcome.early_end:
+            early_ends[outcome.early_end] += 1
         if outcome.finding:
             findings += 1
             print(f"seed {seed}: {outcome.finding}", flush=True)
     seeds, seconds = f"seeds {first} to {first + played - 1}", time.monotonic() - started
-    print(f"{played} runs ({seeds}), {steps} steps, {seconds:.0f} s, {findings} findings")
+    print(f"{played} runs ({seeds}), {steps} steps, {seconds:.0f} s")
+    passed = played - findings - early_ends.total()
+    print(f"{passed} passed, {findings} findings, {early_ends.total()} ended early")
+    for reason, number in early_ends.most_common():
+        print(f"  {number} because {reason}")
     return findings
 
 

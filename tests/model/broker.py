@@ -18,6 +18,7 @@ allows several:
 - whether a dead letter gets the space that a full queue frees in the same step; a deduplicating
   queue may count that space as free before it delivers
 - whether an expired message that is not at the head of a queue with groups is removed at once
+- whether an expired message is removed at once behind tasks that are not exempt from a TTL
 - whether limits and expiry apply to the publishes of a commit before its requeues free capacity
   under the channel's prefetch limit
 """
@@ -25,7 +26,6 @@ allows several:
 from dataclasses import replace
 from functools import partial
 
-from tests.model.buckets import UndecidableError
 from tests.model.channel import FAILED
 from tests.model.orders import Order, in_some_order
 from tests.model.queue import (
@@ -143,11 +143,10 @@ class Broker:
 
     def close_channel(self, channel, how=FAILED):
         """Close a channel and requeue its deliveries."""
-        for each in channel.held():
-            is_cancelled = each.consumer and each.consumer not in channel.consumers.values()
-            if is_cancelled and each.message.content.is_task and each.queue.rules.counts_returns:
-                # A stopped worker's tasks may cost no attempt, which the model does not predict.
-                raise UndecidableError
+        for each in [] if channel.consumers else channel.held():
+            # A worker that is stopped cancels its consumers first.
+            is_task = each.consumer and each.message.content.is_task
+            each.message.returns_free = is_task and each.queue.rules.counts_returns
         self.channels.remove(channel)
         self.cancel(*channel.consumers.values())
         channel.roll_back()
@@ -203,8 +202,6 @@ class Broker:
                 if self.pages and any(each.expires_at != UNLIMITED for each in queue.messages):
                     # The node may know only that some message of the same segment has expired.
                     self.doubtful_ids += message.held_ids
-                if message.has_stale_row and queue.has_limit():
-                    raise UndecidableError
                 message.is_exempt &= queue.has_limit()
                 message.durable = True
                 message.was_witnessed |= message.state == DEAD_LETTERING
@@ -418,6 +415,10 @@ class Broker:
     def _expire(self, queue, view):
         queue.expire_delayed()
         queue.expire()
+        if tasks := queue.tasks():
+            kept = [m for m in queue.having(WAITING) if view.find(queue, WAITING, m)]
+            passed = [each for each in tasks if not queue.has_expired(each)]
+            queue.expire(behind=passed, kept=kept)
         for message in queue.having(WAITING) if queue.rules.has_groups else []:
             if not queue.has_expired(message) or view.find(queue, WAITING, message):
                 continue

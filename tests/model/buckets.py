@@ -65,4 +65,4 @@ class Buckets:
         """Raise UndecidableError if a token may arrive just before or just after `now`."""
         for key, (_, slack) in self.used.items():
             if self.tokens(key, now - UNCERTAIN_MS) != self.tokens(key, now + UNCERTAIN_MS + slack):
-                raise UndecidableError
+                raise UndecidableError("a rate limit gains a token on the edge of a tick")

@@ -240,7 +240,7 @@ def draw_content(run):
         link_id=choice(LINK_IDS) if rules.LINK_IDS in run.features else None,
     )
     if rules.SCHEDULE in run.features and run.chance(0.5):
-        content = replace(content, not_before=run.model.now + choice([-80, 120, 320, 1520, 9020]))
+        content = replace(content, not_before=run.model.now + choice(run.countdowns_ms))
         content = replace(content, is_task=run.has_tasks and int(content.body[:4]) % 2 == 0)
     is_doubtful = content.id in run.model.doubtful_ids or content.link_id in run.model.doubtful_ids
     return replace(content, id=None, link_id=None) if is_doubtful else content

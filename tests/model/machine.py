@@ -31,8 +31,8 @@ RATE_REMAINDERS = (3, 6)
 LONG_RETRY_REMAINDERS = (7, 10)
 # These remainders by 13 add scheduled messages.
 SCHEDULE_REMAINDERS = (4, 11)
-# So does this remainder by 17, with which half of them are Celery tasks.
-TASK_REMAINDER = 0
+# So do these remainders by 17, with limits, and with half of the messages as Celery tasks.
+TASK_REMAINDERS = (0, 5, 9)
 LINK_ID_DIGITS, STREAM_DIGITS = (3, 4), (5, 6)
 DEAD_LETTER_REMAINDERS = (8, 9)
 # In these runs, the operator also counts, deletes and releases selected messages.
@@ -77,11 +77,15 @@ SEARCH_WEIGHTS = {operators.count_matches: 3, operators.delete: 5, operators.del
 
 @dataclass
 class Outcome:
-    """The numbers of the steps played, their trace, and the finding that ended the run, if any."""
+    """The numbers of the steps played, their trace, and the finding that ended the run, if any.
+
+    `early_end` is the reason why the model could not judge the remaining steps.
+    """
 
     steps: list[int]
     story: list[str]
     finding: str = ""
+    early_end: str = ""
 
     def __str__(self):
         return "\n".join([*self.story, self.finding])
@@ -94,6 +98,9 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, qu
     if maintenance:
         run, declare = planned.MaintenanceRun(Random(seed)), cluster_run.declare_all
         opening, weights = OPENING, WEIGHTS | cluster_run.WEIGHTS | planned.WEIGHTS
+        if seed % 17 in TASK_REMAINDERS:
+            _add_tasks(run, "length")
+            weights = weights | {operators.deliver_now: 8}
     elif not cluster and seed % 20 in DEAD_LETTER_REMAINDERS:
         run, declare = dead_letter_run.DeadLetterRun(Random(seed)), dead_letter_run.declare_all
         opening, weights = dead_letter_run.OPENING, dead_letter_run.WEIGHTS
@@ -115,9 +122,11 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, qu
         if seed % 11 in LONG_RETRY_REMAINDERS:
             run.features.append(LONG_RETRIES)
             weights = weights | {operators.restart: 4 * weights[operators.restart]}
-        run.has_tasks = seed % 17 == TASK_REMAINDER
-        if seed % 13 in SCHEDULE_REMAINDERS or run.has_tasks:
+        if seed % 17 in TASK_REMAINDERS:
+            _add_tasks(run, "length", "ttl")
+        elif seed % 13 in SCHEDULE_REMAINDERS:
             run.features.append(SCHEDULE)
+        if SCHEDULE in run.features:
             weights = weights | SEARCH_WEIGHTS | {operators.restart: 2 * weights[operators.restart]}
     run.is_quick = quick
     outcome = Outcome([], run.story)
@@ -130,8 +139,9 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, qu
             run.begin_step(f"{seed} {number}")
             (drawn,) = run.random.choices(list(weights), list(weights.values()))
             (opening[number] if number < len(opening) else drawn)(run)
-    except UndecidableError:
-        run.tell("the run ends, because the rules allow several outcomes")
+    except UndecidableError as error:
+        outcome.early_end = str(error)
+        run.tell(f"the run ends, because {error}")
     except Exception as error:  # any exception in the node is a finding
         is_ours = isinstance(error, AssertionError) and "tests/model" in _origin(error)
         outcome.finding = str(error).split("\n")[0] if is_ours else ""
@@ -139,6 +149,12 @@ def play(seed, steps=range(STEPS_A_RUN), *, cluster=False, maintenance=False, qu
     finally:
         run.node.close()
     return outcome
+
+
+def _add_tasks(run, *limits):
+    run.has_tasks = True
+    # A feature that is listed twice is drawn more often.
+    run.features += [SCHEDULE, SCHEDULE, *limits]
 
 
 def _declare_queues(run):

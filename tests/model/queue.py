@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field, fields, replace
 from itertools import compress
 
-from tests.model.buckets import Buckets, UndecidableError
+from tests.model.buckets import Buckets
 from tests.model.rules import UNLIMITED, Rules
 
 # The outcome of a delivery whose connection is closed for maintenance.
@@ -80,7 +80,7 @@ class Message:
     due_at: float = 0  # the end of its retry delay
     jitter: float = 0  # how much earlier the delay may end, until the node has shown its choice
     is_exempt: bool = False  # it is a due task that length limits ignore until its delivery
-    has_stale_row: bool = False  # it is a task that became due without an exemption
+    returns_free: bool = False  # a stopped worker is returning it, which is no attempt
     last_tag: int = 0  # the tag of its latest delivery
     has_slot: bool = False  # it counts towards its group's limit
     has_link_id: bool = False  # it arrived with a link id, or the queue assigned one
@@ -461,32 +461,27 @@ class Queue:
         at_once = []
         for message in messages:
             message.redelivered = True
-            if how == DISMISSED:
+            if how == DISMISSED or message.returns_free:
+                message.returns_free = False
                 at_once.append(message)
                 continue
             # A worker only holds a task until its time, which is no attempt.
             early_ms = (
                 message.content.not_before - self.broker.now if message.content.is_task else 0
             )
-            if early_ms > 0 and self.broker.pages:
-                # After basic.get, a paged-out task does not keep its time.
-                raise UndecidableError
             message.returns += not (early_ms > 0 and self.rules.counts_returns)
             if message.returns > self.rules.delivery_limit:
                 self.die(message, "delivery_limit")
                 continue
             message.saved_returns = message.returns if self.rules.counts_returns else 0
             if delay := self.rules.delay(max(message.returns, 1), how):
-                if early_ms > 0:
-                    # The delay ends at the task's time at the latest, which is not on a tick.
-                    raise UndecidableError
-                self._delay(message, delay)
+                self._delay(message, delay, at_most=early_ms if early_ms > 0 else UNLIMITED)
             else:
                 at_once.append(message)
         self.put_back(at_once)
 
-    def _delay(self, message, delay):
-        shortest, longest = self.rules.delay_range(delay)
+    def _delay(self, message, delay, at_most=UNLIMITED):
+        shortest, longest = (min(each, at_most) for each in self.rules.delay_range(delay))
         message.state, message.due_at = DELAYED, self.broker.now + longest
         message.jitter = longest - shortest
 
@@ -524,7 +519,6 @@ class Queue:
     def _make_due(self, message):
         message.state, message.offered = WAITING, True
         message.is_exempt = message.content.is_task and self.has_limit() and self.had_consumer
-        message.has_stale_row = message.content.is_task and not message.is_exempt
 
     def release(self, message):
         """Make a scheduled message due now, which starts the queue's TTL."""
@@ -595,31 +589,37 @@ class Queue:
         for message in filter(self.has_expired, self.having(DELAYED)):
             self.die(message, "expired")
 
-    def expire(self, *, also_new=False, behind=()):
+    def is_exempt_from_ttl(self, message):
+        has_ttl = min(self.rules.ttl, message.content.ttl) < UNLIMITED
+        return has_ttl and message.expires_at == UNLIMITED and message in self.tasks()
+
+    def tasks(self):
+        return [m for m in self.having(WAITING) if m.content.is_task and self.rules.has_schedule]
+
+    def expire(self, *, also_new=False, behind=(), kept=()):
         """Drop expired messages from the head of the queue, looking past the messages in `behind`.
 
         Messages that have not been offered to consumers yet expire only with `also_new`. With
-        strict priorities, each priority has a head of its own.
+        strict priorities, each priority has a head of its own. Those in `kept` count as live.
         """
         live_heads = set()
         for message in [each for each in self.having(WAITING) if each not in behind]:
+            if self.is_exempt_from_ttl(message):
+                continue
             head = None if self.rules.max_priority else message.place[:2]
-            if not self.has_expired(message) or not (message.offered or also_new):
+            is_live = not self.has_expired(message) or message in kept
+            if is_live or not (message.offered or also_new):
                 live_heads.add(head)
             elif head not in live_heads:
                 self.die(message, "expired")
 
-    def drop_head(self, at_most=UNLIMITED, ignored=(), counts_exempt=False):
+    def drop_head(self, at_most=UNLIMITED, ignored=()):
         """Drop messages from the head while a drop-head queue is over its limits. Return the
         count."""
-        waiting, dropped = [] if self.rules.refuses else self.having(WAITING), 0
+        waiting, dropped = [] if self.rules.refuses else self.counted(), 0
         waiting = [each for each in waiting if each not in ignored]
-        while dropped < at_most and self.exceeds_limits(
-            [each.content for each in waiting if not each.is_exempt]
-        ):
-            if waiting[0].is_exempt and self.consumers:
-                break
-            dropped += counts_exempt or not waiting[0].is_exempt
+        while dropped < at_most and self.exceeds_limits([each.content for each in waiting]):
+            dropped += 1
             self.die(waiting.pop(0), "maxlen")
         return dropped
 
@@ -629,7 +629,7 @@ class Queue:
         if not (self.rules.max_length and self.rules.max_bytes):
             self.drop_head()
         self.expire(also_new=True)
-        while self.drop_head(at_most=1, counts_exempt=True):
+        while self.drop_head(at_most=1):
             self.expire(also_new=True)
         for message in self.messages:
             message.offered = True

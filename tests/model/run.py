@@ -27,6 +27,7 @@ class Run(Driver):
     witness_type = "classic"
     is_quick = False  # whether to skip the passive declares of unchanged queues
     has_tasks = False
+    countdowns_ms = (-80, 120, 320, 1520, 9020)
 
     def __init__(self, random, *, has_link_ids=False, extras=()):
         # Each run has only some features, so that they interact often.
@@ -184,12 +185,7 @@ class Run(Driver):
         entries += broker.dead_letters.entries()
         for queue in broker.all_queues():
             entries += queue.deduplication.entries() if queue.deduplication else []
-            entries += [
-                e
-                for part in (queue.retries, queue.groups, queue.schedule)
-                if part
-                for e in part.held_entries()
-            ]
+            entries += [e for part in queue.waiting_lists() for e in part.held_entries()]
         for channel in map(self.node.memory_node.core_channel, self.wires.values()):
             entries += channel.unacked.entries()
             entries += channel.transaction.settled_entries() if channel.transaction else []

@@ -89,6 +89,19 @@ class Schedules(Part):
     def clients(self):
         return [Worker(self) for _ in range(2)]
 
+    def check_limits(self, channel):
+        """Check that ordinary messages expire behind due tasks."""
+
+        def ready_count():
+            return channel.declare_queue(WORK, passive=True).message_count
+
+        self.publish(channel, 1.0)
+        self.cluster.advance(1.5)
+        tasks = ready_count()
+        channel.publish(b"ordinary", key=WORK)
+        self.cluster.advance(2.0)
+        assert ready_count() <= tasks, "tasks shield expired messages"
+
     def check(self, channel):
         if any(part.loses for part in self.run.parts):
             return
@@ -97,6 +110,8 @@ class Schedules(Part):
         queues = [node.node.broker.vhosts["/"].queues[WORK] for node in self.cluster.up()]
         counts = [queue.scheduled_count() for queue in queues if queue.role != REMOTE_LEADER]
         assert counts == [len(distant)], f"{counts} are scheduled, not {len(distant)}"
+        if self.has_tasks:
+            self.check_limits(channel)
         for body in channel.get_bodies(WORK):
             self.delivered(body)
         lost = {b"%d" % number for number in range(COUNT)} - self.arrived - distant

@@ -45,19 +45,10 @@ def _committed_bytes(queue: Queue) -> i64:
     return queue.limited_bytes() - (0 if watermark is None else watermark.body_bytes)
 
 
-def _is_head_spared(queue: Queue) -> bool:
-    """Return whether drops must wait, because the head is a due task that a worker will take."""
-    if queue.schedule is None or not queue.consumers.all:
-        return False
-    return queue.schedule.starts_with_task(queue.first_line())
-
-
 def has_excess_on_disk(queue: Queue) -> bool:
     """Return whether the queue is over its limits, and may have to read a message to drop it."""
     rules = queue.rules
     if rules.overflow != DROP_HEAD or not rules.has_length_limit() or queue.stream is not None:
-        return False
-    if _is_head_spared(queue):
         return False
     excess = _excess(_committed_count(queue), rules.max_length)
     return excess + _excess(_committed_bytes(queue), rules.max_length_bytes) > 0 and any(
@@ -111,7 +102,7 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
         drops = _drop_until_within_limits(queue, keep, keep_bytes, drops_max, False)
         pruner.surplus_count = _excess(_committed_count(queue), keep)
         pruner.surplus_bytes = _excess(_committed_bytes(queue), keep_bytes)
-    if rules.overflow != DROP_HEAD or _is_head_spared(queue):
+    else:
         pruner.clear_surplus()
     return drops
 
@@ -136,15 +127,17 @@ def _drop_until_within_limits(
         if excess == 0 and excess_bytes == 0:
             break
         queue.restore_skipped()
+        if queue.schedule is not None:
+            queue.schedule.due_tasks.recall_counted()
         line = queue.first_line()
         ready = line.ready
         before = ready.count
-        if before == 0 or line.is_head_uncommitted() or _is_head_spared(queue):
+        if before == 0 or line.is_head_uncommitted():
             break
         if drops == drops_max:
             queue.ensure_pruner().is_overdue = True
             break
-        if queue.schedule is not None and queue.schedule.clear_head(line):
+        if queue.schedule is not None and queue.schedule.pass_uncounted_head(line):
             drops_max -= 1
             continue
         if not line.is_head_loaded():
@@ -153,8 +146,6 @@ def _drop_until_within_limits(
                 break
         else:
             entry = ready.take()
-            if queue.schedule is not None:
-                queue.schedule.forget_task(entry)
             has_expired = one_by_one and drops > 0 and 0 < entry.expires_at <= wall_ms
             if has_expired != (reason == EXPIRED):
                 if dropped:

@@ -161,7 +161,7 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
     """
     wall_ms = queue.context.wall_ms()
     expired: list[QueueEntry] = []
-    if queue.groups is not None or queue.skipped is not None:
+    if queue.groups is not None or queue.skipped is not None or queue.schedule is not None:
         expired = _take_expired_blocked_or_skipped(queue, wall_ms, drops_max, include_new)
     drops: i64 = len(expired)
     if expired and queue.schedule is not None:
@@ -171,6 +171,8 @@ def drop_expired(queue: Queue, drops_max: i64, include_new: bool) -> i64:
             drops += queue.dead_letters.resume(drops_max - drops)
         if queue.schedule is not None:
             cleared = queue.schedule.clear_heads(max(drops_max - drops, 1))
+            if cleared == 0 and include_new and queue.schedule.pass_tasks_without_ttl():
+                cleared = 1
             if cleared > 0 and drops + cleared >= drops_max:
                 queue.ensure_pruner().is_overdue = True
                 drops = drops_max
@@ -239,6 +241,8 @@ def _take_expired_blocked_or_skipped(
         )
         if queue.skipped is not None and skipped is not None:
             queue.skipped.take(entry)
+        elif queue.schedule is not None and queue.schedule.due_tasks.entries.first() is entry:
+            queue.schedule.due_tasks.take(entry)
         else:
             assert queue.groups is not None, queue.name
             queue.groups.drop(entry)
@@ -250,9 +254,15 @@ def _next_expiring_blocked_or_skipped(queue: Queue) -> QueueEntry | None:
     """Return the blocked or skipped message that expires next."""
     blocked = None if queue.groups is None else queue.groups.next_expiring()
     skipped = None if queue.skipped is None else queue.skipped.entries.first()
-    if skipped is None or skipped.expires_at == 0:
-        return blocked
-    return skipped if blocked is None or skipped.expires_at < blocked.expires_at else blocked
+    # A task has a deadline if it arrived before the queue's first consumer.
+    task = None if queue.schedule is None else queue.schedule.due_tasks.entries.first()
+    return _expiring_first(_expiring_first(blocked, skipped), task)
+
+
+def _expiring_first(found: QueueEntry | None, other: QueueEntry | None) -> QueueEntry | None:
+    if other is None or other.expires_at == 0:
+        return found
+    return other if found is None or other.expires_at < found.expires_at else found
 
 
 def _segment_has_expired(queue: Queue, line: Line, wall_ms: i64, include_new: bool) -> bool:

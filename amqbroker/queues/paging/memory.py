@@ -239,7 +239,7 @@ class Memory:
         self.release(message)
         size: i64 = len(message.body)
         # A task that a worker holds before its `eta` has neither been attempted nor hung.
-        eta_ms = NO_TIME if entry.consumer is None else eta_of(message)
+        eta_ms = eta_of(message) if _is_delivered(entry) else NO_TIME
         entry.message = (
             self.placeholder(size) if eta_ms == NO_TIME else eta_placeholder(size, eta_ms)
         )
@@ -468,3 +468,11 @@ def _keeps_head(line: Line, share: i64) -> bool:
     queue, cost = line.queue, head_cost(line)
     is_small = cost <= HEAD_BYTES_MAX and (cost <= share or queue.is_scheduled)
     return is_small and (queue.needs_message_checks or queue.consumers.needs_head())
+
+
+def _is_delivered(entry: QueueEntry) -> bool:
+    """Return whether a client may hold an outstanding entry, through a consumer or `basic.get`."""
+    queue = entry.line.queue
+    if entry.consumer is not None or queue.traffic.gets == 0:
+        return entry.consumer is not None
+    return not any(each.entries.find(entry.queue_id, entry.index) for each in queue.waiting_lists())

@@ -221,7 +221,7 @@ class DueTimes(StateWriter):
             return []
         return [
             entry
-            for entries in [schedule.entries, schedule.stubs, schedule.due_tasks]
+            for entries in [schedule.entries, schedule.stubs, schedule.exemptions]
             for entry in entries.between(page[0], first, first + PAGE_INDEXES, PAGE_INDEXES)
         ]
 

@@ -97,7 +97,13 @@ class Round:
         line = self._line
         if not self.served:
             return False
-        if line.ready.count == 0 or self._bytes >= ROUND_BYTES_MAX:
+        if self._bytes >= ROUND_BYTES_MAX:
+            return True
+        schedule = line.queue.schedule
+        task = None if schedule is None else schedule.due_tasks.entries.first()
+        if task is not None and task.index < self._end_index:
+            return False
+        if line.ready.count == 0:
             return True
         return line.is_head_uncommitted() or (
             line.is_head_loaded() and line.ready.head().index >= self._end_index
@@ -287,6 +293,7 @@ class MessageGroups(WaitingMessages):
                 return work + self._stall()
             if queue.restore_skipped():
                 return work + 1
+            queue.recall_task()
             if (
                 ready.count == 0
                 or not self._line.is_head_loaded()

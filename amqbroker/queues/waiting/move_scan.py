@@ -20,6 +20,7 @@ from mypy_extensions import i64
 from amqbroker.queues.limits.ttl import drop_expired
 from amqbroker.queues.paging.lookup import EvictedMessageReader, UnreadLoader, unread_segment_of
 from amqbroker.queues.paging.memory import ReadHandler, ReadRequest
+from amqbroker.queues.paging.page_in import page_in
 from amqbroker.queues.sorted_entries import precedes
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.waiting.base import WaitingMessages
@@ -56,8 +57,8 @@ class ScannedMessage:
 
     __slots__ = (
         "due_at",
-        "due_task",
         "entry",
+        "exemption",
         "is_first_visit",
         "message",
         "scheduled_ms",
@@ -75,8 +76,8 @@ class ScannedMessage:
         self.due_at = 0.0
         # If a scheduled message was taken, its due time in Unix milliseconds.
         self.scheduled_ms: i64 = 0
-        # If one of `Schedule.due_tasks` was taken, its stub.
-        self.due_task: QueueEntry | None = None
+        # If one of `Schedule.exemptions` was taken, its stub.
+        self.exemption: QueueEntry | None = None
 
 
 @final
@@ -157,14 +158,18 @@ class QueueScan(ReadHandler):
             assert queue.groups is not None, queue.name
             queue.groups.take(entry)
         else:
+            if entry.message.is_evicted():
+                page_in(entry, scanned.message)
             if queue.groups is not None:
                 queue.groups.acquire_slot(entry)
-            if self._wanted is None or _is_head(entry):
+            if entry.outstanding:
+                queue.ensure_schedule().due_tasks.take(entry)
+            elif self._wanted is None or _is_head(entry):
                 entry.line.ready.take()
             else:
                 entry.line.pick(entry)
         if queue.schedule is not None:
-            scanned.due_task = queue.schedule.due_tasks.find(entry.queue_id, entry.index)
+            scanned.exemption = queue.schedule.exemptions.find(entry.queue_id, entry.index)
         entry.line.record_latency(entry)
         entry.outstanding = True
         entry.consumer = None
@@ -173,7 +178,7 @@ class QueueScan(ReadHandler):
 
     def leave(self, scanned: ScannedMessage) -> None:
         """Leave the current message in the queue."""
-        if scanned.state == READY and self._wanted is None:
+        if scanned.state == READY and self._wanted is None and not scanned.entry.outstanding:
             skip(self._queue, scanned.entry.line.ready.take())
 
     def revisit(self, scanned: ScannedMessage) -> None:
@@ -200,7 +205,7 @@ class QueueScan(ReadHandler):
                 self._queue.needs_message_checks = True
                 ready.append(entry)
             else:
-                if (task := scanned.due_task) is not None:
+                if (task := scanned.exemption) is not None:
                     self._queue.ensure_schedule().exempt_task(task, task.due_ms())
                 ready.append(entry)
         if ready:
@@ -287,6 +292,7 @@ class QueueScan(ReadHandler):
         others: list[tuple[WaitingMessages | None, str]] = [
             (queue.retries, DELAYED),
             (queue.schedule, SCHEDULED),
+            (None if queue.schedule is None else queue.schedule.due_tasks, READY),
         ]
         for waiting, other_state in others:
             entry = self._next_waiting_entry(waiting)

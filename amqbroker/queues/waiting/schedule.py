@@ -20,8 +20,8 @@ the messages that were enqueued before the queue had the option. The exceptions,
 has *released*, have a state record of their own (early_releases.py).
 
 A Celery task is treated like one that a worker holds: it has no deadline, and is exempt from length
-limits until it is delivered. That does not apply to a queue that has had no consumer, such as a
-delay queue.
+limits until it is delivered (due_tasks.py). That does not apply to a queue that has had no
+consumer, such as a delay queue.
 
 Due times follow the system clock, and deadlines the cluster's clock.
 """
@@ -51,6 +51,7 @@ from amqbroker.queues.sorted_entries import BY_TAG, SortedEntries
 from amqbroker.queues.statistics.arrivals import ArrivalTimes
 from amqbroker.queues.stored_state import load_state, save_state
 from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.due_tasks import DueTasks
 from amqbroker.queues.waiting.due_times import due_times_of, is_restoring
 from amqbroker.queues.waiting.early_releases import NOT_RELEASED, RELEASED_RECORD, EarlyReleases
 from amqbroker.queues.waiting.header_times import NO_TIME, UNREADABLE
@@ -110,8 +111,9 @@ class Schedule(WaitingMessages):
         "_preloader",
         "_queue",
         "_unpaged_bytes",
-        "due_task_bytes",
         "due_tasks",
+        "exempt_bytes",
+        "exemptions",
         "released",
         "stub_bytes",
         "stubs",
@@ -124,8 +126,9 @@ class Schedule(WaitingMessages):
         self.stubs = SortedEntries()
         self.stub_bytes: i64 = 0
         # With a length limit: stubs for the due tasks that await their delivery.
-        self.due_tasks = SortedEntries()
-        self.due_task_bytes: i64 = 0
+        self.exemptions = SortedEntries()
+        self.exempt_bytes: i64 = 0
+        self.due_tasks = DueTasks(queue)
         self._by_due_time = SortedEntries(BY_TAG)
         self.released = EarlyReleases()
         # By line id: when the waiting messages became due. One that overtakes an earlier one counts
@@ -223,6 +226,9 @@ class Schedule(WaitingMessages):
                 self._note(entry)
             if is_few:
                 self._store(entry)
+        tasks = self.due_tasks.entries
+        for entry in tasks.between(line.id, first, last + 1, tasks.count):
+            entry.redelivered = True
         is_unloaded = first < last and is_restoring(self._queue)
         if line.horizon is not None and (is_unloaded or not is_few):
             line.horizon.withdraw_due_horizon()
@@ -258,7 +264,7 @@ class Schedule(WaitingMessages):
         """Set aside the first message of a line if it is scheduled. Return whether anything has
         changed.
         """
-        task = self.due_tasks.first_from(line.id, 0) if self._queue.skipped is None else None
+        task = self.exemptions.first_from(line.id, 0) if self._queue.skipped is None else None
         if task is not None and task.line is line and task.index < self._first_waiting(line):
             self.forget_task(task)
             return True
@@ -441,28 +447,51 @@ class Schedule(WaitingMessages):
 
     def exempt_task(self, entry: QueueEntry, due_ms: i64) -> None:
         """Exempt a due message from length limits, if it is a task."""
-        if (
-            entry.is_scheduled_task()
-            and self._queue.rules.has_length_limit()
-            and self.has_workers()
-        ):
+        if not (entry.is_scheduled_task() and self._queue.rules.has_length_limit()):
+            return
+        # A restart exempts every due task that still has a row.
+        self._store(entry)
+        if self.has_workers():
             stub = _stub_for(entry)
             stub.set_due_ms(due_ms)
             # Its stored row must not promise that it is undelivered.
             stub.redelivered = True
-            self.due_tasks.add(stub)
-            self.due_task_bytes += stub.message.body_bytes()
-            self._store(stub)
+            self.exemptions.add(stub)
+            self.exempt_bytes += stub.message.body_bytes()
 
-    def starts_with_task(self, line: Line) -> bool:
-        return self.due_tasks.find(line.id, line.first_index()) is not None
+    def pass_tasks_without_ttl(self) -> bool:
+        """Set aside a head that is exempt from its TTL, and return whether there was one."""
+        queue = self._queue
+        # Like a blocked message, each task keeps an entry in memory.
+        if self.due_tasks.entries.count >= queue.context.blocked_quota.count_max:
+            return False
+        for line in queue.lines():
+            if line.ready.count == 0 or not line.is_head_loaded() or line.is_head_uncommitted():
+                continue
+            head, letters = line.ready.head(), queue.dead_letters
+            if head.expires_at != 0 or (letters and letters.will_resume(line.id, head.index)):
+                continue
+            ttl_ms, message = queue.rules.message_ttl_ms, head.message
+            if (ttl_ms != NO_LIMIT or expiration_ms(message.header) >= 0) and self.is_task(message):
+                self.due_tasks.set_aside_head(line)
+                return True
+        return False
+
+    def pass_uncounted_head(self, line: Line) -> bool:
+        """Like `clear_head`, but also set aside a task that is exempt from length limits."""
+        if self.clear_head(line):
+            return True
+        if not line.is_head_loaded() or self.exemptions.find(line.id, line.first_index()) is None:
+            return False
+        self.due_tasks.set_aside_head(line)
+        return True
 
     def forget_task(self, entry: QueueEntry) -> None:
         """End the exemption of a message that is no longer ready, if it has one."""
-        stub = self.due_tasks.find(entry.queue_id, entry.index)
+        stub = self.exemptions.find(entry.queue_id, entry.index)
         if stub is not None:
-            self.due_tasks.remove(stub)
-            self.due_task_bytes -= stub.message.body_bytes()
+            self.exemptions.remove(stub)
+            self.exempt_bytes -= stub.message.body_bytes()
             self._store(stub)
 
     def note_due(self, line: Line, index: i64, time: float) -> None:
@@ -481,8 +510,12 @@ class Schedule(WaitingMessages):
         """
         context, times = self._queue.context, self._due_since.get(line.id)
         since = inf if times is None else times.arrived_by(index)
-        entry = line.ready.find(index)
-        if entry is not None and self._queue.rules.schedule_header:
+        entry = line.ready.find(index) or self.due_tasks.entries.find(line.id, index)
+        if (
+            entry is not None
+            and not entry.message.is_evicted()
+            and self._queue.rules.schedule_header
+        ):
             waited_ms = context.system_ms() - self.time_of(entry.message)
             if waited_ms >= 0:
                 since = min(since, context.now - float(waited_ms) / 1000)
@@ -492,7 +525,8 @@ class Schedule(WaitingMessages):
     def _first_waiting(self, line: Line) -> i64:
         groups = self._queue.groups
         blocked = None if groups is None else groups.entries.first()
-        return line.first_index() if blocked is None else min(blocked.index, line.first_index())
+        first = self.due_tasks.first_index(line)
+        return first if blocked is None else min(blocked.index, first)
 
     # Releases.
 
@@ -581,12 +615,12 @@ class Schedule(WaitingMessages):
         self.remove_all_entries()
 
     def _clear_indexes(self) -> None:
-        chunks = self._by_due_time.chunks() + self.stubs.chunks() + self.due_tasks.chunks()
-        self._queue.context.disposal.add(chunks, self.count() + self.due_tasks.count)
-        self.due_tasks = SortedEntries()
+        chunks = self._by_due_time.chunks() + self.stubs.chunks() + self.exemptions.chunks()
+        self._queue.context.disposal.add(chunks, self.count() + self.exemptions.count)
+        self.exemptions = SortedEntries()
         self._by_due_time = SortedEntries(BY_TAG)
         self.stubs = SortedEntries()
-        self.stub_bytes = self.due_task_bytes = 0
+        self.stub_bytes = self.exempt_bytes = 0
         self._notable = {}
         self._due_since = {}
         self.update_timer()

@@ -39,6 +39,13 @@ def skip(queue: Queue, entry: QueueEntry) -> None:
     queue.touch()
 
 
+def precedes_head(queue: Queue, entry: QueueEntry) -> bool:
+    """Return whether an entry comes before all committed messages of the ready lists."""
+    line = queue.first_line()
+    has_head = line.ready.count > 0 and not line.is_head_uncommitted()
+    return not has_head or precedes(entry, line.id, line.first_index())
+
+
 def return_gradually(queue: Queue, waiting: WaitingMessages) -> bool:
     """Make all the waiting messages ready without visiting them, and return True. Return False if
     they fit the turn's budget, or if the queue has skipped messages already.
@@ -80,9 +87,7 @@ class SkippedMessages(WaitingMessages):
         """
         first = self.entries.first()
         assert first is not None, self._queue.name
-        line = self._queue.first_line()
-        has_head = line.ready.count > 0 and not line.is_head_uncommitted()
-        if has_head and not precedes(first, line.id, line.first_index()):
+        if not precedes_head(self._queue, first):
             return False
         self.restore_some()
         return True

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.queues.celery import is_task
+from amqbroker.queues.celery import eta_of, is_task
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.waiting.header_times import NO_TIME
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client
@@ -35,6 +36,7 @@ def take_free_return(client: Client, entry: QueueEntry) -> bool:
 def _is_workers_task(client: Client, entry: QueueEntry) -> bool:
     if client.hello is not None and client.hello.worker_name:
         return True
-    if entry.consumer is None or entry.message.is_evicted():
+    if entry.consumer is None:
         return False
-    return is_task(entry.message.header)
+    message = entry.message
+    return eta_of(message) != NO_TIME if message.is_evicted() else is_task(message.header)

@@ -16,6 +16,7 @@ UNTIMED_FEATURES = [*PLAIN_FEATURES, "length", "bytes", "overflow", "groups", ru
 
 class MaintenanceRun(ClusterRun):
     witness_type = "quorum"
+    countdowns_ms = (-80, 7_200_000, 7_200_000)  # only `deliver_now` ends the long ones
 
     def choose_features(self):
         self.features = self.random.sample([*UNTIMED_FEATURES, *rules.SLOW_FEATURES], 5)

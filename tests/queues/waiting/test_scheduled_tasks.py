@@ -13,6 +13,7 @@ from tests.support.queues.paging import PagingNode, press
 from tests.support.queues.schedules import SCHEDULE, after, counts, declare, schedule
 
 ONE = {"x-max-length": 1}
+TTL = {"x-message-ttl": 1000}
 REJECTING = {"x-overflow": "reject-publish"}
 
 
@@ -70,7 +71,7 @@ def test_a_task_may_arrive_before_its_worker(node, is_first_worker):
     assert ch.get_bodies("q") == [b"10", b"11"]
 
 
-def test_an_overflow_spares_due_tasks_while_a_worker_runs(any_node):
+def test_an_overflow_spares_due_tasks(any_node):
     node = any_node
     ch = served(node, ONE)
     worker = slow_worker(node.channel())
@@ -80,12 +81,82 @@ def test_an_overflow_spares_due_tasks_while_a_worker_runs(any_node):
     assert list(work(worker, 4)) == [10, 11, 12, -3]
 
 
-def test_a_queue_without_workers_stays_bounded(node):
-    ch = served(node, ONE)
-    schedule(node, ch, 10, 11)
+@pytest.mark.parametrize("has_worker", [False, True])
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("limit", "kept"),
+    [(ONE, [b"-3"]), (TTL, []), (TTL | GROUPS, []), (TTL | {"x-max-priority": 3}, [])],
+)
+def test_due_tasks_shield_no_other_message(any_node, limit, kept, restarts, has_worker):
+    node = any_node
+    schedule(node, served(node, limit), 10, 11, 12)
     node.advance(13.0)
+    if restarts:
+        node.restart(clean=False)
+    ch, worker = node.channel(), node.channel()
+    if has_worker:
+        slow_worker(worker)
+    schedule(node, ch, -1, -2, -3)
+    node.advance(2.0)
+    assert node.queue("q").ready_count() == 3 - has_worker + len(kept)
+    if has_worker:
+        assert list(work(worker, 3)) == [10, 11, 12]
+    else:
+        assert ch.get_bodies("q") == [b"10", b"11", b"12", *kept]
+
+
+def test_a_requeued_task_counts_towards_the_length_limit(any_node):
+    node = any_node
+    ch = served(node, TTL | ONE)
+    schedule(node, ch, 10, 11)
+    node.advance(12.0)
+    slow_worker(node.channel()).close()
+    schedule(node, ch, -1)
+    assert ch.get_bodies("q") == [b"11", b"-1"]
+
+
+def test_a_task_with_its_own_expiration_shields_no_other_message(node):
+    ch = served(node)
+    schedule(node, ch, 10, expiration="1000")
+    node.advance(11.0)
+    schedule(node, ch, -1, expiration="1000")
+    node.advance(2.0)
+    assert counts(node.queue("q")) == (1, 0)
+
+
+@pytest.mark.parametrize("limit", [TTL, TTL | GROUPS, ONE])
+def test_paged_out_due_tasks_keep_their_order(limit):
+    node = PagingNode()
+    ch = served(node, limit)
+    schedule(node, ch, *range(10, 160), size=200)
+    node.advance(161.0)
     schedule(node, ch, -1, -2)
-    assert ch.get_bodies("q") == [b"-2"]
+    press(node)
+    tasks = node.queue("q").schedule.due_tasks.held_entries()
+    assert sum(task.message.is_evicted() for task in tasks) > 100
+    assert list(work(slow_worker(ch), 150)) == list(range(10, 160))
+
+
+def test_groups_of_due_tasks_take_turns(node):
+    rates = {"x-delivery-rate": "1/s", "x-group-delivery-rate": "100/s", "x-group-limit": 9}
+    ch = served(node, TTL | GROUPS | rates)
+    schedule(node, ch, 1, 2, 3, 4)
+    schedule(node, ch, 5, 6, headers={"customer": "bob"})
+    node.advance(7.0)
+    ch.consume("q", no_ack=True)
+    node.advance(9.0)
+    assert [int(ch.expect_delivery().body) for _ in range(6)] == [1, 5, 2, 6, 3, 4]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_new_limit_counts_the_tasks_that_are_already_due(node, restarts):
+    schedule(node, served(node), 10, 900)
+    node.advance(11.0)
+    policy(node, max_length=1)
+    if restarts:
+        node.restart(clean=True)
+    schedule(node, node.channel(), -1)
+    assert counts(node.queue("q")) == (1, 1)
 
 
 @pytest.mark.parametrize("end_term", [kill_leader, lambda cluster: cluster.drain("b")])

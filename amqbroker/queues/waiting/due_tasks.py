@@ -1,0 +1,84 @@
+"""Scheduled Celery tasks that are due. TTLs and length limits ignore them, as if a worker had them.
+
+Those limits act only at the head of a line, so a task there is *set aside*. It still counts as
+ready, and is *recalled* when it is the next message that somebody takes. For example, with a length
+limit of 1, t for tasks and m for other messages:
+
+                            ready list      set aside
+    t1 and t3 are due       t1 m2 t3
+    m4 and m5 arrive        m5              t1 t3
+    a worker has room       t1 m5           t3
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, final
+
+from mypy_extensions import i64
+
+from amqbroker.queues.sorted_entries import SortedEntries
+from amqbroker.queues.waiting.base import WaitingMessages
+from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE, precedes_head
+
+if TYPE_CHECKING:
+    from amqbroker.queues.entry import QueueEntry
+    from amqbroker.queues.line import Line
+    from amqbroker.queues.queue import Queue
+
+
+@final
+class DueTasks(WaitingMessages):
+    """The tasks of one queue that are set aside."""
+
+    __slots__ = ("_counted", "_queue")
+
+    def __init__(self, queue: Queue) -> None:
+        super().__init__()
+        self._queue = queue
+        # Those that are exempt only from a TTL, for example because they were requeued.
+        self._counted = SortedEntries()
+
+    def set_aside_head(self, line: Line) -> None:
+        self._queue.context.holders.add(self)
+        task = line.ready.take()
+        self.add_entry(task)
+        if self._queue.ensure_schedule().exemptions.find(line.id, task.index) is None:
+            self._counted.add(task)
+
+    def first_index(self, line: Line) -> i64:
+        """Return the index of a line's first ready message, which may be set aside."""
+        task, index = self.entries.first_from(line.id, 0), line.first_index()
+        return min(index, task.index) if task is not None and task.line is line else index
+
+    def recall(self) -> bool:
+        """Return the first task to the ready list if it is next. Return whether it was."""
+        return self._recall(self.entries)
+
+    def recall_counted(self) -> bool:
+        """Like `recall`, for the first task that a length limit may drop."""
+        return self._recall(self._counted)
+
+    def _recall(self, entries: SortedEntries) -> bool:
+        first = entries.first()
+        if first is None or not precedes_head(self._queue, first):
+            return False
+        tasks = entries.first_n(RESTORE_BATCH_SIZE) if first.message.is_evicted() else [first]
+        for task in tasks:
+            self.take(task)
+        self._queue.put_back(tasks)
+        return True
+
+    def take(self, task: QueueEntry) -> None:
+        self.remove_entry(task)
+        if self._counted.find(task.queue_id, task.index) is not None:
+            self._counted.remove(task)
+        if self.entries.count == 0:
+            self._queue.context.holders.remove(self)
+
+    def detach_entries(self) -> SortedEntries:
+        self._queue.context.holders.remove(self)
+        self._counted = SortedEntries()
+        return super().detach_entries()
+
+    def release_entries(self) -> None:
+        self.take_all()
