@@ -208,7 +208,10 @@ class Broker:
                 message.redelivered |= clean and message.state == DEAD_LETTERING
                 message.offered = True
                 if not self._stays_delayed(message) and message.state != SCHEDULED:
-                    message.state, message.has_slot = WAITING, False
+                    if message.state == DEAD_LETTERING and not clean:
+                        queue.revive(message)
+                    else:
+                        message.state, message.has_slot = WAITING, False
         for letter in waiting:
             source = letter.source
             is_kept = source in self.queues.values() and letter.message in source.messages

@@ -516,6 +516,17 @@ class Queue:
                 self.die(message, "expired")
         return scheduled != self.having(SCHEDULED)
 
+    def revive(self, message):
+        """Undo a death after a crash. A task is rescued if its first worker has arrived since."""
+        message.state, message.has_slot, content = WAITING, False, message.content
+        if (
+            message in self.tasks()
+            and self.had_consumer
+            and message.expires_at < content.not_before
+        ):
+            message.expires_at, message.due_at = UNLIMITED, content.not_before
+            message.state = SCHEDULED if self.schedules(content) else WAITING
+
     def _make_due(self, message):
         message.state, message.offered = WAITING, True
         message.is_exempt = message.content.is_task and self.has_limit() and self.had_consumer

@@ -185,7 +185,11 @@ class Horizon:
         return queue.placement is None and queue.context.forwarder is not None
 
     def _is_useful(self) -> bool:
-        return self._log.next_index > self._line.first_index() and self._is_usable()
+        return self._log.next_index > self._first_ready() and self._is_usable()
+
+    def _first_ready(self) -> i64:
+        line, schedule = self._line, self._line.queue.schedule
+        return line.first_index() if schedule is None else schedule.due_tasks.first_index(line)
 
     def _is_usable(self) -> bool:
         queue = self._line.queue
@@ -200,18 +204,21 @@ class Horizon:
         line, context = self._line, self._line.queue.context
         smallest = max(context.budget.size // WINDOW_DIVISOR, 1)
         start = max(self._delivered_until, self._awaited_index)
+        count = line.ready.count
+        if line.queue.schedule is not None:
+            count += line.queue.schedule.due_tasks.entries.count
         if self._announced == NO_HORIZON:
-            if line.ready.count <= 2 * smallest:
+            if count <= 2 * smallest:
                 return
-        elif line.ready.count > 0 and 2 * (self._announced - start) > smallest * self._growth:
+        elif count > 0 and 2 * (self._announced - start) > smallest * self._growth:
             return
         if context.now - self._announced_at >= SLOW_WINDOW_S:
             self._growth = 1
         elif self._awaited_index >= 0:
             self._growth = min(2 * self._growth, WINDOW_GROWTH_MAX)
         window = smallest * self._growth
-        if line.ready.count > window and self._is_useful():
-            self._announce(max(start, line.first_index()) + window)
+        if count > window and self._is_useful():
+            self._announce(max(start, self._first_ready()) + window)
         elif self._announced != NO_HORIZON:
             self._announce(NO_HORIZON)
 

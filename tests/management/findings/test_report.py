@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.management.findings.kinds import COLUMNS, LISTED_QUEUES_MAX
-from amqbroker.management.findings.report import Findings
+from amqbroker.management.findings.report import Findings, drop_findings
 from amqbroker.management.queue_settings import pause_queue
 from amqbroker.runtime.traffic import SAMPLE_INTERVAL_S
 from tests.queues.waiting import groups
@@ -201,7 +201,7 @@ def test_a_senders_own_expiration_is_reported_only_without_workers(node, ch, has
     ch.publish(b"poll", key="q", properties=Basic.Properties(expiration="1000"))
     node.advance(2.0)
     assert node.queue("q").ledger.totals()["expired"] == 1
-    assert (("expired", "q") in findings(node)[0]) == (ttl_ms == 500 or not has_worker)
+    assert bool(drop_findings(node.broker, "")) == (ttl_ms == 500 or not has_worker)
 
 
 def test_unchanged_queues_are_reported_without_being_judged_again(node, ch):

@@ -137,6 +137,16 @@ def test_paged_out_due_tasks_keep_their_order(limit):
     assert list(work(slow_worker(ch), 150)) == list(range(10, 160))
 
 
+def test_a_crash_marks_only_the_first_due_tasks_as_redelivered(node):
+    node.broker.budget.size = 128
+    schedule(node, served(node, TTL), *[10] * 40)
+    node.advance(12.0)
+    node.restart(clean=False)
+    ch = node.channel()
+    ch.consume("q")
+    assert not any([ch.expect_delivery().redelivered for _ in range(40)][20:])
+
+
 def test_groups_of_due_tasks_take_turns(node):
     rates = {"x-delivery-rate": "1/s", "x-group-delivery-rate": "100/s", "x-group-limit": 9}
     ch = served(node, TTL | GROUPS | rates)
