@@ -240,7 +240,9 @@ class Broker:
         for client in self.clients.values():
             # mypyc compiles this loop without the view and iterator that `extend` would allocate.
             for channel in client.channels.values():
-                result.append(channel)  # noqa: PERF402
+                # A channel that the broker has closed stays here until the client replies.
+                if not (channel.closing and id(channel) in self.closing_channels):
+                    result.append(channel)  # noqa: PERF401
         return result
 
     def is_durable(self, position: i64) -> bool:

@@ -9,6 +9,7 @@ import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 from pamqp.commands import Channel as ChannelMethods
 
+from amqbroker.errors import precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination
 from amqbroker.management.access.vhosts import delete_vhost
 from amqbroker.queues.unacked import UnackedDeliveries
@@ -18,6 +19,7 @@ from tests.support.factories import make_message
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, items
 from tests.support.peer import Channel
+from tests.support.queues.paging import PagingNode
 
 COUNT = 4 * SETTLE_BATCH_SIZE + 10
 
@@ -478,3 +480,15 @@ def test_an_exclusive_queue_dead_letters_a_long_requeue_before_its_deletion(node
     owner.peer.drop()
     node.run()
     assert (len(ch.get_bodies("dead")), list(node.vhost().queues)) == (10, ["dead"])
+
+
+def test_a_failed_channel_is_paged_out_only_once_while_it_requeues():
+    node = PagingNode()
+    ch = node.channel()
+    ch.declare_queue("q", durable=True)
+    ch.fill("q", *[b"m"] * 200)
+    ch.consume("q")
+    channel, node.broker.budget.size = node.core_channel(ch), 8
+    channel.client.fail_channel(channel, precondition_failed("a mistake"))
+    assert channel.unacked.count > 0
+    assert node.broker.holders().count(channel) == 1
