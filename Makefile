@@ -1,7 +1,7 @@
 # Development tasks; `make` lists them. Requires Python 3.11 or later, and a C compiler to compile.
 # ARGS is passed to the tool: make test ARGS="tests/wire -k parser", make run ARGS="--bind 0.0.0.0:5672".
 
-SUITES := clients tutorial applications spread encryption management ansible puppet beside links migration estates logins production
+SUITES := clients ordinary tutorial applications spread encryption management ansible puppet beside links migration estates logins production
 
 .DEFAULT_GOAL := help
 .PHONY: help run cluster demo test test-quick test-long durations check check-js references docs compile compiled sdist wheels interop failures soak fuzz crash bench clean $(SUITES)
@@ -67,6 +67,7 @@ help:
 	@echo 'make interop   test with third-party software; select it with SUITE=...'
 	@echo '                 clients     client libraries in seven languages, if installed (default)'
 	@echo '                 applications  five frameworks on a cluster, through a rolling restart and kills'
+	@echo '                 ordinary    untidy applications, compared with the previous release'
 	@echo '                 spread      Celery on a cluster whose nodes share the leaders'
 	@echo '                 management  rabbitmqadmin, Flower, the web UI and the HTTP API'
 	@echo "                 ansible     Ansible's RabbitMQ modules"
@@ -161,6 +162,9 @@ interop: $(if $(filter-out $(SUITES),$(SUITE)),,$(SUITE))
 # Each suite is also an unlisted target: `make ansible` is `make interop SUITE=ansible`.
 clients: $(DEV)/.interop
 	$(DEV)/bin/python -m interop $(ARGS)
+
+ordinary: $(DEV)/.interop
+	$(DEV)/bin/python $(QUIET) -m interop.ordinary $(ARGS)
 
 tutorial: $(DEV)/.interop
 	$(DEV)/bin/python -m pytest -q interop/tutorial $(ARGS)
