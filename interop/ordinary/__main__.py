@@ -61,8 +61,10 @@ def observe_both(builds, layout, names):
 def report(previous, current, options):
     """Print the observations that are wrong or differ, and return all verdicts."""
     notes = upgrade_notes((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), options.previous)
-    # The table describes this checkout.
-    failures = () if options.current else EXPECTED_FAILURES
+    failures = EXPECTED_FAILURES
+    if options.current:
+        # Another commit need not have the defects of this checkout.
+        failures = [each._replace(is_deterministic=False) for each in failures]
     verdicts = []
     for key in sorted(previous.keys() | current.keys()):
         pair = previous.get(key), current.get(key)

@@ -56,9 +56,13 @@ def fill(tenant, queue, sizes=(), *, node=FIRST, persistent=True, arguments=None
     return ids
 
 
-def ready_count(tenant, queue):
+def await_ready_count(tenant, queue, condition):
+    """Wait until the number of ready messages meets a condition. Raise if it never does."""
     with open_channel(tenant) as channel:
-        return channel.queue_declare(queue, passive=True).method.message_count
+        tenant.require(
+            lambda: condition(channel.queue_declare(queue, passive=True).method.message_count),
+            f"{queue} has the expected number of ready messages",
+        )
 
 
 @contextmanager

@@ -120,8 +120,11 @@ class Deployment:
     def pause(self):
         """Freeze one node, as the migration of a virtual machine does."""
         with self._disturbing(self.nodes[PAUSED]) as node:
+            start = len(self.nodes[LAST].lines)
             node.send_signal(signal.SIGSTOP)
             time.sleep(PAUSE_S)
+            # On a busy machine, the failover could otherwise follow the pause.
+            self.nodes[LAST].await_log("nodes of the cluster: a, c;", start, PAUSE_S)
             node.send_signal(signal.SIGCONT)
 
     def restart_in_turn(self):

@@ -69,8 +69,9 @@ def _operate(deployment, schedule, tenants):
             raise FailedError(f"{phase.name} still waits for {schedule.behind(phase)}")
         print(time.strftime("%X"), phase.name)
         if phase == Phase.FINDINGS:
+            report = deployment.api("GET", "attention")
             for tenant in tenants:
-                tenant.note("findings", tenant.findings())
+                tenant.note("findings", tenant.findings(report))
         elif phase == Phase.PAUSE and deployment.is_cluster:
             deployment.pause()
         elif phase == Phase.ROLLING_RESTART and deployment.is_cluster:

@@ -12,7 +12,7 @@ from tests.support.polling import FailedError, wait_until
 
 PATIENCE_ROUNDS = 60
 POLL_S = 0.25
-TRAFFIC_INTERVAL_S = 0.5
+TRAFFIC_INTERVAL_S = 1
 # These findings depend on the speed of the machine.
 _TIMED_FINDINGS = ("idle", "growing", "slow", "too_few_replicas")
 
@@ -57,11 +57,12 @@ class Tenant:
     def uri(self, node=FIRST):
         return f"amqp://guest:guest@{self.deployment.node(node).address}/{self.vhost}"
 
-    def findings(self):
-        """Return the warnings and critical findings of the virtual host."""
+    def findings(self, report=None):
+        """Return the virtual host's warnings and critical findings, by default the current ones."""
+        report = report or self.deployment.api("GET", "attention")
         return sorted(
             f"{each['kind']} {each['name']}"
-            for each in self.deployment.api("GET", "attention")["findings"]
+            for each in report["findings"]
             if each["vhost"] == self.vhost
             and each["severity"] != "info"
             and each["kind"] not in _TIMED_FINDINGS

@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 
-from interop.ordinary.clients import KIB, fill, ready_count
+from interop.ordinary.clients import KIB, await_ready_count, fill
 from interop.ordinary.deployment import FIRST, LAST, TIMEOUT_S
 
 
@@ -14,8 +14,7 @@ def queue_export(tenant):
     request = {"count": count, "ackmode": "reject_requeue_true", "encoding": "base64"}
     rows = tenant.deployment.api("POST", f"queues/{tenant.vhost}/failed/get", request)
     tenant.check("saved messages", len(rows), count)
-    tenant.eventually(lambda: ready_count(tenant, "failed") == count)
-    tenant.check("messages left", ready_count(tenant, "failed"), count)
+    await_ready_count(tenant, "failed", lambda ready: ready == count)
     request["ackmode"] = "ack_requeue_true"
     status, _ = tenant.deployment.request("POST", f"/api/queues/{tenant.vhost}/failed/get", request)
     tenant.check("status with ack_requeue_true", status, 200)

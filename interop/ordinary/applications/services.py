@@ -9,12 +9,12 @@ import pika
 
 from interop.ordinary.clients import (
     Consumer,
+    await_ready_count,
     check_fates,
     fill,
     open_channel,
     publish,
     publish_throughout,
-    ready_count,
 )
 from interop.ordinary.deployment import FIRST, LAST, PAUSED
 from interop.ordinary.phases import Phase
@@ -42,17 +42,22 @@ def pika_defaults(tenant):
 
 
 def subscribers(tenant):
-    """Subscribers have auto-delete queues, and subscribe again if they are told to."""
-    _subscribe(tenant, 6, auto_delete=True)
+    """Subscribers have auto-delete queues on all nodes, and make new ones when interrupted."""
+    queues = [f"events{number}" for number in range(6)]
+    for node, queue in enumerate(queues):
+        with open_channel(tenant, node) as channel:
+            channel.queue_declare(queue, auto_delete=True)
+    _subscribe(tenant, queues, auto_delete=True)
 
 
 def exclusive_subscribers(tenant):
-    _subscribe(tenant, 2, exclusive=True)
+    _subscribe(tenant, ["cache0", "cache1"], exclusive=True)
 
 
-def _subscribe(tenant, count, **options):
+def _subscribe(tenant, first_queues, **options):
     def declare(channel):
-        queue = channel.queue_declare("", **options).method.queue
+        name = first_queues.pop() if first_queues else ""
+        queue = channel.queue_declare(name, **options).method.queue
         channel.queue_bind(queue, "amq.fanout")
 
     def all_receive(channel, event):
@@ -61,7 +66,7 @@ def _subscribe(tenant, count, **options):
 
     listeners = [
         Consumer(tenant, "", node=PAUSED, auto_ack=number % 2 == 0, declare=declare)
-        for number in range(count)
+        for number in range(len(first_queues))
     ]
     moments = {Phase.START: "at first", Phase.AFTER_PAUSE: "after the pause", Phase.END: "at last"}
     for phase, moment in moments.items():
@@ -99,7 +104,7 @@ def _consume_at_the_end(tenant, jobs):
 def latest_readings(tenant):
     """A length limit keeps only the newest readings of a sensor."""
     readings = fill(tenant, "readings", [100] * 10, arguments={"x-max-length": 3})
-    tenant.check("queue length", ready_count(tenant, "readings"), 3)
+    await_ready_count(tenant, "readings", lambda ready: ready == 3)
     display = Consumer(tenant, "readings", node=LAST, auto_ack=True)
     tenant.eventually(lambda: readings[-1] in display.received)
     tenant.check("deliveries", display.received, readings[-3:])

@@ -3,7 +3,7 @@
 from kombu.exceptions import OperationalError
 
 from interop.ordinary.celery_project import QUEUE, SCHEDULING, Project
-from interop.ordinary.clients import Consumer, fill, ready_count
+from interop.ordinary.clients import Consumer, await_ready_count, fill
 from interop.ordinary.phases import Phase
 
 # Long enough that a task is not yet due when it reaches a busy broker.
@@ -43,7 +43,7 @@ def _countdowns_beside(tenant, limit, kept):
     route = {"dead-letter-exchange": "", "dead-letter-routing-key": "late"}
     tenant.set_policy(SCHEDULING | route | limit, QUEUE)
     due = project.send("countdown", 5, countdown=COUNTDOWN_S)
-    tenant.require(lambda: ready_count(tenant, QUEUE) + len(late) >= len(due), "the tasks are due")
+    await_ready_count(tenant, QUEUE, lambda ready: ready + len(late) >= len(due))
     plain = project.send("plain", 8)
     excess = plain[: len(plain) - kept]
     tenant.soon(lambda: set(excess) <= set(late))
@@ -59,7 +59,7 @@ def periodic_tasks(tenant):
     project = Project(tenant)
     project.start_worker(busy=True)
     project.send("poll", 3, expires=1)
-    tenant.require(lambda: ready_count(tenant, QUEUE) == 0, "the tasks have expired")
+    await_ready_count(tenant, QUEUE, lambda ready: ready == 0)
     project.finish_task()
     last = project.send("last")
     tenant.eventually(lambda: not project.not_started(last))
@@ -75,6 +75,6 @@ def stopped_workers(tenant):
     Consumer(tenant, QUEUE).stop()
     tenant.set_policy(SCHEDULING | {"message-ttl": 1000}, QUEUE)
     project.send("invoice", 3, expires=3600)
-    tenant.require(lambda: ready_count(tenant, QUEUE) == 0, "the tasks have expired")
+    await_ready_count(tenant, QUEUE, lambda ready: ready == 0)
     tenant.soon(tenant.findings)
     tenant.check("findings", tenant.findings(), [f"expired {QUEUE}"])

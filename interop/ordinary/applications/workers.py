@@ -6,7 +6,15 @@ Only on a single node is that enough to fill the memory for output.
 import threading
 import time
 
-from interop.ordinary.clients import KIB, MIB, Consumer, SlowNetwork, check_fates, fill, ready_count
+from interop.ordinary.clients import (
+    KIB,
+    MIB,
+    Consumer,
+    SlowNetwork,
+    await_ready_count,
+    check_fates,
+    fill,
+)
 from interop.ordinary.deployment import LAST
 from interop.ordinary.phases import Phase
 
@@ -54,7 +62,7 @@ def model_loaders(tenant):
     workers = [Consumer(tenant, "jobs", node=each, load=loaded.wait) for each in range(count)]
     time.sleep(LOAD_S)
     loaded.set()
-    tenant.eventually(lambda: ready_count(tenant, "jobs") == 0)
+    await_ready_count(tenant, "jobs", lambda ready: ready == 0)
     check_fates(tenant, jobs, *workers, wait=tenant.soon)
 
 
