@@ -20,7 +20,6 @@ from tests.promises.releases import LATEST_RELEASE, RELEASE_COMMITS, ROOT, Missi
 from tests.support.ports import use_share
 
 SIDES = ("previous", "current")
-LOGS = ROOT / "build" / "ordinary"
 
 
 def release_name(version_or_commit):
@@ -40,19 +39,22 @@ def parse_arguments():
         "--only", nargs="+", choices=APPLICATIONS, metavar="APP", help="any of: %(choices)s"
     )
     parser.add_argument("--layout", choices=LAYOUTS, help="default: both")
+    logs = ROOT / "build" / "ordinary"
+    parser.add_argument("--logs", type=Path, default=logs, help="default: %(default)s")
     return parser.parse_args()
 
 
-def observe_side(side, build, layout, names):
+def observe_side(side, build, layout, names, logs):
     use_share(SIDES.index(side), len(SIDES))
-    return observe(build, layout, names, LOGS / layout / side)
+    shutil.rmtree(logs / side, ignore_errors=True)
+    return observe(build, layout, names, logs / side)
 
 
-def observe_both(builds, layout, names):
+def observe_both(builds, layout, names, logs):
     """Run both builds at the same time, so that they share the machine's conditions."""
     with ProcessPoolExecutor(len(SIDES), get_context("fork")) as pool:
         runs = [
-            pool.submit(observe_side, side, build, layout, names)
+            pool.submit(observe_side, side, build, layout, names, logs)
             for side, build in zip(SIDES, builds, strict=True)
         ]
         return [run.result() for run in runs]
@@ -82,7 +84,7 @@ def main():
     options, started_at, verdicts = parse_arguments(), time.monotonic(), Counter()
     # Otherwise every start of a node would compile all modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    print(f"{options.current or 'this checkout'} beside {options.previous}; logs in {LOGS}")
+    print(f"{options.current or 'this checkout'} beside {options.previous}; logs in {options.logs}")
     with TemporaryDirectory(prefix="amqbroker-ordinary-") as directory:
         try:
             builds = [prepare(getattr(options, side), Path(directory, side)) for side in SIDES]
@@ -90,8 +92,8 @@ def main():
             return str(error)
         names = [name for name in APPLICATIONS if name in (options.only or APPLICATIONS)]
         for layout in [options.layout] if options.layout else LAYOUTS:
-            shutil.rmtree(LOGS / layout, ignore_errors=True)
-            verdicts.update(report(*observe_both(builds, layout, names), options))
+            logs = options.logs.absolute() / layout
+            verdicts.update(report(*observe_both(builds, layout, names, logs), options))
     print(", ".join(f"{verdicts[each]} {each.value}" for each in Verdict if verdicts[each]))
     print(f"{time.monotonic() - started_at:.0f} s, and {sum(os.times()[:4]):.0f} s of CPU time")
     return any(verdict.fails for verdict in verdicts)

@@ -13,7 +13,7 @@ EXPECTED_FAILURES = (
         is_deterministic=False,
     ),
     ExpectedFailure(
-        "node/model_loaders/lost messages",
+        "node/model_loaders/finished jobs",
         "those closes use up the jobs' delivery limit",
         is_deterministic=False,
     ),

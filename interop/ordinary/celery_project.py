@@ -6,6 +6,7 @@ from pathlib import Path
 
 from celery import Celery
 
+from interop.ordinary.deployment import FIRST
 from tests.support.program import Program
 
 QUEUE = "celery"
@@ -34,7 +35,7 @@ class Project:
         log = tenant.directory / f"{tenant.name}.log"
         self._worker = Program([sys.executable, "-m", __name__, urls], log_file=log)
         self._busy_file = log.with_suffix(".busy")
-        tenant.resources.callback(self._worker.kill)
+        tenant.resources.callback(self._stop_worker)
         tenant.set_policy(SCHEDULING)
 
     def send(self, name, count=1, **options):
@@ -62,6 +63,12 @@ class Project:
 
     def finish_task(self):
         self._busy_file.unlink()
+
+    def _stop_worker(self):
+        self._worker.kill()
+        is_explained = self._tenant.deployment.was_disturbed(FIRST, self._worker.started_at)
+        if self._worker.find_log("Connection to broker lost") and not is_explained:
+            self._tenant.interruptions.add("the worker lost its connection")
 
 
 def work(task, busy_file):

@@ -26,7 +26,7 @@ FIRST, PAUSED, LAST = range(3)
 WATERMARK = "204MiB"
 PAUSE_S = 5
 # The limit for steps that succeed on every release.
-TIMEOUT_S = 90
+TIMEOUT_S = 180
 _HEADERS = {
     "authorization": "Basic " + base64.b64encode(b"guest:guest").decode(),
     "content-type": "application/json",

@@ -19,7 +19,7 @@ APPLICATIONS = {
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if function.__module__ == module.__name__ and not name.startswith("_")
 }
-PHASE_TIMEOUT_S = 3 * TIMEOUT_S
+PHASE_TIMEOUT_S = 2 * TIMEOUT_S
 _OPERATOR = "the operator"
 
 

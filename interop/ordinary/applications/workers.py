@@ -11,8 +11,6 @@ from interop.ordinary.clients import (
     MIB,
     Consumer,
     SlowNetwork,
-    await_ready_count,
-    check_fates,
     fill,
 )
 from interop.ordinary.deployment import LAST
@@ -53,17 +51,19 @@ def slow_downloads(tenant):
 
 
 def model_loaders(tenant):
-    """Workers subscribe to large jobs, and load a model before they read their sockets."""
+    """Workers subscribe to large jobs that get one attempt, and load a model before they read."""
     tenant.await_phase(Phase.SLOW_WORKERS)
     count, size = (2, 6 * MIB) if tenant.deployment.is_cluster else (7, 14 * MIB)
-    arguments = {"x-queue-type": "quorum", "x-delivery-limit": 1}
+    arguments = {"x-queue-type": "quorum", "x-delivery-limit": 0}
     jobs = fill(tenant, "jobs", [size] * count, arguments=arguments)
     loaded = threading.Event()
     workers = [Consumer(tenant, "jobs", node=each, load=loaded.wait) for each in range(count)]
     time.sleep(LOAD_S)
     loaded.set()
-    await_ready_count(tenant, "jobs", lambda ready: ready == 0)
-    check_fates(tenant, jobs, *workers, wait=tenant.soon)
+    path = f"queues/{tenant.vhost}/jobs"
+    tenant.require(lambda: tenant.deployment.api("GET", path)["messages"] == 0, "no job is left")
+    done = sorted(job for worker in workers for job in worker.received)
+    tenant.check("finished jobs", done, jobs)
 
 
 def no_prefetch_limit(tenant):
