@@ -17,6 +17,9 @@ EXPECTED_FAILURES = (
         "those closes use up the jobs' delivery limit",
         is_deterministic=False,
     ),
+    ExpectedFailure(
+        "node/model_loaders/findings", "the dropped jobs are reported", is_deterministic=False
+    ),
     ExpectedFailure("*/queue_export/saved messages", "`get` stops at 1/16 of the watermark"),
     ExpectedFailure("*/queue_export/status with *", "browsing fails at 1/16 of the watermark"),
     ExpectedFailure(

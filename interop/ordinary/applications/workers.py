@@ -64,6 +64,7 @@ def model_loaders(tenant):
     tenant.require(lambda: tenant.deployment.api("GET", path)["messages"] == 0, "no job is left")
     done = sorted(job for worker in workers for job in worker.received)
     tenant.check("finished jobs", done, jobs)
+    tenant.check("findings", tenant.findings(), [])
 
 
 def no_prefetch_limit(tenant):
