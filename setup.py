@@ -63,6 +63,7 @@ COMPILED = (
     "server/loop/runner.py",
     "server/sockets/blocked_publishers.py",
     "server/sockets/connection.py",
+    "server/spool/backlog.py",
     "server/sockets/parking.py",
     "sessions",
     "store",

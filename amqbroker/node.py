@@ -239,23 +239,6 @@ class Node:
                 "its network is down",
             )
 
-    def client_starves_others(self, connection_id: int, now: float) -> None:
-        """Drop a stalled client whose output takes the memory for which other receivers wait.
-
-        It stays if that would lose a message or a queue, or if it may be working on a message.
-        """
-        self._broker.now = now
-        client = self._broker.clients[connection_id]
-        delivered = sum([int(each.next_delivery_tag) - 1 for each in client.channels.values()])
-        if delivered != 1 or client.id in self._broker.exclusive_queues:
-            return
-        queues = [queue for each in client.channels.values() for queue in each.unacked.queues()]
-        if queues and not queues[0].auto_delete:
-            client.abort(
-                "the client is not reading its message, and other receivers wait for their memory",
-                "Check the client and its network, or raise memory.high_watermark",
-            )
-
     def client_failed(self, connection_id: int, now: float) -> None:
         """Close a connection with 541 after an internal error in the broker."""
         self._broker.now = now
@@ -369,7 +352,7 @@ class Node:
         self._broker.alarms.memory_watermark = watermark_bytes
         self._broker.memory.bytes_max = queue_bytes_max
         self._broker.memory.stream_buffers.balance()
-        self._broker.output_budget.limit_to(watermark_bytes)
+        self._broker.output_budgets.limit_to(watermark_bytes)
         self._broker.context.blocked_quota.limit_to(watermark_bytes)
         self._broker.context.delayed_quota.limit_to(watermark_bytes)
 
@@ -832,7 +815,7 @@ class Node:
 
     def withdraw_read(self, request: FileRead) -> bool:
         """Cancel a read whose message the output budget would hold back. Return whether it did."""
-        is_exhausted = self._broker.output_budget.is_exhausted
+        is_exhausted = self._broker.output_budgets.holds_back_deliveries()
         return is_exhausted and isinstance(request, ReadRequest) and withdraw_if_unwanted(request)
 
     def take_password_checks(self, count: int) -> list[PasswordCheck]:

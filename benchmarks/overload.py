@@ -8,7 +8,8 @@ A cell combines a path, a shape and a pace. The shape 2048x400 has 400 receivers
 message of 2,048 KiB. A slow receiver needs half a second for it, and a stalled one never reads. Two
 healthy receivers join last: one of the same kind, and a consumer of a small message. For `mirrors`,
 one message is fanned out to that many quorum queues, while one node has slow syncs or is stopped
-for two seconds. `ctl` has at most 60 receivers. A cell passes if
+for two seconds. `ctl` has at most 60 receivers. The consumers of `later` have read a first message,
+and have not acknowledged it. A cell passes if
 
 - each node's resident memory stays below 1.5 times the watermark of 410 MiB;
 - every receiver that reads gets its message, and all nodes stay in the cluster;

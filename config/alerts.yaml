@@ -194,7 +194,7 @@ groups:
           runbook: "{{ $externalLabels.amqbroker_docs }}docs/RUNBOOK.md#clientsrefused"
       - alert: NodeAtRisk
         expr: >-
-          rabbitmq_finding_node{kind=~"certificate_not_loaded|credentials_rejected|signing_keys_stale|listener_failed|edits_pending"}
+          rabbitmq_finding_node{kind=~"certificate_not_loaded|credentials_rejected|signing_keys_stale|listener_failed|edits_pending|output_blocked"}
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -230,7 +230,7 @@ limits:
   # connection. The total for all connections is capped at one eighth of memory.high_watermark.
   publish_buffer_bytes_max: 32MiB
   # Close a connection that reads none of its pending data for this many seconds, even if it sends heartbeats, and requeue its
-  # messages. It has only 2 seconds if other receivers starve for the memory of its first message. 0 means no limit.
+  # messages. 0 means no limit.
   send_timeout_s: 30
 
 store:

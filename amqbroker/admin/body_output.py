@@ -1,18 +1,19 @@
 """Counts responses that contain message bodies against the node's output budget.
 
-A request reserves an estimate before it runs, because reading and encoding take the memory.
+A request reserves an estimate before it runs, because reading and encoding take the memory. Its
+encoded response then waits in a backlog, which can be moved to disk.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.resources.output_budget import OutputShare
 from amqbroker.queues.replication.placement import REMOTE_LEADER
-from amqbroker.server.sockets.tcp_info import has_unsent_output
+from amqbroker.server.spool.backlog import Backlog
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -23,60 +24,65 @@ BODY_COMMANDS: Final = ("get", "peek", "lease_messages")
 DEFAULT_BODY_BYTES_MAX: Final = 1024 * 1024
 # A body exists as bytes, as text and as JSON.
 COPIES: Final = 3
-# After this time, a request keeps its share only while its response is being sent. It may be a long
-# poll, or wait for a leader whose own budget is taken by requests that wait for this node.
-REVIEW_S: Final = 3.0
-
-
-def response_bytes_max(broker: Broker) -> int:
-    """Return the total size of bodies at which a request stops taking further messages."""
-    return int(broker.output_budget.limit_bytes) // 4
+# A reservation ends after this time. The request may be a long poll, or wait for a leader whose own
+# budget is taken by requests that wait for this node.
+RESERVATION_S: Final = 3.0
 
 
 @asynccontextmanager
 async def reserved_output(
-    runner: Runner | None,
-    command: str,
-    arguments: Mapping[str, object],
-    transport: asyncio.WriteTransport | None = None,
+    runner: Runner | None, command: str, arguments: Mapping[str, object]
 ) -> AsyncIterator[None]:
-    """Wait until there is memory for a command's response, and hold it while the block runs.
-
-    `transport` is aborted if it stalls while other receivers starve.
-    """
+    """Wait until there is memory for a command's response, and hold it while the block runs."""
     if runner is None or command not in BODY_COMMANDS:
         yield
         return
-    share, retry = OutputShare(runner.node.broker.output_budget), asyncio.Event()
+    share, retry = OutputShare(runner.node.broker.output_budgets.responses), asyncio.Event()
     timer: asyncio.TimerHandle | None = None
 
     def reserve(broker: Broker) -> bool:
-        size = COPIES * _expected_bytes(broker, arguments)
-        if is_admitted := share.admits(size, retry.set, is_idle=True):
+        size = COPIES * min(_expected_bytes(broker, arguments), share.budget.limit_bytes // 4)
+        if is_admitted := share.admits(size, retry.set):
             share.hold(size)
         return is_admitted
-
-    def review(reserved: int) -> None:
-        nonlocal timer
-        size = 0
-        if transport is not None and not transport.is_closing() and has_unsent_output(transport):
-            size = max(reserved, COPIES * transport.get_write_buffer_size())
-        runner.administer(lambda _: share.hold(size))
-        timer = runner.loop.call_later(REVIEW_S, review, reserved)
 
     try:
         while not runner.administer(reserve):
             await retry.wait()
             retry.clear()
-        if transport is not None:
-            runner.responses[share] = transport
-        timer = runner.loop.call_later(REVIEW_S, review, share.size)
+        timer = runner.loop.call_later(RESERVATION_S, runner.administer, lambda _: share.close())
         yield
     finally:
         if timer is not None:
             timer.cancel()
-        runner.responses.pop(share, None)
         runner.administer(lambda _: share.close())
+
+
+@final
+class PendingResponse:
+    """An encoded response that its client has yet to read. The owner must call `close`."""
+
+    def __init__(self, runner: Runner, name: str) -> None:
+        self._runner = runner
+        self._has_read = asyncio.Event()
+        budget = runner.node.broker.output_budgets.responses
+        self._backlog = Backlog(runner.spool, budget, name, self._has_read.set)
+
+    async def add(self, *pieces: bytes) -> None:
+        self._runner.administer(lambda _: self._backlog.add(list(pieces)))
+
+    async def send(self, write: Callable[[bytes], Awaitable[None]]) -> None:
+        while not self._backlog.is_empty():
+            if self._backlog.is_lost:
+                raise ConnectionResetError("the response cannot be read from disk")
+            if data := self._backlog.take():
+                await write(data)
+            else:
+                await self._has_read.wait()
+                self._has_read.clear()
+
+    def close(self) -> None:
+        self._runner.administer(lambda _: self._backlog.close())
 
 
 def _expected_bytes(broker: Broker, arguments: Mapping[str, object]) -> int:
@@ -93,4 +99,4 @@ def _expected_bytes(broker: Broker, arguments: Mapping[str, object]) -> int:
     elif arguments.get("wait_s"):
         # A long poll would reserve memory although the queue is probably empty.
         return 0
-    return max(min(count * size, response_bytes_max(broker)), 0)
+    return max(count * size, 0)

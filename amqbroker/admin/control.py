@@ -36,8 +36,8 @@ import ssl
 import struct
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
-from functools import cache
+from contextlib import closing, suppress
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, final
 
@@ -46,7 +46,7 @@ import anyio.lowlevel
 
 from amqbroker.admin.address import CONTROL_VERSION, socket_address
 from amqbroker.admin.audit import ACTOR
-from amqbroker.admin.body_output import reserved_output
+from amqbroker.admin.body_output import BODY_COMMANDS, PendingResponse, reserved_output
 from amqbroker.admin.coverage import recording_omissions
 from amqbroker.admin.large_json import parse_json
 from amqbroker.admin.registry import Commands, Result, Rows, next_rows
@@ -68,6 +68,7 @@ UNKNOWN_VERSION: Final = "unknown-version"
 
 # Returns who sends a request, or raises ManagementError to end the connection.
 Identify = Callable[[], Awaitable[Actor]]
+Send = Callable[[bytes], Awaitable[None]]
 
 logger = logging.getLogger("amqbroker")
 
@@ -246,22 +247,25 @@ class Sessions:
             except ManagementError as error:
                 await _send(writer, encode_error_response(None, error))
                 return
-            async with reserved_output(
-                self._runner, request.command, request.arguments, writer.transport
-            ):
-                await self._respond(writer, request)
+            if self._runner is None or request.command not in BODY_COMMANDS:
+                await self._respond(partial(_send, writer), request)
+                continue
+            with closing(PendingResponse(self._runner, f"ctl {request.command}")) as response:
+                async with reserved_output(self._runner, request.command, request.arguments):
+                    await self._respond(response.add, request)
+                await response.send(partial(_send, writer))
 
-    async def _respond(self, writer: asyncio.StreamWriter, request: Request) -> None:
+    async def _respond(self, send: Send, request: Request) -> None:
         try:
             with recording_omissions() as omissions:
                 result = await self._commands.run(request.command, request.arguments, request.node)
             if isinstance(result, Rows):
-                result = await _send_rows(writer, request.id, result)
+                result = await _send_rows(send, request.id, result)
         except ManagementError as error:
-            await _send(writer, encode_error_response(request.id, error))
+            await send(encode_error_response(request.id, error))
         else:
             missing = {"missing_nodes": sorted(omissions.nodes)} if omissions.nodes else {}
-            await _send(writer, encode_response(request.id, result=result, **missing))
+            await send(encode_response(request.id, result=result, **missing))
 
 
 def _actor_of(client: socket.socket) -> Actor:
@@ -282,12 +286,12 @@ def _system_user(uid: int) -> str:
         return str(uid)
 
 
-async def _send_rows(writer: asyncio.StreamWriter, request_id: object, listing: Rows) -> Result:
+async def _send_rows(send: Send, request_id: object, listing: Rows) -> Result:
     """Send the rows in time slices, and return the result for the final response."""
     count = 0
     while rows := next_rows(listing):
         count += len(rows)
-        await _send(writer, encode_response(request_id, rows=rows))
+        await send(encode_response(request_id, rows=rows))
         await anyio.lowlevel.checkpoint()
     return {"columns": listing.columns, "rows": count}
 

@@ -10,8 +10,8 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack
+from collections.abc import Callable
+from contextlib import closing
 from typing import Final, final
 from urllib.parse import parse_qsl, quote, unquote
 
@@ -19,7 +19,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from amqbroker.admin.audit import ACTOR
-from amqbroker.admin.body_output import reserved_output
+from amqbroker.admin.body_output import PendingResponse, reserved_output
 from amqbroker.admin.commands.health import STARTING
 from amqbroker.admin.coverage import Omissions, recording_omissions
 from amqbroker.admin.registry import Commands
@@ -146,12 +146,6 @@ class HttpServer:
         return await self._send(request, response, HEADERS)
 
     async def _handle_api(self, request: web.BaseRequest) -> web.StreamResponse:
-        async with AsyncExitStack() as until_sent:
-            return await self._respond(request, until_sent)
-
-    async def _respond(
-        self, request: web.BaseRequest, until_sent: AsyncExitStack
-    ) -> web.StreamResponse:
         path, _, query = request.raw_path.partition("?")
         parts = [unquote(part, errors="surrogateescape") for part in path.strip("/").split("/")]
         try:
@@ -160,7 +154,7 @@ class HttpServer:
             # Ignore any path prefix added by a proxy.
             parts = parts[parts.index("api") + 1 :]
             with recording_omissions() as omissions:
-                response = await self._dispatch(request, parts, query, until_sent)
+                response = await self._dispatch(request, parts, query)
             response.headers |= _omission_headers(omissions)
         except ApiError as error:
             response = error_response(error, is_web_ui=WEB_UI_HEADER in request.headers)
@@ -173,9 +167,7 @@ class HttpServer:
             response = error_response(ApiError(500, "internal_error", "see the broker's log"))
         return await self._send(request, response, HEADERS)
 
-    async def _dispatch(
-        self, request: web.BaseRequest, parts: list[str], query: str, until_sent: AsyncExitStack
-    ) -> Response:
+    async def _dispatch(self, request: web.BaseRequest, parts: list[str], query: str) -> Response:
         method = GET if request.method == "HEAD" else request.method
         route, names, allowed = routes.find(parts, method)
         if allowed and method == "OPTIONS":
@@ -217,14 +209,17 @@ class HttpServer:
             route.check(self._api, api_request)
 
         await run_authorized(self._api, api_request, check)
-        if route.handlers[method] is messages.get:
-            wanted = messages.requested_bodies(api_request)
-            await until_sent.enter_async_context(
-                reserved_output(self._api.runner, "get", wanted, request.transport)
-            )
         audit_text = (
             "" if method == GET or parts[-1] in UNAUDITED_ACTIONS else f"{method} {'/'.join(parts)}"
         )
+        if route.handlers[method] is not messages.get:
+            return await self._execute(route, api_request, audit_text, host)
+        async with reserved_output(self._api.runner, "get", messages.requested_bodies(api_request)):
+            return await self._execute(route, api_request, audit_text, host)
+
+    async def _execute(
+        self, route: Route, api_request: Request, audit_text: str, host: str
+    ) -> Response:
         task = asyncio.ensure_future(self._run_handler(route, api_request, audit_text, host))
         self._handler_tasks.add(task)
         task.add_done_callback(self._handler_tasks.discard)
@@ -299,6 +294,7 @@ class HttpServer:
         else:
             chunks = await encode_in_slices(self._api.pacer, response.document)
             await free_items(self._api.pacer, response.document)
+            response.document = None
         return await self._send_chunks(
             request, response.status, headers, chunks, response.content_type
         )
@@ -311,6 +307,7 @@ class HttpServer:
         chunks: list[bytes],
         content_type: str,
     ) -> web.StreamResponse:
+        """Send a response. This may empty `chunks`, so that the spool can free their memory."""
         size = sum(map(len, chunks))
         if chunks:
             headers = {**headers, "Content-Type": content_type}
@@ -319,15 +316,22 @@ class HttpServer:
         response = web.StreamResponse(status=status, headers=headers)
         response.content_length = size
         deadline = time.monotonic() + IDLE_TIMEOUT_S
+
+        async def write(chunk: bytes) -> None:
+            if self._large_response.waiting_count > 0 and time.monotonic() > deadline:
+                raise TimeoutError
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
+                await response.write(chunk)
+            # write() does not yield to the event loop if the client keeps up.
+            await asyncio.sleep(0)
+
         try:
-            await response.prepare(request)
-            for chunk in _coalesce(chunks):
-                if self._large_response.waiting_count > 0 and time.monotonic() > deadline:
-                    raise TimeoutError
-                async with asyncio.timeout(IDLE_TIMEOUT_S):
-                    await response.write(chunk)
-                # write() does not yield to the event loop if the client keeps up.
-                await asyncio.sleep(0)
+            name = f"HTTP client {request.remote}"
+            with closing(PendingResponse(self._api.runner, name)) as pending:
+                await pending.add(*chunks)
+                chunks.clear()
+                await response.prepare(request)
+                await pending.send(write)
         except TimeoutError:
             if request.transport is not None:
                 request.transport.abort()
@@ -361,20 +365,6 @@ def check_origin(request: web.BaseRequest) -> None:
     """Raise 403 for a cross-origin request, which could carry the browser's saved credentials."""
     if request.headers.get("Sec-Fetch-Site", "none") in ("cross-site", "same-site"):
         raise ApiError(403, "forbidden", "cross-origin requests are refused")
-
-
-def _coalesce(chunks: list[bytes]) -> Iterator[bytes]:
-    """Join small chunks into larger ones, to reduce the number of system calls."""
-    pending: list[bytes] = []
-    size = 0
-    for chunk in chunks:
-        pending.append(chunk)
-        size += len(chunk)
-        if size >= CHUNK_BYTES:
-            yield b"".join(pending)
-            pending.clear()
-            size = 0
-    yield b"".join(pending)
 
 
 async def encode_in_slices(pace: Pacer, document: object) -> list[bytes]:

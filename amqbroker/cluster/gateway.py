@@ -186,7 +186,7 @@ class ClusterGateway(ClusterApi):
             protocol.SESSION_DELAY: self._on_session_delay,
             protocol.SESSION_DISMISSED: self.sessions.on_session_dismissed,
             protocol.SESSION_WORKER: self.sessions.on_session_worker,
-            protocol.OUTPUT_STARVED: self.sessions.on_output_starved,
+            protocol.SESSION_RECEIPT: self.sessions.receipts.on_receipt,
             protocol.REVOKED: self.sessions.on_revoked,
             protocol.CHECK_COMMIT: self.commit_checks.on_check_request,
             protocol.COMMIT_CHECKED: self.commit_checks.on_check_reply,
@@ -617,7 +617,7 @@ class ClusterGateway(ClusterApi):
             report_revoked_seal(self.nodes)
         elif not self.is_cut_off():
             self._answered_publishes.tick()
-        self.sessions.tick(now)
+        self.sessions.reservations.tick(now)
         self.failover.tick()
         if self.new_leader.takeovers:
             self.new_leader.serve_ready_queues()

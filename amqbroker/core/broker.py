@@ -23,7 +23,7 @@ from amqbroker.core.events.audit import BROKER, DELETE_QUEUE, node_event
 from amqbroker.core.events.backlog import Notifications
 from amqbroker.core.events.exchange import Events
 from amqbroker.core.resources.alarms import Alarms, format_megabytes
-from amqbroker.core.resources.output_budget import OutputBudget
+from amqbroker.core.resources.output_budget import OutputBudgets
 from amqbroker.core.topology.checks import SpellingWarnings
 from amqbroker.core.topology.cleanup import Cleanup
 from amqbroker.core.topology.delay_queues import delay_queue_for
@@ -94,7 +94,7 @@ class Broker:
         self.context = QueueContext(self.memory, holders, random, traces, self._free_queue)
         self.scheduler = self.context.scheduler
         self.budget, self.timers = self.scheduler.budget, self.scheduler.timers
-        self.output_budget = OutputBudget(self.context)
+        self.output_budgets = OutputBudgets(self.context)
         self.cleanup = Cleanup(self)
         self.dead_letters = DeadLettering(self)
         self.vhosts: dict[str, VirtualHost] = {}

@@ -792,7 +792,9 @@ class Line:
         """Return the size of the first ready message, or 0 if no read has revealed it yet."""
         if self.ready.count > 0 and self.is_head_loaded():
             return self.ready.head().message.cost
-        return 0 if self.backlog is None or self.ready.count == 0 else self.backlog.min_read_bytes
+        size: i64 = 0 if self.backlog is None else self.backlog.min_read_bytes
+        # A small block may consist of many messages.
+        return size if size > SMALL_READ_BYTES and self.ready.count > 0 else 0
 
     def body_bytes(self) -> i64:
         """Return the total body size of the ready messages, which is partly an estimate if some are

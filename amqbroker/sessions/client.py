@@ -162,10 +162,10 @@ class Client(TimerTarget):
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
-        self.output_share = OutputShare(broker.output_budget)
+        self.output_share = OutputShare(broker.output_budgets.clients)
         self.unsent_bytes: i64 = 0  # Taken from `output`, but still held on the way to the client.
         self.output_size_max: i64 = limits.outbox_bytes_max
-        self.is_ending = False  # Deliveries are suspended, because the connection is about to end.
+        self.is_ending = self.is_backed_up = False  # See `suspend_deliveries`, `set_backed_up`.
         self.has_output = False
         self.awaits_buffer_space = False  # Set while a consumer waits for space in `output`.
         # Whether any consumer was waiting for space when the output buffer was last drained.
@@ -196,7 +196,16 @@ class Client(TimerTarget):
 
     def has_buffer_space(self) -> bool:
         """Return whether the output buffer is below its size limit, and accepts deliveries."""
-        return self.output.size() < self.output_size_max and not self.is_ending
+        return self.output.size() < self.output_size_max and not (
+            self.is_ending or self.is_backed_up
+        )
+
+    def set_backed_up(self, is_backed_up: bool) -> None:
+        """Stop or resume deliveries, because earlier ones wait on disk, in a link or on a peer."""
+        was_backed_up, self.is_backed_up = self.is_backed_up, is_backed_up
+        if was_backed_up and not is_backed_up:
+            self.output_share.wake()
+            self._unblock_consumers()
 
     def suspend_deliveries(self, is_suspended: bool) -> None:
         """Treat the output buffer as full, because the connection is ending, or stop doing so."""
@@ -250,16 +259,19 @@ class Client(TimerTarget):
         self.has_output = False
         if self._heartbeat is not None:
             self._heartbeat.sent_at = self.broker.now
+        self._unblock_consumers()
+        self.set_unsent(unsent_bytes)
+        return pieces
+
+    def _unblock_consumers(self) -> None:
         self.is_output_contended = self.awaits_buffer_space
         if self.awaits_buffer_space:
             self._stop_awaiting_space()
             for channel in self.channels.values():
                 channel.unblock_consumers()
-        self.set_unsent(unsent_bytes)
-        return pieces
 
     def set_unsent(self, size: i64) -> None:
-        """Record how much of the taken output is still in a write buffer, a link or a peer."""
+        """Record how much of the taken output is still in a write buffer or a link."""
         self.unsent_bytes = size
         self.output_share.hold(self.output.size() + size)
         if self.remote_sessions:
@@ -911,9 +923,7 @@ class Client(TimerTarget):
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
         if self.read_ahead is not None:
             buffered += self.read_ahead.size
-        if not self.proxy_for:
-            buffered += self.unsent_bytes
-        usage.add_connection(self.tls is not None, buffered)
+        usage.add_connection(self.tls is not None, buffered + self.unsent_bytes)
         for channel in self.channels.values():
             usage.add_channel(len(channel.consumers), channel.unacked.count)
 

@@ -10,6 +10,7 @@ import random
 import secrets
 import signal
 import socket
+import ssl
 import subprocess
 import tempfile
 import time
@@ -17,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
+import trustme
 from _broker import Installed
 
 from production.client import PASSWORD, USER
@@ -58,6 +60,7 @@ class Node:
         directory.mkdir()
         self.name, self.directory, self.pid = directory.name, directory, 0
         self.port, self.peer_port, self.http_port = next(PORTS), next(PORTS), next(PORTS)
+        self.tls_port = next(PORTS)
         with (directory / "state").open("w+b") as file:
             file.truncate(mmap.PAGESIZE)
             self._state = memoryview(mmap.mmap(file.fileno(), 0)).cast("l")
@@ -81,12 +84,16 @@ class Deployment:
     def __init__(
         self, stack: ExitStack, size: int, round_trip_ms: float, watermark_mib: int = 0
     ) -> None:
-        """With a memory watermark, the nodes also get the HTTP API and shovels."""
+        """With a memory watermark, the nodes also get the HTTP API, TLS and shovels."""
         self._watermark_mib = watermark_mib
         self._stack = stack
         self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cloud")))
         self.nodes = [Node(self.directory / name) for name in "abc"[:size]]
         self.pids: list[int] = []
+        authority, self.tls = trustme.CA(), ssl.create_default_context()
+        authority.configure_trust(self.tls)
+        self._certificate = self.directory / "broker.pem"
+        authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(self._certificate)
         self._shim = compile_c("shim.c", self.directory / "shim.so", "-shared", "-fPIC")
         if size > 1 and round_trip_ms:
             relay = compile_c("relay.c", self.directory / "relay")
@@ -145,6 +152,8 @@ class Deployment:
             if self._watermark_mib:
                 settings["memory"] = {"high_watermark": f"{self._watermark_mib}MiB"}
                 settings["management"]["listeners"] = [f"{HOST}:{node.http_port}"]
+                settings["tls_listeners"] = [f"{HOST}:{node.tls_port}"]
+                settings["tls"] = {"certificate": str(self._certificate)}
             if len(self.nodes) > 1:
                 own = {"node": node.name, "bind": f"{HOST}:{node.peer_port}"}
                 settings["cluster"] = cluster | own
@@ -176,6 +185,9 @@ class Deployment:
             limits = plugins and (
                 f"vm_memory_high_watermark.absolute = {self._watermark_mib}MiB\n"
                 f"management.tcp.ip = {HOST}\nmanagement.tcp.port = {node.http_port}\n"
+                f"listeners.ssl.1 = {HOST}:{node.tls_port}\nssl_options.verify = verify_none\n"
+                f"ssl_options.certfile = {self._certificate}\n"
+                f"ssl_options.keyfile = {self._certificate}\n"
             )
             (node.directory / "rabbitmq.conf").write_text(
                 f"listeners.tcp.1 = {HOST}:{node.port}\ndistribution.listener.interface = {HOST}\n"

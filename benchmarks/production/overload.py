@@ -30,6 +30,8 @@ PATHS = {
     "consumers": 1,
     "get": 1,
     "stream": 1,
+    "tls": 1,
+    "later": 1,
 }
 PACES = ("fast", "slow", "stalled")
 WATERMARK_MIB, KILL_MIB = 410, 3072
@@ -107,7 +109,7 @@ class Trial:
     """Runs cells on one deployment. Receivers acknowledge nothing, so cells can share messages."""
 
     def __init__(self, deployment: Deployment) -> None:
-        self._nodes = deployment.nodes
+        self._nodes, self._tls = deployment.nodes, deployment.tls
         self._queues: list[str] = []
         self._shape = (0, 0)
 
@@ -184,14 +186,16 @@ class Trial:
         created.setblocking(False)
         created.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         await loop.sock_connect(created, (HOST, port))
-        transport, client = await loop.create_connection(Client, sock=created)
+        tls = {"ssl": self._tls, "server_hostname": HOST} if port == self._nodes[0].tls_port else {}
+        transport, client = await loop.create_connection(Client, sock=created, **tls)
         self._stack.callback(transport.abort)
         return transport, client
 
     async def _log_in(
         self, node: int = 0, is_narrow: bool = False
     ) -> tuple[asyncio.Transport, Client]:
-        transport, client = await self._open(self._nodes[node].port, is_narrow)
+        port = self._nodes[node].tls_port if self._cell.path == "tls" else self._nodes[node].port
+        transport, client = await self._open(port, is_narrow)
         await client.log_in()
         await client.call(amqp.CONFIRM_SELECT, b"\0")
         return transport, client
@@ -298,6 +302,8 @@ class Trial:
             ).encode()
         else:
             transport, client = await self._log_in(int(path == "remote"), pace != "fast")
+            if path == "later":
+                await self._work_on_first_message(client)
             await client.call(amqp.QOS, struct.pack(">IHB", 0, 1, 0))
             table = short("x-stream-offset") + b"S" + long(b"first") if path == "stream" else b""
             request = method(amqp.CONSUME, b"\0\0" + short(queue) + b"\0\0" + long(table))
@@ -305,6 +311,13 @@ class Trial:
                 request = method((60, 70), b"\0\0" + short(queue) + b"\0")
         self._all_connected.add_done_callback(lambda _: transport.write(request))
         return Receiver(transport, self._size, pace).done
+
+    async def _work_on_first_message(self, client: Client) -> None:
+        queue, arrived = await client.declare_exclusive(), asyncio.Event()
+        client.on_message = lambda *_: arrived.set()
+        await client.publish(message(queue))
+        await client.consume(queue, prefetch=1)
+        await arrived.wait()
 
     async def _start_link(self, queue: str, pace: str) -> asyncio.Future:
         done, stack = asyncio.get_running_loop().create_future(), self._stack

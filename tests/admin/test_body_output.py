@@ -1,9 +1,9 @@
-"""Requests for message bodies are bounded, and stalled readers give way to them."""
+"""Requests for message bodies return all that they ask for, also beside stalled consumers."""
 
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.cli.client import BrokerError, ControlClient, result_or_raise
+from amqbroker.cli.client import ControlClient, result_or_raise
 from tests.support.polling import wait_until
 from tests.support.process import broker_process
 
@@ -21,19 +21,18 @@ def fetch(broker, command, **arguments):
 
 
 @pytest.mark.long
-def test_a_request_stops_at_a_total_size_and_leaves_the_other_messages(tmp_path):
+def test_a_request_may_exceed_its_reservation(tmp_path):
     with broker_process(tmp_path, memory={"high_watermark": "256MiB"}) as broker:
         ch = broker.channel()
         ch.declare_queue("q")
         ch.fill("q", *[bytes(4 * MIB)] * 7)
-        with pytest.raises(BrokerError, match="ask for at most 5"):
-            fetch(broker, "peek", count=7, body_bytes_max=4 * MIB)
+        assert len(fetch(broker, "peek", count=7, body_bytes_max=4 * MIB)) == 7
         assert [row[5] for row in fetch(broker, "peek", count=7)] == [4 * MIB] * 7
-        assert [len(fetch(broker, "get", count=7, ack=True)) for _ in range(2)] == [4, 3]
+        assert [len(fetch(broker, "get", count=7, ack=True)) for _ in range(2)] == [7, 0]
 
 
 @pytest.mark.long
-def test_stalled_consumers_are_closed_only_when_a_request_starves(tmp_path):
+def test_stalled_consumers_delay_no_request(tmp_path):
     with broker_process(tmp_path, memory={"high_watermark": "256MiB"}) as broker:
         ch = broker.channel()
         ch.declare_queue("q")
@@ -45,4 +44,6 @@ def test_stalled_consumers_are_closed_only_when_a_request_starves(tmp_path):
             ch.publish(bytes(16 * MIB), key="q")
         wait_until(lambda: ch.declare_queue("q", passive=True).message_count == 1, "four are sent")
         assert len(fetch(broker, "peek")) == 1
-        broker.expect_log("ERROR .* other receivers wait for their memory")
+        for each in stalled:
+            each.expect(Basic.ConsumeOk)
+            assert len(each.expect_delivery().body) == 16 * MIB

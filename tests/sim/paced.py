@@ -47,8 +47,7 @@ def _smallest_budget(_cluster, node):
     _check_settlements(node.node.broker)
     node.node.broker.budget.size = SHARE_COUNT
     node.node.broker.context.fan_out_max = 1
-    output_budget = node.node.broker.output_budget
-    output_budget.limit_bytes, output_budget.free_bytes = 100, 1
+    node.node.broker.output_budgets.set_limit(100, 1)
     # With the dozens of queues of a delayed exchange, a single step would make recovery too slow.
     return 1 + len(node.node.broker.queues_by_id) // 8
 

@@ -14,7 +14,7 @@ from typing import Annotated, Final, final
 import anyio
 
 from amqbroker.admin.audit import Subject
-from amqbroker.admin.body_output import DEFAULT_BODY_BYTES_MAX, response_bytes_max
+from amqbroker.admin.body_output import DEFAULT_BODY_BYTES_MAX
 from amqbroker.admin.cleanup import wait_for_cleanup, wait_for_deletion, wait_for_requeues
 from amqbroker.admin.commands.lists import add_list_command
 from amqbroker.admin.commands.queue_values import add_queue_values_command
@@ -218,17 +218,16 @@ class QueueCommands:
         """Fetch messages, then acknowledge, reject or requeue them."""
         checked_count(count)
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
-        is_complete, room = False, response_bytes_max(self._runner.node.broker)
+        is_complete = False
         try:
             with _disk_timeout():
-                while len(session.fetched_entries()) < count and room > 0:
+                while len(session.fetched_entries()) < count:
                     before = len(session.fetched_entries())
                     self._runner.administer(lambda _broker: session.get(name))
                     while session.is_waiting_for_page_in():
                         await self._runner.wait_turn()
                     if len(session.fetched_entries()) == before:
                         break
-                    room -= session.fetched_entries()[-1].message.cost
             taken = [
                 (entry.message, entry.redelivered, entry.deliveries)
                 for entry in session.fetched_entries()
@@ -269,20 +268,13 @@ class QueueCommands:
         if "state" in where and state:
             raise ManagementError(BAD_ARGUMENT, "give the state either in the filter or beside it")
         selection = parse_selection({"state": state or [READY, BLOCKED], **where})
-        room, limit = response_bytes_max(broker), max(0, body_bytes_max)
-        first = Excerpts(checked_count(count), limit, room - 1)
+        limit = max(0, body_bytes_max)
+        first = Excerpts(checked_count(count), limit)
         search = Search(broker, actions.find_queue(broker, vhost, name), selection, first)
         await run_search(self._runner, search)
         # A peek promises only some matches, so the filter's doubts matter only if it finds none.
         if search.problems and not (first.matches and search.problems == selection.doubts):
             raise ManagementError(FAILED, "; ".join(search.problems))
-        if first.is_cut_short():
-            # A shorter result would pass for the whole queue.
-            raise ManagementError(
-                BAD_ARGUMENT,
-                f"the messages exceed the {room >> 20} MiB that memory.high_watermark allows for "
-                f"one response: ask for at most {len(first.matches)}, or truncate them",
-            )
         rows = (
             actions.message_row(
                 each.message,
@@ -303,8 +295,9 @@ class QueueCommands:
         broker = self._runner.node.broker
         stream = find_stream(broker, vhost, name)
         results: list[list[Message]] = []
-        room = min(STREAM_PEEK_BYTES_MAX, response_bytes_max(broker))
-        self._runner.administer(lambda _: stream.peek(offset, count, room, results.append))
+        self._runner.administer(
+            lambda _: stream.peek(offset, count, STREAM_PEEK_BYTES_MAX, results.append)
+        )
         with _disk_timeout():
             while not results:
                 await self._runner.wait_turn()

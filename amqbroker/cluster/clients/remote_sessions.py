@@ -18,6 +18,7 @@ from librt.strings import read_i64_be, write_i64_be
 from mypy_extensions import i64
 
 from amqbroker.auth.users import INTERNAL, parse_qualified_name
+from amqbroker.cluster.clients.receipts import Receipts
 from amqbroker.cluster.clients.reservations import Reservations
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.pace import STEPS_PER_SESSION_END
@@ -54,6 +55,7 @@ class RemoteSessions:
         # The steps that the sessions ended in this turn will cost each peer, since the last split.
         self._ending_steps: dict[str, int] = {}
         self.reservations = Reservations(broker, nodes)
+        self.receipts = Receipts(broker.output_budgets, nodes)
 
     def proxy(self, node: str, client_id: int) -> Client | None:
         """Return the proxy for a client of `node`, if there is one."""
@@ -129,6 +131,7 @@ class RemoteSessions:
         """
         if self._ending_steps:
             self._ending_steps = {}
+        self.receipts.send_if_due()
         if self._broker.credits_to_report:
             changed, self._broker.credits_to_report = self._broker.credits_to_report, []
             for credit in changed:
@@ -152,14 +155,7 @@ class RemoteSessions:
             write_i64_be(connection.begin(protocol.SESSION_BYTES, 8 + size), proxy.id)
             for piece in pieces:
                 connection.writer.write(bytes(piece))
-
-    def tick(self, now: float) -> None:
-        """Expire reservations, and report a shortage to the nodes whose clients take part in it."""
-        self.reservations.tick(now)
-        if self._broker.output_budget.has_starving_receiver():
-            for node, by_id in self._proxies.items():
-                if any(proxy.output_share.size > 0 for proxy in by_id.values()):
-                    self._nodes.send(node, protocol.OUTPUT_STARVED, b"")
+            self.receipts.count_sent(proxy.proxy_for, size)
 
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester connected to `node`."""
@@ -213,6 +209,7 @@ class RemoteSessions:
                 # The following packets wait for the next turn instead.
                 self._nodes.pace.spend(self._nodes.pace.steps_per_turn)
             return
+        self.receipts.count_received(node, len(data))
         client = self._broker.clients.get(client_id)
         if client is not None:
             remote_sessions.on_proxy_output(client, node, data)
@@ -234,9 +231,6 @@ class RemoteSessions:
         proxy = self.proxy(node, unpacker.number())
         if proxy is not None:
             proxies.grant_credit(proxy, unpacker.number())
-
-    def on_output_starved(self, _node: str, _unpacker: Unpacker) -> None:
-        self._broker.output_budget.peer_starved_at = self._broker.now
 
     def on_session_prefetch(self, node: str, unpacker: Unpacker) -> None:
         """Pass prefetch credit to a proxy, behind the commands that it has already received."""
@@ -312,6 +306,7 @@ class RemoteSessions:
 
         Many proxies are closed over several turns, as if the loss had been noticed later.
         """
+        self.receipts.connection_lost(node)
         lost = self._proxies.pop(node, {}).values()
         if lost:
             for proxy in lost:

@@ -90,9 +90,9 @@ SESSION_PREFETCH: Final = 56
 SESSION_UNCOMMITTED: Final = 57
 # Precedes the close of a client for maintenance. Field: client id.
 SESSION_DISMISSED: Final = 27
-# Asks the receiver to disconnect its stalled clients, whose deliveries may have used up the
-# sender's output budget (core/resources/output_budget.py). No fields. It is safe to ignore.
-OUTPUT_STARVED: Final = 95
+# Reports that deliveries have arrived (clients/receipts.py). Field: their size. It is safe to
+# ignore. Kind 95 is reserved, because 0.7 sends it.
+SESSION_RECEIPT: Final = 96
 # Revokes a client's deliveries (messages/session.py).
 REVOKED: Final = 23
 # Carries a direct reply to a requester. Fields: reply key, address, header, body.

@@ -1,14 +1,12 @@
-"""Bounds the bytes that a node holds for all of its receivers together.
+"""Bounds the memory that a node holds for the unsent output of its receivers.
 
-Each receiver has a share, which counts its output until the kernel has accepted it. Any message may
-be sent while the shares add up to less than the limit. Beyond that, a reserve of half the limit
-serves small messages, and receivers that are likely to read: those with nothing else to work on,
-and those that have read a similar amount promptly. Slow or busy receivers thus cannot hold up
-those. Replies, heartbeats and replication never wait for the budget.
+Each receiver has a share of a budget. The sum of the shares decides what happens:
 
-A receiver that holds nothing and still has to wait for seconds is *starving*. Stalled receivers
-that have no work to lose are then disconnected (server/sockets/stalled.py), because a partly sent
-message cannot be recalled.
+    up to 1/4 of the limit   output goes to the event loop in one piece, and cannot be taken back
+    above 1/2                the I/O layer moves output to disk (server/spool/)
+    from the limit on        large messages wait until some output is sent or on disk
+
+Replies, heartbeats and replication never wait for a budget.
 """
 
 from __future__ import annotations
@@ -27,61 +25,81 @@ if TYPE_CHECKING:
 WATERMARK_DIVISOR: Final = 4
 # Consumers must be able to drain the queues even if the watermark is set to 0.
 LIMIT_BYTES_MIN: Final = 32 * 1024 * 1024
+# A peer's budget is smaller, because later packets wait behind the deliveries in flight.
+PEER_DIVISOR: Final = 4
 # A receiver may always hold this much, and less is not counted.
 FREE_BYTES: Final = 16 * 1024
-# Any receiver may hold this fraction of the unused reserve.
-ALLOWANCE_DIVISOR: Final = 64
-# A receiver is prompt if it reads all of its output within this time.
-PROMPT_S: Final = 1.0
 # Waiting receivers try again at this interval, because their next message may have changed.
 RETRY_S: Final = 0.25
-STARVATION_S: Final = 3.0
-# A wait, and the starvation that it shows, have ended if no refusal follows within this time.
-REFUSAL_GAP_S: Final = 1.5
-NEVER: Final = -1e300
+
+
+@final
+class OutputBudgets:
+    """A node's budgets. They are separate so that a link, a request or another node cannot delay
+    the node's consumers, even if nothing can be written to disk.
+    """
+
+    def __init__(self, context: QueueContext) -> None:
+        self._context = context
+        self.clients = OutputBudget(context)
+        self.links = OutputBudget(context)
+        self.responses = OutputBudget(context)
+        self._peers: dict[str, OutputBudget] = {}
+
+    def of_peer(self, node: str) -> OutputBudget:
+        """Return the budget for the deliveries on their way to another node."""
+        if node not in self._peers:
+            self._peers[node] = OutputBudget(self._context)
+            self.set_limit(self.clients.limit_bytes, self.clients.free_bytes)
+        return self._peers[node]
+
+    def limit_to(self, watermark_bytes: i64) -> None:
+        self.set_limit(max(watermark_bytes // WATERMARK_DIVISOR, LIMIT_BYTES_MIN), FREE_BYTES)
+
+    def set_limit(self, limit_bytes: i64, free_bytes: i64) -> None:
+        for budget in [self.clients, self.links, self.responses]:
+            budget.set_limit(limit_bytes, free_bytes)
+        for budget in self._peers.values():
+            budget.set_limit(limit_bytes // PEER_DIVISOR, free_bytes)
+
+    def must_spool(self) -> bool:
+        return self.clients.must_spool() or self.links.must_spool() or self.responses.must_spool()
+
+    def holds_back_deliveries(self) -> bool:
+        return any(each.is_exhausted for each in [self.clients, self.links, *self._peers.values()])
 
 
 @final
 class OutputBudget(Job):
-    """The sum of a node's shares. As a job, it wakes the waiting receivers in order."""
+    """The sum of some shares. As a job, it wakes the waiting receivers in order."""
 
     def __init__(self, context: QueueContext) -> None:
         super().__init__(context.scheduler.commands)
         self.context = context
         self.limit_bytes: i64 = LIMIT_BYTES_MIN
         self.free_bytes: i64 = FREE_BYTES
-        # The bytes that were admitted below the limit, and those that came from the reserve.
-        self.common_bytes: i64 = 0
-        self.reserve_bytes: i64 = 0
+        self.used_bytes: i64 = 0
         self.is_exhausted = False
-        # When a receiver of this node, and of another node, was last found to be starving.
-        self.starved_at = NEVER
-        self.peer_starved_at = NEVER
         self.waiting: dict[OutputShare, None] = {}
         self._wakes_left: i64 = 0
 
-    def limit_to(self, watermark_bytes: i64) -> None:
-        self.limit_bytes = max(watermark_bytes // WATERMARK_DIVISOR, LIMIT_BYTES_MIN)
-        self.add(0, 0)
+    def set_limit(self, limit_bytes: i64, free_bytes: i64) -> None:
+        self.limit_bytes, self.free_bytes = limit_bytes, free_bytes
+        self.add(0)
 
-    def unused_reserve(self) -> i64:
-        return self.limit_bytes // 2 - self.reserve_bytes
-
-    def add(self, common_bytes: i64, reserve_bytes: i64) -> None:
+    def add(self, size: i64) -> None:
         """Account for a change of one share."""
         was_exhausted = self.is_exhausted
-        self.common_bytes += common_bytes
-        self.reserve_bytes += reserve_bytes
-        self.is_exhausted = self.common_bytes >= self.limit_bytes
+        self.used_bytes += size
+        self.is_exhausted = self.used_bytes >= self.limit_bytes
         if was_exhausted and not self.is_exhausted:
             self.schedule()
 
-    def has_starving_receiver(self) -> bool:
-        return self.context.now - self.starved_at < REFUSAL_GAP_S
+    def is_ample(self) -> bool:
+        return self.used_bytes <= self.limit_bytes // 4
 
-    def must_drop_stalled(self) -> bool:
-        """Return whether a receiver starves here, or on a node whose deliveries may wait here."""
-        return self.context.now - max(self.starved_at, self.peer_starved_at) < REFUSAL_GAP_S
+    def must_spool(self) -> bool:
+        return self.used_bytes > self.limit_bytes // 2
 
     def step(self, budget: Budget) -> bool:
         # Receivers that are refused again join the end, and belong to the next round.
@@ -97,86 +115,41 @@ class OutputBudget(Job):
 
 @final
 class OutputShare:
-    """The output that the node holds for one receiver."""
+    """The output that the node holds in memory for one receiver."""
 
-    __slots__ = (
-        "_grown_at",
-        "_is_closed",
-        "_prompt_bytes",
-        "_refused_at",
-        "_reserve_bytes",
-        "_waiters",
-        "_waiting_since",
-        "budget",
-        "size",
-    )
+    __slots__ = ("_is_closed", "_waiters", "budget", "size")
 
     def __init__(self, budget: OutputBudget) -> None:
         self.budget = budget
         self.size: i64 = 0
-        self._reserve_bytes: i64 = 0
-        # The most that the receiver has read promptly since it was last slow.
-        self._prompt_bytes: i64 = 0
-        self._grown_at = NEVER
-        self._refused_at = NEVER
-        self._waiting_since = NEVER
         self._waiters: dict[Callable[[], None], None] | None = None
         self._is_closed = False
 
-    def admits(self, size: i64, retry: Callable[[], None], is_idle: bool) -> bool:
-        """Return whether `size` more bytes may be sent now. If not, call `retry` later.
-
-        `is_idle` is whether the receiver has no earlier message to work on.
-        """
+    def admits(self, size: i64, retry: Callable[[], None]) -> bool:
+        """Return whether `size` more bytes may be sent now. If not, call `retry` later."""
         budget = self.budget
-        if not budget.is_exhausted or self._is_closed:
+        if not budget.is_exhausted or self._is_closed or self.size + size <= budget.free_bytes:
             return True
-        unused = budget.unused_reserve()
-        if self.size + size <= max(unused // ALLOWANCE_DIVISOR, budget.free_bytes):
-            return True
-        if self.size == 0 and self._may_use_reserve(size, unused, is_idle):
-            return True
-        now = budget.context.now
-        if self.size > 0 or now - self._refused_at > REFUSAL_GAP_S:
-            self._waiting_since = now
-        elif now - self._waiting_since >= STARVATION_S:
-            budget.starved_at = now
-        self._refused_at = now
-        if self._waiters is None:
-            self._waiters = {}
-            budget.waiting[self] = None
-            budget.schedule_at(now + RETRY_S)
-        self._waiters[retry] = None
+        self.wait(retry)
         return False
 
-    def _may_use_reserve(self, size: i64, unused: i64, is_idle: bool) -> bool:
-        """The likelier a receiver is to stall, the more of the reserve it must leave."""
-        is_prompt = size <= 2 * self._prompt_bytes
-        if is_idle:
-            return unused > 0 if is_prompt else size <= unused // 2
-        return is_prompt and size <= unused - self.budget.limit_bytes // 4
+    def wait(self, retry: Callable[[], None]) -> None:
+        """Call `retry` when there may be room."""
+        if self._waiters is None:
+            self._waiters = {}
+            self.budget.waiting[self] = None
+            self.budget.schedule_at(self.budget.context.now + RETRY_S)
+        self._waiters[retry] = None
 
     def hold(self, size: i64) -> None:
         """Record the current size of the receiver's output."""
         if size < self.budget.free_bytes or self._is_closed:
             size = 0
-        change = size - self.size
-        if change == 0:
-            return
-        budget = self.budget
-        if change > 0:
-            self._grown_at, self._refused_at = budget.context.now, NEVER
-            from_reserve: i64 = change if budget.is_exhausted else 0
-        else:
-            from_reserve = max(change, -self._reserve_bytes)
-        if size == 0:
-            is_prompt = budget.context.now - self._grown_at <= PROMPT_S
-            self._prompt_bytes = max(self._prompt_bytes, self.size) if is_prompt else 0
-        self.size = size
-        self._reserve_bytes += from_reserve
-        budget.add(change - from_reserve, from_reserve)
-        if size == 0:
-            self.wake()
+        if size != self.size:
+            self.budget.add(size - self.size)
+            self.size = size
+            if size == 0:
+                self.wake()
 
     def is_waiting(self) -> bool:
         return self._waiters is not None

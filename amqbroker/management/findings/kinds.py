@@ -62,6 +62,7 @@ MAINTENANCE: Final = "maintenance"  # An operator has drained the node or suspen
 SIGNING_KEYS_STALE: Final = "signing_keys_stale"  # The keys for tokens cannot be refreshed.
 CREDENTIALS_REJECTED: Final = "credentials_rejected"  # A new connection to a peer would fail.
 EDITS_PENDING: Final = "edits_pending"  # The controller has not applied the edits of a file.
+OUTPUT_BLOCKED: Final = "output_blocked"  # Large messages wait, because the spool cannot write.
 LISTENER_FAILED: Final = "listener_failed"  # An HTTP listener could not be opened.
 ZOOKEEPER_SERVER_DOWN: Final = "zookeeper_server_down"  # One server does not serve this node.
 ZOOKEEPER_SPLIT: Final = "zookeeper_split"  # The servers are not one ensemble.

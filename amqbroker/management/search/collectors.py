@@ -114,8 +114,8 @@ class FirstMatches(Collector):
 class Excerpts(FirstMatches):
     """Keeps only the first `body_bytes_max` bytes of each body."""
 
-    def __init__(self, count: int, body_bytes_max: int, bytes_max: int) -> None:
-        super().__init__(count, body_bytes_max, bytes_max)
+    def __init__(self, count: int, body_bytes_max: int) -> None:
+        super().__init__(count, body_bytes_max)
         self.body_sizes: dict[Position, int] = {}
 
     def add(self, match: Match) -> None:
@@ -124,10 +124,6 @@ class Excerpts(FirstMatches):
         body = whole.body[: self._body_bytes_max]
         excerpt = Message(whole.channel, whole.address, 0, whole.header, body, whole.persistent)
         super().add(match._replace(message=excerpt))
-
-    def is_cut_short(self) -> bool:
-        """Return whether the total size has ended the search."""
-        return len(self.matches) < self._count and self._is_full_without(1)
 
 
 def _position_of(match: Match) -> Position:

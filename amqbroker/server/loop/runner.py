@@ -35,7 +35,6 @@ from mypy_extensions import i64
 from amqbroker.auth.logins import PasswordCheck
 from amqbroker.core.broker import Broker
 from amqbroker.core.recovery.verification import VerificationRead
-from amqbroker.core.resources.output_budget import OutputShare
 from amqbroker.errors import ChangeAbandonedError, DiskError, DiskFullError
 from amqbroker.node import Node, PeerInfo
 from amqbroker.queues.paging.memory import READ_BYTES as SEGMENT_READ_BYTES
@@ -65,12 +64,14 @@ from amqbroker.server.sockets.outgoing import OutgoingSockets
 from amqbroker.server.sockets.pacing import CALLS_PER_ROUND, TLS_COST, PacedCalls, PacedScan
 from amqbroker.server.sockets.parking import Parking
 from amqbroker.server.sockets.tcp_info import seconds_since_activity
+from amqbroker.server.spool.spool import Spool
 from amqbroker.store.io.writer import WriteCallback
 from amqbroker.store.journal.journal import Batch
 from amqbroker.wire.outbox import Piece
 
 if TYPE_CHECKING:
     from amqbroker.server.sockets.connection import Connection
+    from amqbroker.sessions.client import Client
 
 # Password hashing is deliberately slow. Limit it to half of the CPUs, so that logins cannot starve
 # established connections.
@@ -150,8 +151,6 @@ class Runner:
         self._context = copy_context()
         self.file_limit = FileLimit(self.loop.call_later)
         self.connections: dict[int, Connection] = {}
-        # The sockets of the HTTP and control requests that fetch message bodies.
-        self.responses: dict[OutputShare, asyncio.WriteTransport] = {}
         # The read buffer shared by this node's sockets; its contents are copied before the next
         # read. It cannot be global: reading releases the GIL, and other threads may run nodes too.
         self.read_buffer = memoryview(bytearray(READ_BYTES))
@@ -160,6 +159,7 @@ class Runner:
         self._blocked = BlockedPublishers(self.paused_connections)
         self.parking = Parking(self)
         self._next_connection_id = 1
+        self.spool = Spool(self, str(node.broker.config.data_dir))
         self.link_sockets = OutgoingSockets(self)
         # A callback that a cluster node runs at the end of each turn.
         self.after_turn_callback: Callable[[], None] | None = None
@@ -214,6 +214,7 @@ class Runner:
         self.halt()
         self.link_sockets.close()
         self.parking.close()
+        self.spool.close()
         for connection in list(self.connections.values()):
             connection.abort()
 
@@ -330,11 +331,6 @@ class Runner:
         self.node.client_stalled(connection_id, seconds, self.now)
         self.end_turn()
 
-    def on_client_starves_others(self, connection_id: int) -> None:
-        """Report that a client has stopped reading during a shortage of memory for output."""
-        self.node.client_starves_others(connection_id, self.now)
-        self.end_turn()
-
     async def wait_all_closed(self) -> None:
         """Wait until all connections have closed."""
         while self.connections:
@@ -362,19 +358,17 @@ class Runner:
         self._yield_timer = None
         self.end_turn()
 
-    def take_output(self, connection_id: int) -> list[Piece]:
+    def take_output(self, client: Client) -> list[Piece]:
         """Take a connection's output from the node, which unblocks its waiting consumers.
 
         The caller writes it, and then calls `on_output_written`.
         """
-        self._bursts.record_traffic(connection_id, 0)
-        client = self.node.broker.clients.get(connection_id)
-        return [] if client is None else client.take_output(client.output.size())
+        self._bursts.record_traffic(client.id, 0)
+        return client.take_output(client.output.size())
 
-    def on_output_written(self, connection_id: int, is_sent: bool) -> None:
+    def on_output_written(self, client: Client, is_buffered: bool) -> None:
         """Release the output's share of the budget, unless it waits in the write buffer."""
-        client = self.node.broker.clients.get(connection_id)
-        if client is not None and is_sent:
+        if not is_buffered:
             client.set_unsent(0)
         if self.node.has_work() or self.paused_connections:
             self.end_turn()
@@ -489,6 +483,8 @@ class Runner:
             self._flush_outputs()
         if node.has_links:
             self.link_sockets.serve()
+        if node.broker.output_budgets.must_spool():
+            self.spool.relieve()
         if self.after_turn_callback is not None:
             self.after_turn_callback()
         if self._waiting_reads or self._large_reads or node.broker.memory.reads:
@@ -528,8 +524,8 @@ class Runner:
 
     def _flush_between_turns(self, connection: Connection) -> None:
         connection.flush()
-        if self.node.cluster is not None:
-            # The flush may have granted credit to other nodes.
+        if self.node.cluster is not None or self.node.broker.output_budgets.must_spool():
+            # The flush may have granted credit to other nodes, or left a backlog.
             self.end_turn()
 
     def _resume_readers_between_turns(self, connection_ids: list[int]) -> None:

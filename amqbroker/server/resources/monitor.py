@@ -290,6 +290,7 @@ class ResourceMonitor:
     async def _estimate_usage(self) -> MemoryUsage:
         measurement = self._runner.node.begin_usage_measurement()
         await collect(iter(lambda: measurement.step(CHUNK_SIZE), False))
+        measurement.usage.buffers += self._runner.spool.memory_bytes()
         return measurement.usage
 
     def _rule_out_garbage(self, resident: int, accounted: int) -> int:

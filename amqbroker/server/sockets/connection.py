@@ -11,7 +11,8 @@ applies TCP backpressure to the peer. On a node with many connections, parking.p
 in place of the event loop.
 
 Writing: output is taken from the node only after the socket has accepted the previous output. Until
-then it stays in the node, and the connection's consumers receive no deliveries.
+then it stays in the node, and the connection's consumers receive no deliveries. Unless memory is
+ample, large output passes through a backlog, so that it can be moved to disk (server/spool/).
 
 Closing: a peer that has stopped sending may still read, as clients half-close right after
 connection.close and then wait for close-ok. asyncio does not support half-closing with TLS, so
@@ -36,10 +37,12 @@ from amqbroker.auth.certificates import TlsPeer
 from amqbroker.node import PeerInfo
 from amqbroker.server.sockets.linger import Linger, reset, send_eof
 from amqbroker.server.sockets.parking import ParkedSocket
+from amqbroker.server.spool.backlog import Backlog
 from amqbroker.wire.outbox import Piece
 
 if TYPE_CHECKING:
     from amqbroker.server.loop.runner import Runner
+    from amqbroker.sessions.client import Client
 
 # The maximum number of bytes that one connection passes to the node per turn. Smaller slices would
 # make large messages more expensive.
@@ -52,9 +55,6 @@ SHORT_READ_BYTES: Final = 4096
 # The longest time for which reading pauses after each full slice of input, if a publisher is faster
 # than its consumers. A publisher that sends less than SLICE_BYTES at a time is never paused.
 YIELD_S: Final = 0.001
-# The output that is encrypted at a time. The TLS layer never shrinks its buffer, and reports
-# backpressure only at the write after the one that filled the socket.
-TLS_WRITE_BYTES: Final = 128 * 1024
 # An upper bound on the size of a socket's receive buffer, which Linux limits to 32 MiB by default.
 DRAIN_BYTES_MAX: Final = 64 * 1024 * 1024
 
@@ -64,6 +64,7 @@ class Connection:
     """The asyncio protocol callbacks and the flow control of one client socket."""
 
     __slots__ = (
+        "_backlog",
         "_decrypt",
         "_is_writable",
         "_linger",
@@ -73,7 +74,6 @@ class Connection:
         "_slices",
         "_tls",
         "_transport",
-        "_unencrypted",
         "_write_pieces",
         "descriptor",
         "id",
@@ -109,8 +109,8 @@ class Connection:
         # The transport below the TLS transport, which carries the encrypted bytes.
         self.tls_socket: asyncio.Transport | None = None
         self._is_writable = True
-        # With TLS, output that waits until the socket is writable. The last element goes first.
-        self._unencrypted: list[Piece] | None = None
+        # It exists while output waits for the socket, in this backlog or in the node.
+        self._backlog: Backlog | None = None
         # Slices of input not yet passed to the node. The last element is passed first.
         self._slices: list[bytes] = []
         # Reading is paused until this time, so that consumers can catch up.
@@ -180,7 +180,7 @@ class Connection:
             self._runner.on_data_received(self.id, self._slices.pop())
         if self._runner.eof_received(self.id) or self._tls is not None:
             self.flush()
-            has_output = not self._is_writable or not self._runner.node.must_close(self.id)
+            has_output = not self._is_drained() or not self._runner.node.must_close(self.id)
             return self._tls is None and has_output
         self.abort()
         return False
@@ -191,7 +191,8 @@ class Connection:
         self._transport = None
         # A closed TLS transport still refers to this object, and has a buffer of 256 KiB.
         self._write_pieces = _discard
-        self.tls_socket = self._unencrypted = None
+        self.tls_socket = None
+        self._close_backlog()
         decrypt, self._decrypt = self._decrypt, None
         # This method can be called twice; see connecting.py.
         if self.id == 0 or transport is None:
@@ -275,29 +276,75 @@ class Connection:
         transport = self._transport
         if transport is None:
             return
-        if self._unencrypted:
-            self._encrypt_output(transport, self._unencrypted)
-        if self._is_writable:
-            pieces = self._runner.take_output(self.id)
-            if len(pieces) == 1:
-                transport.write(pieces[0])
-            elif self._tls is not None:
-                self._unencrypted = pieces[::-1]
-                self._encrypt_output(transport, self._unencrypted)
-            elif pieces:
-                self._write_pieces(pieces)
-            self._runner.on_output_written(self.id, self._is_writable)
+        client = self._runner.node.broker.clients.get(self.id)
+        if client is not None:
+            if self._backlog is not None:
+                self._send_backlog(transport, client, self._backlog)
+            if self._is_drained():
+                self._send_output(transport, client)
+            elif self._backlog is None and client.output.size() > 0:
+                self._open_backlog(client)
         if self._runner.node.must_close(self.id):
             # asyncio calls connection_lost twice if a transport is closed inside resume_writing.
             self._runner.loop.call_soon(self._close)
 
-    def _encrypt_output(self, transport: asyncio.Transport, remaining: list[Piece]) -> None:
-        while remaining and self._is_writable and not transport.is_closing():
-            pieces, size = [], 0
-            while remaining and size < TLS_WRITE_BYTES:
-                pieces.append(remaining.pop())
-                size += len(pieces[-1])
+    def _is_drained(self) -> bool:
+        return self._is_writable and self._backlog is None
+
+    def _send_output(self, transport: asyncio.Transport, client: Client) -> None:
+        pieces, share = self._runner.take_output(client), client.output_share
+        # The TLS layer never shrinks its buffer, so it gets large bodies in chunks.
+        is_direct = share.budget.is_ample() and (self._tls is None or len(pieces) == 1)
+        if share.size > 0 and not is_direct:
+            backlog = self._open_backlog(client)
+            client.set_unsent(0)
+            backlog.add(pieces)
+            self._send_backlog(transport, client, backlog)
+        elif len(pieces) == 1:
+            transport.write(pieces[0])
+        elif pieces:
             self._write_pieces(pieces)
+        self._runner.on_output_written(client, not self._is_writable)
+
+    def _open_backlog(self, client: Client) -> Backlog:
+        budget, name = client.output_share.budget, f"connection {client.name}"
+        self._backlog = Backlog(self._runner.spool, budget, name, self._on_read, self._on_spool)
+        return self._backlog
+
+    def _send_backlog(self, transport: asyncio.Transport, client: Client, backlog: Backlog) -> None:
+        if self._is_writable and client.unsent_bytes > 0:
+            client.set_unsent(0)
+        while self._is_writable and not transport.is_closing() and (data := backlog.take()):
+            transport.write(data)
+        if backlog.is_lost:
+            client.abort("its output cannot be read from disk", "Check the disk")
+            self.abort()
+        elif backlog.is_empty() and self._is_writable:
+            self._close_backlog()
+            client.set_backed_up(False)
+
+    def _on_read(self) -> None:
+        if self._linger is not None:
+            self._linger.note_activity()
+        self.flush()
+        self._runner.end_turn()
+
+    def _on_spool(self) -> None:
+        """Add the node's output to the backlog, and stop deliveries until all of it is sent."""
+        client, backlog = self._runner.node.broker.clients.get(self.id), self._backlog
+        if client is None or backlog is None:
+            return
+        if backlog.share.size + client.output.size() >= backlog.share.budget.free_bytes:
+            client.set_backed_up(True)
+            # Unread replies stay subject to their limit.
+            reply_bytes = client.output.reply_bytes
+            backlog.add(client.take_output(client.unsent_bytes))
+            client.output.reply_bytes = reply_bytes
+
+    def _close_backlog(self) -> None:
+        if self._backlog is not None:
+            self._backlog.close()
+            self._backlog = None
 
     def _close(self) -> None:
         transport = self._transport
@@ -311,7 +358,7 @@ class Connection:
             self._runner.forget_pause(self.id)
             self._runner.parking.remove(self)
             self._linger = Linger(self, transport, self._runner.read_buffer, self._runner.loop)
-        if self._is_writable:
+        if self._is_drained():
             self._is_writable = False
             send_eof(transport)
 

@@ -67,6 +67,9 @@ class Linger(asyncio.BufferedProtocol):
             transport.close()
         self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, transport.abort)
 
+    def note_activity(self) -> None:
+        self._is_client_active = True
+
     # Callbacks from the event loop.
 
     def get_buffer(self, sizehint: int) -> memoryview:

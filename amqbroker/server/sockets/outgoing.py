@@ -23,9 +23,11 @@ from amqbroker.config.addresses import is_allowed_address
 from amqbroker.server.resources.file_limit import has_spare_files
 from amqbroker.server.sockets.connecting import lost_if_cancelled
 from amqbroker.server.sockets.connection import writelines_of
+from amqbroker.server.spool.backlog import Backlog
 from amqbroker.server.tls.certificates import TlsError, make_link_context
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.uris import Uri
+from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX
 
 if TYPE_CHECKING:
     from amqbroker.server.loop.runner import Runner
@@ -59,11 +61,6 @@ class OutgoingSockets:
                 self._sockets[connection] = link_socket = LinkSocket(self._runner, connection)
                 self._runner.start(LinkSocket.connect, link_socket)
 
-    def transports(self) -> list[tuple[LinkConnection, asyncio.Transport]]:
-        """Return the connections that have an open socket."""
-        found = [(connection, each.transport) for connection, each in self._sockets.items()]
-        return [(connection, each) for connection, each in found if each and not each.is_closing()]
-
     def close(self) -> None:
         """Close all sockets."""
         while self._sockets:
@@ -81,6 +78,7 @@ class LinkSocket(asyncio.BufferedProtocol):
         self._connecting = anyio.CancelScope()
         self._is_writable = True
         self._is_reading = True
+        self._backlog: Backlog | None = None
 
     async def connect(self) -> None:
         """Open the socket, and report the result to the connection."""
@@ -135,14 +133,43 @@ class LinkSocket(asyncio.BufferedProtocol):
         transport = self.transport
         if transport is None or transport.is_closing():
             return
-        if self._is_writable and (pieces := self._connection.take_output()):
-            writelines_of(transport)(pieces)
+        self._send_backlog(transport)
+        if self._is_writable and self._backlog is None:
+            self._send_output(transport)
         if not self._is_reading and not self._connection.must_pause():
             self._is_reading = True
             transport.resume_reading()
 
+    def _send_output(self, transport: asyncio.Transport) -> None:
+        connection, runner = self._connection, self._runner
+        if connection.outbox.size() > 2 * OUTBOX_BYTES_MAX:
+            budget = runner.node.broker.output_budgets.links
+            self._backlog = Backlog(runner.spool, budget, connection.name, self._continue)
+            self._backlog.add(connection.take_output())
+            self._send_backlog(transport)
+        elif pieces := connection.take_output():
+            writelines_of(transport)(pieces)
+
+    def _send_backlog(self, transport: asyncio.Transport) -> None:
+        backlog = self._backlog
+        if backlog is None:
+            return
+        while self._is_writable and not transport.is_closing() and (data := backlog.take()):
+            transport.write(data)
+        if backlog.is_lost:
+            self._connection.fail("its output cannot be read from disk")
+        elif backlog.is_empty():
+            backlog.close()
+            self._backlog = None
+
+    def _continue(self) -> None:
+        self.flush()
+        self._runner.end_turn()
+
     def close(self) -> None:
         """Close the socket without waiting for a peer that does not read."""
+        if self._backlog is not None:
+            self._backlog.close()
         self._connecting.cancel()
         transport = self.transport
         if transport is not None and transport.get_write_buffer_size() > 0:
@@ -182,8 +209,7 @@ class LinkSocket(asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         self._is_writable = True
-        self.flush()
-        self._runner.end_turn()
+        self._continue()
 
 
 def read_uri_files(uri: Uri) -> tuple[str | None, ssl.SSLContext | None]:

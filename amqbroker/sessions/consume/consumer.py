@@ -92,8 +92,7 @@ class ChannelConsumer(Consumer):
             if stream is None
             else stream.cursors.next_bytes(self)
         )
-        is_idle = channel.next_delivery_tag == 1 if self.no_ack else channel.unacked.count == 0
-        return channel.client.output_share.admits(size, channel.unblock_consumers, is_idle)
+        return channel.client.output_share.admits(size, channel.unblock_consumers)
 
     def available_credit(self) -> i64:
         """Return how many messages this consumer can take now, ignoring competing consumers."""

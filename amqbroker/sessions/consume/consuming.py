@@ -289,8 +289,11 @@ class PendingGet(WaitingGet):
 
 def _fits_output_budget(channel: Channel, queue: Queue) -> bool:
     share = channel.client.output_share
+    if channel.client.is_backed_up:
+        share.wait(queue.wake)
+        return False
     return not share.budget.is_exhausted or share.admits(
-        queue.first_line().head_bytes(), queue.wake, is_idle=True
+        queue.first_line().head_bytes(), queue.wake
     )
 
 

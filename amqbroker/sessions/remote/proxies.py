@@ -13,9 +13,9 @@ from mypy_extensions import i64
 
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
+from amqbroker.core.resources.output_budget import OutputShare
 from amqbroker.sessions.channel import Channel
 from amqbroker.sessions.client import UNLIMITED_PAYLOAD, Client
-from amqbroker.sessions.remote.remote_sessions import CREDIT_STEP_BYTES
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Method, is_urgent
@@ -53,6 +53,7 @@ def open_proxy(
         return None
     proxy = Client(broker, client_id, name, host, broker.now)
     proxy.proxy_for = node
+    proxy.output_share = OutputShare(broker.output_budgets.of_peer(node))
     proxy.handshake.state = handshake.RUNNING
     table: FieldTable = {"capabilities": {"consumer_cancel_notify": True}}
     for key, value in (properties or {}).items():
@@ -118,22 +119,17 @@ def has_deferred_barrier(channel: Channel) -> bool:
 
 def take_output(proxy: Client) -> list[Piece]:
     """Drain and return the proxy's output, or nothing if the flow control window is full."""
-    if proxy.bytes_in_flight >= WINDOW_BYTES:
+    if proxy.is_backed_up:
         proxy.has_output = False
         return []
     proxy.bytes_in_flight += proxy.output.size()
-    return proxy.take_output(_unread_bytes(proxy))
-
-
-def _unread_bytes(proxy: Client) -> i64:
-    # The client's node never returns the credit for a small remainder.
-    return proxy.bytes_in_flight if proxy.bytes_in_flight >= CREDIT_STEP_BYTES else 0
+    proxy.set_backed_up(proxy.bytes_in_flight >= WINDOW_BYTES)
+    return proxy.take_output()
 
 
 def grant_credit(proxy: Client, size: i64) -> None:
     """Allow the proxy to send `size` more bytes to the client's node."""
-    was_full = proxy.bytes_in_flight >= WINDOW_BYTES
     proxy.bytes_in_flight -= size
-    proxy.set_unsent(_unread_bytes(proxy))
-    if was_full and proxy.bytes_in_flight < WINDOW_BYTES and proxy.output.size() > 0:
+    proxy.set_backed_up(proxy.bytes_in_flight >= WINDOW_BYTES)
+    if not proxy.is_backed_up and proxy.output.size() > 0:
         proxy.mark_output()

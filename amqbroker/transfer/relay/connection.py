@@ -100,8 +100,6 @@ class LinkConnection:
         self.blocked_reason = ""
         self.peer = Peer(uri, {})
         self.outbox = Outbox(buffer_pool)
-        # When a backlog in the socket last made progress. It is measured only during a shortage.
-        self.sending_at = 0.0
         self.payload_size_max = frames.FRAME_SIZE_MIN - frames.OVERHEAD
         # The networks to which a socket may connect; None if the link may use any.
         self.allowed_networks: tuple[str, ...] | None = None

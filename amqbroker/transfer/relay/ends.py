@@ -107,9 +107,13 @@ class End:
             self._attempts -= 1
             self._is_reconnecting = True
 
-    def holds_output(self) -> bool:
-        """Return whether this end has a share of the node's output budget."""
-        return self._local is not None and self._local.client.output_share.size > 0
+    def count_window(self) -> None:
+        """Count a local source's large bodies against the budget, and stop it if it is full."""
+        if self._local is not None and self._is_source:
+            self._local.client.set_unsent(self._window.storable_bytes)
+            self._local.client.set_backed_up(
+                self.connection is not None and self.connection.must_pause()
+            )
 
     def read(self) -> None:
         """Process the input of a local end. For a socket, the I/O layer delivers the input."""
@@ -124,7 +128,7 @@ class End:
         if local is None:
             transports.changed[connection] = None
             return
-        local.client.set_unsent(self._window.size if self._is_source else 0)
+        self.count_window()
         local.write()
         if connection.outbox.size() > 0:
             transports.stalled[local] = self._wake

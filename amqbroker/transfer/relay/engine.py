@@ -161,6 +161,9 @@ class Relay:
         self._is_shutting_down = True
         self._place_links()
 
+    def running_links(self) -> list[Link]:
+        return list(self._links.values())
+
     def has_links(self) -> bool:
         """Return whether any link is running or still stopping on this node."""
         return bool(self._links)

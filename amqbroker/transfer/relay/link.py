@@ -32,15 +32,13 @@ from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.scripts import Script
 from amqbroker.transfer.relay.spec import DEFAULT_RECONNECT_DELAY_S, LinkSpec, Peer
 from amqbroker.transfer.relay.status import BLOCKED, RUNNING, STARTING, TERMINATED, LinkStatus
-from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, Window
+from amqbroker.transfer.relay.window import OUTBOX_BYTES_MAX, Slot, StoredBody, Window
 from amqbroker.wire import methods as m
 from amqbroker.wire.commands import Delivery
 
 FIRST_RETRY_DELAY_S: Final = 0.1
 # The time without a confirm after which a link counts as blocked.
 CONFIRM_PATIENCE_S: Final = 10.0
-# The time without progress after which a link gives its memory to starving receivers.
-STALL_S: Final = 3.0
 # The interval at which the number of messages in flight is adapted to the destination.
 PACING_INTERVAL_S: Final = 2.0
 # The time after a nack for which a destination that does not keep the order gets single messages.
@@ -134,7 +132,6 @@ class Link:
         # forwarded messages at that time.
         self._progress_at = broker.now
         self._forwarded = 0
-        self._shortage_since = math.inf
         self._was_pending = False
         self._state, self._reason = STARTING, ""
         self._since_ms = broker.wall_ms()
@@ -148,7 +145,6 @@ class Link:
         self._source.read()
         self._destination.read()
         self._note_progress()
-        self._give_way_if_stalled()
         self._release_closed_ends()
         if self.phase == ACTIVE:
             self._tend_destination()
@@ -250,24 +246,20 @@ class Link:
             is_refused=self._is_refused or window.unreadable is not None,
         )
 
-    # Connecting.
+    # Methods called by the spool.
 
-    def _give_way_if_stalled(self) -> None:
-        """Return the messages to a local source, if other receivers starve for their memory."""
-        broker, destination = self._broker, self._destination.connection
-        if not (broker.output_budget.must_drop_stalled() and self._source.holds_output()):
-            self._shortage_since = math.inf
-            return
-        self._shortage_since = min(self._shortage_since, broker.now)
-        sending_at = 0.0 if destination is None else destination.sending_at
-        stalled_s = broker.now - max(self._shortage_since, self._progress_at, sending_at)
-        timeout_s = broker.config.limits.send_timeout_s
-        # A destination that has confirmed messages is probably only slow.
-        limit_s = timeout_s if self._window.forwarded else STALL_S
-        if self._window.pending and timeout_s and stalled_s >= limit_s:
-            self._source.reconnect()
-            if destination is not None and self._window.in_flight:
-                destination.fail("it has stalled, and other receivers wait for the link's memory")
+    def storable_slots(self) -> list[Slot]:
+        return self._window.storable_slots() if self._source.uri.is_local else []
+
+    def store_body(self, slot: Slot, stored: StoredBody) -> None:
+        self._window.store(slot, stored)
+        self._source.count_window()
+
+    def fetch_again(self) -> None:
+        """Have the source redeliver the window, because a stored body is unreadable."""
+        self._source.reconnect()
+
+    # Connecting.
 
     def _release_closed_ends(self) -> None:
         window, destination = self._window, self._destination.connection

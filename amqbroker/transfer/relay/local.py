@@ -11,6 +11,7 @@ from typing import Final, final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
+from amqbroker.core.resources.output_budget import OutputShare
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection, client_properties
 from amqbroker.transfer.relay.rights import local_user, logs_in
@@ -47,6 +48,7 @@ class LocalTransport:
         self.client = client = Client(broker, number, name, host, broker.now)
         self._connection = connection
         self._disconnect = disconnect
+        client.output_share = OutputShare(broker.output_budgets.links)
         client.target_queue = target_queue
         broker.clients[number] = client
         if user is None:
@@ -64,7 +66,7 @@ class LocalTransport:
         """Pass the client's output to the connection, unless the window is full."""
         client, connection = self.client, self._connection
         if self.can_read():
-            for piece in client.take_output(client.unsent_bytes + client.output.size()):
+            for piece in client.take_output(client.unsent_bytes):
                 connection.on_data(bytes(piece))
             if client.is_done():
                 connection.on_lost(client.close_reason)

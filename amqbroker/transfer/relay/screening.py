@@ -16,7 +16,7 @@ from mypy_extensions import i64
 
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.frames import FRAME_SIZE_MIN, OVERHEAD
-from amqbroker.wire.properties import HEADERS, USER_ID, flags_of, property_text
+from amqbroker.wire.properties import HEADERS, USER_ID, body_size_of, flags_of, property_text
 
 NAMES_MAX: Final = 10_000
 # The type of a double or a float, and an exponent of all ones. Other bytes match only by chance.
@@ -47,7 +47,7 @@ class Screening:
 
     def learn(self, delivery: Delivery) -> None:
         """Record a message that the destination has accepted."""
-        self._body_bytes = max(self._body_bytes, i64(len(delivery.body)))
+        self._body_bytes = max(self._body_bytes, body_size_of(delivery.header))
         self._header_bytes = max(self._header_bytes, i64(len(delivery.header)))
         self._address = delivery.address
         if len(self._exchanges) + len(self._users) < NAMES_MAX:

@@ -117,12 +117,12 @@ class StreamPosition:
             self.offset, self.checksum = 0, ""
             self._check, self.must_resubscribe = VERIFIED, False
 
-    def move_to(self, header: bytes, body: bytes, is_confirmed: bool) -> None:
-        """Move to this message, or past it if it is confirmed."""
+    def move_to(self, header: bytes, body: bytes, is_confirmed: bool, digest: str = "") -> None:
+        """Move to this message, or past it if it is confirmed. A `digest` stands for the body."""
         offset = _offset_of(header)
         if offset is not None and not self.is_verifying:
             self.offset = offset + is_confirmed
-            self.checksum = f"{offset}:{_digest(header, body)}"
+            self.checksum = f"{offset}:{digest or _digest(header, body)}"
 
     def verify(self, header: bytes, body: bytes) -> bool:
         """Examine a delivery while `is_verifying`, and return whether to forward it."""
@@ -172,6 +172,11 @@ def _offset_of(header: bytes) -> int | None:
         return None
     offset = (headers_of(header) or {}).get(STREAM_OFFSET)
     return offset if isinstance(offset, int) and 0 <= offset < 1 << 62 else None
+
+
+def landmark_digest(header: bytes, body: bytes) -> str:
+    """Return what `move_to` needs to know about a body."""
+    return "" if _offset_of(header) is None else _digest(header, body)
 
 
 def _digest(header: bytes, body: bytes) -> str:

@@ -18,6 +18,7 @@ time.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, final
 
 from mypy_extensions import i64, mypyc_attr
@@ -27,7 +28,7 @@ from amqbroker.queues.deduplication.link_ids import without_link_id
 from amqbroker.queues.limits.admission import UNLIMITED
 from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening
-from amqbroker.transfer.relay.stream_position import StreamPosition
+from amqbroker.transfer.relay.stream_position import StreamPosition, landmark_digest
 from amqbroker.wire.commands import Ack, Delivery
 from amqbroker.wire.escaped_headers import unescape_headers
 from amqbroker.wire.outbox import Outbox
@@ -40,10 +41,21 @@ MESSAGE_CHANNEL: Final = 2
 WINDOW_BYTES_MAX: Final = 8 * 1024 * 1024
 # No more messages are encoded while a connection has this many bytes of unsent output.
 OUTBOX_BYTES_MAX: Final = 256 * 1024
+# A smaller body is never moved to disk.
+STORABLE_BYTES_MIN: Final = 64 * 1024
 
 UNSENT: Final = 0
 IN_FLIGHT: Final = 1
 DONE: Final = 2
+
+
+@final
+class StoredBody:
+    """A body in the spool. If `load` returns None, the link is woken when it has been read."""
+
+    def __init__(self, load: Callable[[], bytes | None], close: Callable[[], None]) -> None:
+        self.load = load
+        self.close = close
 
 
 @final
@@ -53,11 +65,13 @@ class Slot:
 
     __slots__ = (
         "delivery",
+        "digest",
         "is_suspect",
         "sequence",
         "size",
         "source_header",
         "state",
+        "stored",
         "was_rejected",
     )
 
@@ -71,6 +85,9 @@ class Slot:
         self.was_rejected = False
         # Whether the message must be in flight on its own, because it may be refused.
         self.is_suspect = False
+        # If this is set, the delivery's body is empty, and a stream's position uses `digest`.
+        self.stored: StoredBody | None = None
+        self.digest = ""
 
 
 @final
@@ -111,6 +128,9 @@ class Window:
         self._sampled_forwarded: i64 = 0
         self._slots: list[Slot] = []
         self.size: i64 = 0
+        # The slots whose bodies may be moved to disk.
+        self._storable: dict[Slot, None] = {}
+        self.storable_bytes: i64 = 0
         # The index in `_slots` at which sending continues.
         self._cursor: i64 = 0
         # The publishes starting with the oldest one that has no ack or nack yet, whose sequence
@@ -131,6 +151,37 @@ class Window:
     def mean_size(self) -> int:
         """Return the moving average of the sizes of recent messages."""
         return self._mean_size
+
+    # Bodies on disk.
+
+    def storable_slots(self) -> list[Slot]:
+        return list(self._storable)
+
+    def store(self, slot: Slot, stored: StoredBody) -> None:
+        """Replace a body. Once it has been loaded again, it stays in memory until it is sent."""
+        self._forget_body(slot)
+        slot.digest = landmark_digest(slot.source_header, slot.delivery.body)
+        slot.stored, slot.delivery.body = stored, b""
+
+    def _note_storable(self, slot: Slot) -> None:
+        if slot.size >= STORABLE_BYTES_MIN and slot not in self._storable:
+            self._storable[slot] = None
+            self.storable_bytes += slot.size
+
+    def _load(self, slot: Slot, stored: StoredBody) -> bool:
+        body = stored.load()
+        if body is not None:
+            slot.delivery.body = body
+            self._forget_body(slot)
+        return body is not None
+
+    def _forget_body(self, slot: Slot) -> None:
+        if slot.stored is not None:
+            slot.stored.close()
+            slot.stored = None
+        elif self.storable_bytes > 0 and slot in self._storable:
+            del self._storable[slot]
+            self.storable_bytes -= slot.size
 
     # The source.
 
@@ -165,6 +216,7 @@ class Window:
             self._mean_size += (slot.size - self._mean_size) >> 4
             self._slots.append(slot)
             self.size += slot.size
+            self._note_storable(slot)
             if slot.state == UNSENT:
                 self.pending += 1
                 self.allowance -= 1
@@ -176,13 +228,16 @@ class Window:
         done: i64 = 0
         while done < len(slots) and slots[done].state == DONE:
             self.size -= slots[done].size
+            self._forget_body(slots[done])
             done += 1
         if done > 0:
             last = slots[done - 1]
             self._released_tag = last.delivery.tag
             self._released_count += done
             if self._stream_position is not None:
-                self._stream_position.move_to(last.source_header, last.delivery.body, True)
+                self._stream_position.move_to(
+                    last.source_header, last.delivery.body, True, last.digest
+                )
             self._slots = slots[done:]
             self._cursor = max(self._cursor - done, 0)
 
@@ -217,8 +272,10 @@ class Window:
             pending = [slot for slot in self._slots if slot.state != DONE]
             boundary = pending[0] if pending else self._slots[-1]
             self._stream_position.move_to(
-                boundary.source_header, boundary.delivery.body, not pending
+                boundary.source_header, boundary.delivery.body, not pending, boundary.digest
             )
+        for slot in self._slots:
+            self._forget_body(slot)
         self._slots = []
         self.size = self._cursor = self.pending = self.rejected = 0
         self.allowance = self.unacknowledged = self._released_count = 0
@@ -243,6 +300,8 @@ class Window:
                     return
                 if slot.sequence == 0 and self.rejected > 0:
                     return
+                if slot.stored is not None and not self._load(slot, slot.stored):
+                    return
                 delivery = slot.delivery
                 if screening is not None and not screening.is_familiar(delivery):
                     if self.in_flight > 0:
@@ -255,6 +314,7 @@ class Window:
                 if not is_amqbroker:
                     delivery.header = unescape_headers(without_link_id(delivery.header))
                 write_publish(outbox, MESSAGE_CHANNEL, delivery, is_mandatory, payload_size_max)
+                self._note_storable(slot)
                 slot.state = IN_FLIGHT
                 slot.sequence = self._first_sequence + len(self._published)
                 self._published.append(slot)

@@ -1,9 +1,9 @@
-"""The output of all receivers together is bounded, and slow ones do not hold up the others."""
+"""The output of all receivers together is bounded. These nodes have no spool."""
 
 import pytest
 from pamqp.commands import Basic
 
-from amqbroker.core.resources.output_budget import REFUSAL_GAP_S, RETRY_S, STARVATION_S
+from amqbroker.core.resources.output_budget import FREE_BYTES, PEER_DIVISOR, OutputShare
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.node import MemoryNode, items
@@ -23,12 +23,8 @@ def stall(node, ch):
 def full():
     """A node on which two stalled clients have used up the budget."""
     node = MemoryNode()
-    node.broker.output_budget.limit_bytes = LIMIT
-    node.publisher, node.prompt = node.channel(), node.channel()
-    node.publisher.declare_queue("prompt")
-    node.prompt.consume("prompt")
-    node.publisher.publish(LARGE, key="prompt")
-    node.prompt.ack(node.prompt.expect_delivery().tag)
+    node.broker.output_budgets.set_limit(LIMIT, FREE_BYTES)
+    node.publisher = node.channel()
     node.channels = [node.channel(), node.channel()]
     node.stalled = [stall(node, each) for each in node.channels]
     return node
@@ -66,63 +62,57 @@ def test_a_small_message_does_not_wait(full, kind):
     assert [each.body for each in items(ask(full, kind, b"small"))] == [b"small"]
 
 
-def test_a_prompt_reader_keeps_getting_large_messages(full):
-    for _ in range(3):
-        full.publisher.publish(LARGE, key="prompt")
-    for _ in range(3):
-        full.prompt.ack(full.prompt.expect_delivery().tag)
-        full.advance(RETRY_S)
-    assert full.broker.output_budget.reserve_bytes == 0
+@pytest.mark.parametrize("method", [Basic.Consume(queue="q", nowait=True), Basic.Get(queue="q")])
+def test_a_client_gets_no_message_until_its_spooled_output_is_sent(node, ch, method):
+    ch.declare_queue("q")
+    ch.fill("q", b"m")
+    client = node.core_client(ch.peer)
+    client.set_backed_up(True)
+    ch.send(method)
+    node.advance(1.0)
+    assert items(ch) == []
+    client.set_backed_up(False)
+    node.run()
+    assert [each.body for each in items(ch)] == [b"m"]
 
 
-def test_the_reserve_serves_an_idle_consumer_but_not_its_prefetch(full):
-    assert len(items(ask(full, "consume", LARGE[:100_000]))) == 1
-    for _ in range(2):
-        full.publisher.publish(LARGE, key="prompt")
-    assert len(items(full.prompt)) == 1
-
-
-@pytest.mark.parametrize("loss", [None, "ack", "no_ack", "exclusive", "auto_delete"])
-def test_starvation_closes_only_a_client_with_nothing_to_lose(node, loss):
-    ch = node.channel()
-    ch.declare_queue("q", exclusive=loss == "exclusive", auto_delete=loss == "auto_delete")
-    ch.consume("q", no_ack=loss == "no_ack")
-    for _ in range(2 if loss == "ack" else 1):
-        ch.publish(LARGE, key="q")
-    client = stall(node, ch)
-    node.node.client_starves_others(client.id, node.now)
-    assert client.is_closing() == (loss is None)
-
-
-def test_starvation_lasts_only_while_a_receiver_waits(full):
-    budget, ch = full.broker.output_budget, ask(full, "consume", LARGE)
-    for _ in range(int(STARVATION_S / RETRY_S) - 1):
-        full.advance(RETRY_S)
-    assert not budget.must_drop_stalled()
-    full.advance(2 * RETRY_S)
-    assert budget.must_drop_stalled()
-    ch.peer.drop()
-    full.advance(2 * REFUSAL_GAP_S)
-    assert not budget.must_drop_stalled()
-    assert not budget.waiting
-
-
-def test_a_leader_counts_deliveries_until_they_have_left_the_clients_node():
+@pytest.fixture
+def remote():
+    """A cluster in which node a leads the queue of five consumers on node b."""
     cluster = MemoryCluster()
-    publisher, budget = channel(cluster, "a"), broker(cluster, "a").output_budget
-    budget.limit_bytes = LIMIT
-    publisher.declare_queue("q")
-    consumers = [channel(cluster, "b") for _ in range(5)]
-    for each in consumers:
+    broker(cluster, "a").output_budgets.set_limit(PEER_DIVISOR * LIMIT, FREE_BYTES)
+    cluster.publisher = channel(cluster, "a")
+    cluster.publisher.declare_queue("q")
+    cluster.consumers = [channel(cluster, "b") for _ in range(5)]
+    for each in cluster.consumers:
         each.qos(1)
         each.consume("q")
-    cluster.nodes["b"].sockets_are_full = True
-    for _ in consumers:
-        publisher.publish(LARGE, key="q")
-    cluster.advance(STARVATION_S + 1)
-    assert publisher.declare_queue("q", passive=True).message_count == 3
-    assert broker(cluster, "b").output_budget.must_drop_stalled()
-    cluster.nodes["b"].sockets_are_full = False
-    cluster.run()
-    assert [each.expect_delivery().body for each in consumers] == [LARGE] * 5
-    assert budget.common_bytes == budget.reserve_bytes == 0
+    return cluster
+
+
+def undelivered_of_five(cluster):
+    for _ in cluster.consumers:
+        cluster.publisher.publish(LARGE, key="q")
+    cluster.advance(1.0)
+    return cluster.publisher.declare_queue("q", passive=True).message_count
+
+
+def test_a_leader_does_not_count_deliveries_that_have_reached_the_clients_node(remote):
+    remote.nodes["b"].sockets_are_full = True
+    assert undelivered_of_five(remote) == 0
+
+
+@pytest.mark.parametrize("ends", ["shortage", "node"])
+def test_a_node_without_memory_holds_back_only_its_own_deliveries(remote, ends):
+    share = OutputShare(broker(remote, "b").output_budgets.clients)
+    share.hold(share.budget.limit_bytes)
+    assert undelivered_of_five(remote) == 3
+    for name in "ac":
+        assert channel(remote, name).get("q", no_ack=True).body == LARGE
+    if ends == "node":
+        remote.nodes["b"].stop()
+    share.close()
+    remote.advance(1.0)
+    assert not broker(remote, "a").output_budgets.holds_back_deliveries()
+    if ends == "shortage":
+        assert sum(len(items(each)) for each in remote.consumers) == 3

@@ -134,6 +134,7 @@ const KINDS = {
   credentials_rejected: nodeProblem("could not reconnect to its cluster"),
   signing_keys_stale: nodeProblem("cannot refresh the keys that verify tokens"),
   edits_pending: nodeProblem("has not applied its configuration file"),
+  output_blocked: nodeProblem("holds back large messages"),
   listener_failed: nodeProblem("lacks a listener"),
   expired: droppedByLimit("a TTL"),
   overflow: droppedByLimit("a length limit"),

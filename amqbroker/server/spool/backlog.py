@@ -1,0 +1,121 @@
+"""The unsent output of one receiver, as a FIFO queue of chunks in memory or on disk."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, final
+
+from amqbroker.core.resources.output_budget import OutputBudget, OutputShare
+from amqbroker.server.spool.files import Extent
+from amqbroker.wire.outbox import Piece
+
+if TYPE_CHECKING:
+    from amqbroker.server.spool.spool import Spool
+
+# The event loop buffers up to one chunk for a stalled receiver, and the TLS layer two.
+CHUNK_BYTES: Final = 128 * 1024
+
+
+@final
+class Chunk:
+    """A part of the output. It has `pieces` while it is in memory, and otherwise an `extent`."""
+
+    __slots__ = ("extent", "pieces")
+
+    def __init__(self) -> None:
+        self.pieces: list[Piece] = []
+        self.extent: Extent | None = None
+
+
+@final
+class Backlog:
+    """Output that the spool may move to disk. Its owner must call `close`.
+
+    `on_read` is called when `take` is worth another try, or `is_lost` has been set. `on_spool` is
+    called before the output is moved, and may add more.
+    """
+
+    def __init__(
+        self,
+        spool: Spool,
+        budget: OutputBudget,
+        name: str,
+        on_read: Callable[[], None],
+        on_spool: Callable[[], None] | None = None,
+    ) -> None:
+        self.name = name
+        self.share = OutputShare(budget)
+        self.is_lost = False
+        self._spool = spool
+        self._on_read: Callable[[], None] | None = on_read
+        self._on_spool = on_spool
+        self._chunks: deque[Chunk] = deque()
+        self._is_reading = False
+        # Taking a chunk frees nothing until the last one, because a slice keeps its body alive.
+        self._added_bytes = self._freed_bytes = 0
+        spool.backlogs[self] = None
+
+    def add(self, pieces: list[Piece]) -> None:
+        chunk, room = Chunk(), 0
+        for piece in pieces:
+            self._added_bytes += len(piece)
+            while len(piece) > 0:
+                if room == 0:
+                    chunk, room = Chunk(), CHUNK_BYTES
+                    self._chunks.append(chunk)
+                if len(piece) <= room:
+                    chunk.pieces.append(piece)
+                    room -= len(piece)
+                    break
+                view = memoryview(piece)
+                chunk.pieces.append(view[:room])
+                piece, room = view[room:], 0
+        self.share.hold(self._added_bytes - self._freed_bytes)
+
+    def is_empty(self) -> bool:
+        return not self._chunks
+
+    def take(self) -> bytes:
+        """Remove and return the next chunk, or b"" if there is none or it must be read first."""
+        if not self._chunks or self._is_reading or self.is_lost:
+            return b""
+        extent = self._chunks[0].extent
+        if extent is not None:
+            self._is_reading = True
+            self._spool.read(self, extent)
+            return b""
+        if len(self._chunks) == 1:
+            self.free_until(self._added_bytes)
+        return b"".join(self._chunks.popleft().pieces)
+
+    def close(self) -> None:
+        self._spool.backlogs.pop(self, None)
+        self._chunks.clear()
+        self._on_read = self._on_spool = None
+        self.share.close()
+
+    # Methods called by the spool.
+
+    def begin_write(self) -> tuple[list[Chunk], int]:
+        """Return the chunks to write, which can still be taken, and the end for `free_until`."""
+        if self._on_spool is not None:
+            self._on_spool()
+        if self.share.size == 0:
+            return [], 0
+        return [each for each in self._chunks if each.extent is None], self._added_bytes
+
+    def free_until(self, end: int) -> None:
+        self._freed_bytes = max(self._freed_bytes, end)
+        self.share.hold(self._added_bytes - self._freed_bytes)
+
+    def end_read(self, data: bytes | None) -> None:
+        self._is_reading = False
+        if self._on_read is None:
+            return
+        if data is None:
+            self.is_lost = True
+        else:
+            chunk = self._chunks[0]
+            chunk.pieces, chunk.extent = [data], None
+        self._on_read()

@@ -1,0 +1,99 @@
+"""The files of the spool. The methods that block are meant for worker threads.
+
+Receivers share the files, so that few descriptors are needed. A file is only appended to, and is
+closed, which deletes it, when no `Extent` refers to it any more. Each file has a random key that
+exists only in memory. That keeps plaintext off the disk, and detects corruption.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import tempfile
+import weakref
+from collections.abc import Callable
+from typing import Final, NamedTuple, final
+
+from amqbroker.server.resources.file_limit import HTTP, is_unreserved
+from amqbroker.wire.outbox import Piece
+
+# A file of this size gets no further output.
+FILE_BYTES: Final = 32 * 1024 * 1024
+CHUNKS_PER_WRITE: Final = 32
+NONCE_BYTES: Final = 12
+
+
+@final
+class SpoolFile:
+    """One unlinked file. `close` is called with its descriptor, in any thread."""
+
+    def __init__(self, directory: str, close: Callable[[int], None]) -> None:
+        # Most brokers never spool, and need not load this library.
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        with tempfile.TemporaryFile(dir=directory) as file:
+            if not is_unreserved(file.fileno(), HTTP):
+                raise OSError(errno.EMFILE, "the broker is short of file descriptors")
+            self._descriptor = os.dup(file.fileno())
+        weakref.finalize(self, close, self._descriptor)
+        self._cipher = AESGCM(AESGCM.generate_key(128))
+        # It never decreases, because an offset is the nonce of its chunk.
+        self.size = 0
+
+    def append(self, chunks: list[list[Piece]]) -> list[Extent]:
+        """Write chunks, and return where each one is. Raises OSError."""
+        extents = []
+        for first in range(0, len(chunks), CHUNKS_PER_WRITE):
+            start, sealed = self.size, []
+            for pieces in chunks[first : first + CHUNKS_PER_WRITE]:
+                nonce = self.size.to_bytes(NONCE_BYTES)
+                sealed.append(self._cipher.encrypt(nonce, b"".join(pieces), None))
+                extents.append(Extent(self, self.size, len(sealed[-1])))
+                self.size += len(sealed[-1])
+            if os.pwritev(self._descriptor, sealed, start) < self.size - start:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        return extents
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Return one chunk. Raises OSError."""
+        from cryptography.exceptions import InvalidTag
+
+        sealed = os.pread(self._descriptor, length, offset)
+        try:
+            return self._cipher.decrypt(offset.to_bytes(NONCE_BYTES), sealed, None)
+        except InvalidTag:
+            raise OSError(errno.EIO, "the disk has returned corrupt data") from None
+
+
+class Extent(NamedTuple):
+    """The place of one chunk."""
+
+    file: SpoolFile
+    offset: int
+    length: int
+
+
+@final
+class SpoolFiles:
+    """The open files in one directory. Only one thread at a time may write."""
+
+    def __init__(self, directory: str, close: Callable[[int], None]) -> None:
+        self._directory = directory
+        self._close = close
+        self._files: weakref.WeakSet[SpoolFile] = weakref.WeakSet()
+
+    def write(self, chunks: list[list[Piece]], reserved_bytes: int) -> list[Extent]:
+        """Write chunks, and return where each one is. Raises OSError.
+
+        The files take at most half of the space beyond `reserved_bytes`.
+        """
+        files, status = list(self._files), os.statvfs(self._directory)
+        size = sum(len(piece) for pieces in chunks for piece in pieces)
+        remaining = status.f_bavail * status.f_frsize - reserved_bytes - size
+        if remaining < size + sum(each.size for each in files):
+            raise OSError(errno.ENOSPC, "the free disk space is close to disk.free_limit")
+        file = next((each for each in files if each.size < FILE_BYTES), None)
+        if file is None:
+            file = SpoolFile(self._directory, self._close)
+            self._files.add(file)
+        return file.append(chunks)

@@ -1,0 +1,150 @@
+"""Chooses the backlogs that are moved to disk, and runs their file I/O in worker threads."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar, final
+
+from amqbroker.core.resources.alarms import Condition, format_megabytes
+from amqbroker.management.findings import kinds
+from amqbroker.server.spool.backlog import Backlog, Chunk
+from amqbroker.server.spool.files import Extent, SpoolFiles
+from amqbroker.server.spool.link_bodies import store_link_bodies
+
+if TYPE_CHECKING:
+    from amqbroker.server.loop.runner import Runner
+
+THREADS: Final = 4
+# One write takes further backlogs until it has this size.
+WRITE_BYTES: Final = 4 * 1024 * 1024
+RETRY_S: Final = 1.0
+NAMED_RECEIVERS_MAX: Final = 5
+
+T = TypeVar("T")
+
+logger = logging.getLogger("amqbroker")
+
+
+@final
+class Spool:
+    """The backlogs of one node, oldest first."""
+
+    def __init__(self, runner: Runner, directory: str) -> None:
+        self._runner = runner
+        self._broker = runner.node.broker
+        self.backlogs: dict[Backlog, None] = {}
+        self._threads = ThreadPoolExecutor(THREADS, "amqbroker-spool")
+        self._files = SpoolFiles(directory, partial(_close_later, runner.loop, self._threads))
+        # True during a write, and for RETRY_S after a failed one.
+        self._is_busy = False
+        self._is_closed = False
+        self._problem = ""
+        self._broker.alarms.checks.append(self._conditions)
+
+    def memory_bytes(self) -> int:
+        return sum(each.share.size for each in self.backlogs)
+
+    def relieve(self) -> None:
+        """Begin to move output of the budgets that are short to disk."""
+        if self._is_busy:
+            return
+        if self._broker.output_budgets.links.must_spool():
+            store_link_bodies(self._runner)
+        chunks: list[Chunk] = []
+        ends: dict[Backlog, int] = {}
+        total = 0
+        for backlog in self.backlogs:
+            if total >= WRITE_BYTES:
+                break
+            if backlog.share.budget.must_spool():
+                own_chunks, ends[backlog] = backlog.begin_write()
+                chunks += own_chunks
+                total += backlog.share.size
+        if total > 0:
+            self._is_busy = True
+            alarms = self._broker.alarms
+            reserved_bytes = alarms.disk_free_limit + alarms.disk_pending_bytes
+            write = partial(self._files.write, [each.pieces for each in chunks], reserved_bytes)
+            self._run(write, partial(self._end_write, chunks, ends))
+
+    def _end_write(
+        self, chunks: list[Chunk], ends: dict[Backlog, int], result: list[Extent] | str
+    ) -> None:
+        if isinstance(result, str):
+            if result != self._problem:
+                logger.warning("cannot move the output for slow receivers to disk: %s", result)
+            self._problem = result
+            self._runner.loop.call_later(RETRY_S, self._resume)
+            return
+        for chunk, extent in zip(chunks, result, strict=True):
+            chunk.pieces, chunk.extent = [], extent
+        for backlog, end in ends.items():
+            backlog.free_until(end)
+        self._broker.alarms.record_disk_write(sum(extent.length for extent in result))
+        self._problem = ""
+        self._resume()
+
+    def _resume(self) -> None:
+        self._is_busy = False
+        self._runner.end_turn()
+
+    def read(self, backlog: Backlog, extent: Extent) -> None:
+        """Read a chunk, and pass it to `Backlog.end_read`."""
+
+        def end_read(result: bytes | str) -> None:
+            if isinstance(result, str):
+                logger.error("cannot read the output for %s from disk: %s", backlog.name, result)
+            backlog.end_read(None if isinstance(result, str) else result)
+
+        self._run(partial(extent.file.read, extent.offset, extent.length), end_read)
+
+    def _run(self, work: Callable[[], T], finish: Callable[[T | str], None]) -> None:
+        """Call `finish` with the result of blocking work, or with the text of its error."""
+
+        def attempt() -> T | str:
+            try:
+                return work()
+            except OSError as error:
+                return error.strerror or str(error)
+
+        def on_done(future: asyncio.Future[T | str]) -> None:
+            if not self._is_closed:
+                self._broker.now = self._runner.now
+                finish(future.result())
+
+        if not self._is_closed:
+            self._runner.loop.run_in_executor(self._threads, attempt).add_done_callback(on_done)
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._threads.shutdown(wait=False)
+
+    def _conditions(self) -> Iterator[Condition]:
+        sizes: Counter[str] = Counter()
+        for backlog in self.backlogs if self._problem else ():
+            if backlog.share.budget.is_exhausted:
+                sizes[backlog.name] += backlog.share.size
+        if largest := (+sizes).most_common(NAMED_RECEIVERS_MAX):
+            names = ", ".join(f"{name} ({format_megabytes(size)})" for name, size in largest)
+            text = f"unsent output cannot be moved to disk: {self._problem}. It is held for {names}"
+            yield kinds.OUTPUT_BLOCKED, "spool", text
+
+
+def _close_later(
+    loop: asyncio.AbstractEventLoop, threads: ThreadPoolExecutor, descriptor: int
+) -> None:
+    """Close a file in a thread, because deleting it can block. A finalizer must take no lock."""
+
+    def hand_over(submit: Callable[..., object], *call: object) -> None:
+        try:
+            submit(*call)
+        except RuntimeError:  # The node has stopped.
+            os.close(descriptor)
+
+    hand_over(loop.call_soon_threadsafe, hand_over, threads.submit, os.close, descriptor)
