@@ -119,7 +119,7 @@ def has_deferred_barrier(channel: Channel) -> bool:
 
 def take_output(proxy: Client) -> list[Piece]:
     """Drain and return the proxy's output, or nothing if the flow control window is full."""
-    if proxy.is_backed_up:
+    if proxy.bytes_in_flight >= WINDOW_BYTES:
         proxy.has_output = False
         return []
     proxy.bytes_in_flight += proxy.output.size()
