@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, final
 
 from amqbroker.server.resources.file_limit import HTTP, is_unreserved
+from amqbroker.store.encryption.keyring import KEY_BYTES
 from amqbroker.wire.outbox import Piece
 
 # A file of this size gets no further output.
@@ -28,15 +29,15 @@ class SpoolFile:
     """One unlinked file. `close` is called with its descriptor, in any thread."""
 
     def __init__(self, directory: str, close: Callable[[int], None]) -> None:
-        # Most brokers never spool, and need not load this library.
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
         with tempfile.TemporaryFile(dir=directory) as file:
             if not is_unreserved(file.fileno(), HTTP):
                 raise OSError(errno.EMFILE, "the broker is short of file descriptors")
             self._descriptor = os.dup(file.fileno())
         weakref.finalize(self, close, self._descriptor)
-        self._cipher = AESGCM(AESGCM.generate_key(128))
+        # Most brokers never spool, and need not load the library behind this module.
+        from amqbroker.server.encryption.aes import AesKey
+
+        self._key = AesKey(os.urandom(KEY_BYTES))
         # It never decreases, because an offset is the nonce of its chunk.
         self.size = 0
 
@@ -47,7 +48,7 @@ class SpoolFile:
             start, sealed = self.size, []
             for pieces in chunks[first : first + CHUNKS_PER_WRITE]:
                 nonce = self.size.to_bytes(NONCE_BYTES)
-                sealed.append(self._cipher.encrypt(nonce, b"".join(pieces), None))
+                sealed.append(self._key.encrypt(nonce, b"".join(pieces), b""))
                 extents.append(Extent(self, self.size, len(sealed[-1])))
                 self.size += len(sealed[-1])
             if os.pwritev(self._descriptor, sealed, start) < self.size - start:
@@ -56,13 +57,11 @@ class SpoolFile:
 
     def read(self, offset: int, length: int) -> bytes:
         """Return one chunk. Raises OSError."""
-        from cryptography.exceptions import InvalidTag
-
-        sealed = os.pread(self._descriptor, length, offset)
-        try:
-            return self._cipher.decrypt(offset.to_bytes(NONCE_BYTES), sealed, None)
-        except InvalidTag:
-            raise OSError(errno.EIO, "the disk has returned corrupt data") from None
+        sealed = memoryview(os.pread(self._descriptor, length, offset))
+        data = self._key.decrypt(offset.to_bytes(NONCE_BYTES), sealed, b"")
+        if data is None:
+            raise OSError(errno.EIO, "the disk has returned corrupt data")
+        return data
 
 
 class Extent(NamedTuple):
