@@ -1,13 +1,15 @@
 """Run scenarios on RabbitMQ and amqbroker side by side, and print every difference.
 
 DIFFERENCES.md lists the accepted differences. The run fails if it finds an unlisted
-difference, or if a listed one no longer occurs.
+difference, or if a listed one no longer occurs. Retried scenarios are printed, and appended to the
+file that the environment variable CI_RETRIED names.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import sys
 import time
@@ -126,6 +128,7 @@ def _walk(theirs: Broker, ours: Broker, seed: int, count: int) -> int:
     seeds = {f"walk {number}": number for number in range(seed, seed + count)}
     scenarios = [walks.scenario_of(name, walks.steps_of(n)) for name, n in seeds.items()]
     found = compare.run(theirs, ours, scenarios)
+    report_retries(found)
     failures = 0
     for each in [each for each in found if each.differs]:
         name = each.scenario.name
@@ -136,7 +139,8 @@ def _walk(theirs: Broker, ours: Broker, seed: int, count: int) -> int:
         steps = walks.shorten(walks.steps_of(seeds[name]), lambda tried: again(tried).differs)
         short = again(steps)
         if not short.differs:
-            continue  # a broker was late
+            # An intermittent difference cannot be shortened reliably.
+            steps, short = walks.steps_of(seeds[name]), each
         failures += 1
         print(f"\n{name} differs", *steps, sep="\n  ")
         print(short.text(), flush=True)
@@ -157,8 +161,19 @@ def _is_for(listed: str, name: str) -> bool:
     return name.startswith(listed[:-1]) if listed.endswith("*") else name == listed
 
 
+def report_retries(found: list[compare.Comparison]) -> None:
+    """Print each retried scenario with its first difference, and add it to CI's list."""
+    for each in found:
+        if summary := each.retry_summary():
+            print(f"\nretried: {summary}", flush=True)
+            if path := os.environ.get("CI_RETRIED"):
+                with Path(path).open("a", encoding="utf-8") as file:
+                    print(f"beside: {summary}", file=file)
+
+
 def _report(found: list[compare.Comparison], listed: dict[str, str]) -> int:
     """Print what is wrong and return how much it is."""
+    report_retries(found)
     failures = 0
     seen: dict[str, bool] = {}
     for each in found:

@@ -6,9 +6,9 @@ import difflib
 import os
 import time
 import zlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from interop.beside.brokers import Broker
@@ -19,8 +19,9 @@ from interop.beside.stage import Stage
 #: Scenarios that run at the same time on each broker; most of them wait for something.
 _JOBS: Final = 4
 _LINE_CHARS: Final = 400
-#: How often a scenario is tried again by itself before what it shows is believed.
-_AGAIN: Final = 4
+#: A scenario that fails its first attempt must agree in the majority of this many.
+_ATTEMPTS: Final = 5
+_MAJORITY: Final = _ATTEMPTS // 2 + 1
 #: A scenario's last words when what it waits for did not come.
 STOPPED: Final = "stopped"
 
@@ -45,11 +46,31 @@ class Comparison:
     scenario: Scenario
     theirs: Seen
     ours: Seen
+    #: Every attempt in order, if the scenario was retried.
+    attempts: tuple[Comparison, ...] = ()
 
     @property
     def differs(self) -> bool:
         """Whether the clients saw different things."""
         return self.theirs.lines != self.ours.lines
+
+    @property
+    def agrees(self) -> bool:
+        """Whether the scenario ran to its end, with the same result on both brokers."""
+        return not self.differs and not self.theirs.stopped
+
+    def retry_summary(self) -> str:
+        """Describe the attempts and their first difference in one line, or return "" if the
+        scenario was not retried or always agreed."""
+        failed = [each for each in self.attempts if not each.agrees]
+        if not failed:
+            return ""
+        first, count = failed[0], len(self.attempts)
+        lines = [line.strip() for line in first.text().splitlines()]
+        changes = [next((line for line in lines if line.startswith(sign)), "") for sign in "-+"]
+        difference = " ".join(changes).strip() or "stopped on both brokers"
+        agreed = f"agreed in {count - len(failed)} of {count} attempts"
+        return f"{self.scenario.name} {agreed}: {difference}"
 
     def text(self) -> str:
         """The lines that differ, theirs with a minus and ours with a plus."""
@@ -64,25 +85,38 @@ def run(
     scenarios: Sequence[Scenario],
     is_expected: Callable[[str], bool] = lambda name: False,
 ) -> list[Comparison]:
-    """Each scenario on both brokers, both at once; what is not as expected, that is without a
-    difference but for those whose names are said to have one, is tried again by itself.
+    """Play each scenario on both brokers at once, and retry those with an unexpected result alone.
 
-    A machine under load can delay one broker's answer until what it answers is no longer so; such
-    a difference does not show again, one of behaviour does. One of behaviour may depend on who is
-    faster as well, and so not show the first time.
+    `is_expected` says whether the scenario with a given name has an accepted difference.
     """
-    found = dict(zip(scenarios, zip(*_on_both(theirs, ours, scenarios), strict=True), strict=True))
-    comparisons = []
-    for scenario, (their, our) in found.items():
-        comparison = Comparison(scenario, their, our)
-        expected = is_expected(scenario.name)
-        for attempt in range(_AGAIN):
-            if comparison.differs == expected and (expected or not comparison.theirs.stopped):
-                break
-            again = [_play(broker, scenario, f"again{attempt}") for broker in (theirs, ours)]
-            comparison = Comparison(scenario, *again)
-        comparisons.append(comparison)
-    return comparisons
+
+    def attempts(first: Comparison) -> Iterator[Comparison]:
+        yield first
+        for number in range(1, _ATTEMPTS):
+            seen = [_play(broker, first.scenario, f"again{number}") for broker in (theirs, ours)]
+            yield Comparison(first.scenario, *seen)
+
+    firsts = map(Comparison, scenarios, *_on_both(theirs, ours, scenarios))
+    return [decide(attempts(each), is_expected(each.scenario.name)) for each in firsts]
+
+
+def decide(attempts: Iterator[Comparison], expects_difference: bool) -> Comparison:
+    """Take as many attempts of a scenario as needed, and return the one that counts.
+
+    A busy machine can delay a reply past a scenario's timer, so a failed first attempt is outvoted
+    by a majority of agreeing ones. An accepted difference may depend on timing, and needs to occur
+    only once.
+    """
+    first = next(attempts)
+    if first.differs if expects_difference else first.agrees:
+        return first
+    made = [first]
+    for attempt in attempts:
+        made.append(attempt)
+        votes = sum(each.agrees == attempt.agrees for each in made)
+        if attempt.differs if expects_difference else votes == _MAJORITY:
+            break
+    return replace(made[-1], attempts=tuple(made))
 
 
 def _on_both(theirs: Broker, ours: Broker, scenarios: Sequence[Scenario]) -> Iterable[list[Seen]]:

@@ -18,6 +18,12 @@ from interop.beside import definitions, walks
 NAMES = ("acknowledging.multiple", "queues.exclusive_goes_with_its_connection")
 
 
+@pytest.fixture(autouse=True)
+def _unreported_retries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the deliberate differences out of CI's list of retries."""
+    monkeypatch.delenv("CI_RETRIED", raising=False)
+
+
 @pytest.fixture(scope="module")
 def uris(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str, str]]:
     """The URIs of three brokers.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from pamqp.commands import Basic, Connection, Exchange, Queue
 from pamqp.commands import Channel as ChannelMethods
 
@@ -184,3 +185,17 @@ def test_only_blocked_consumers_are_candidates_for_unblocking(node: MemoryNode, 
     ch.ack(ch.expect_delivery().tag)
     ch.sync()
     assert not channel.blocked_consumers
+
+
+@pytest.mark.parametrize("method", [Basic.Nack(1), Basic.Reject(1), Basic.Recover(requeue=True)])
+def test_a_requeue_under_a_full_channel_prefetch_goes_to_other_channels_first(node, ch, method):
+    other = node.channel()
+    ch.declare_queue("stalled")
+    ch.qos(1, global_=True)
+    ch.consume("stalled", arguments={"x-priority": 1})
+    other.consume("stalled", no_ack=True)
+    for body, receiver in ((b"1", ch), (b"2", other)):
+        other.publish(body, key="stalled")
+        receiver.expect_delivery(body)
+    ch.send(method)
+    other.expect_delivery(b"1")

@@ -71,8 +71,9 @@ def exclusive_queues_of_one_connection(s: Stage, way: str) -> None:
     s.counts(s.q("dead"))
 
 
-@scenario({"x-message-ttl": 30}, {"x-expires": 60}, {"x-max-length": 1})
+@scenario({"x-message-ttl": 800}, {"x-expires": 800}, {"x-max-length": 1})
 def auto_deleted_with_what_is_in_it(s: Stage, arguments: dict[str, Any]) -> None:
+    """The queue is deleted before its timers fire, which takes about ten round trips."""
     ch = s.channel()
     s.dying(ch, arguments, auto_delete=True)
     ch.qos(1)
@@ -82,7 +83,7 @@ def auto_deleted_with_what_is_in_it(s: Stage, arguments: dict[str, Any]) -> None
     s.settle()
     ch.nack(1, requeue=False)
     ch.declare(s.q(), passive=True)
-    s.wait(0.15)
+    s.wait(0.9)
     s.counts(s.q("dead"))
     s.empty(ch, "dead")
 

@@ -8,6 +8,8 @@ from interop.beside.catalogue import scenario
 from interop.beside.stage import Stage
 
 _SOON_MS = 60
+# Long enough for a few round trips on a busy machine.
+_AFTER_A_GET_MS = 1000
 _LATE_MS = 60_000
 
 
@@ -21,7 +23,7 @@ def _publish(ch: Any, queue: str, *expirations: int | None) -> None:
 @scenario
 def of_the_queue(s: Stage) -> None:
     ch = s.channel()
-    ch.declare(s.q(), {"x-message-ttl": 300})
+    ch.declare(s.q(), {"x-message-ttl": _AFTER_A_GET_MS})
     _publish(ch, s.q(), None, None)
     s.settle()
     ch.get(s.q())
@@ -109,7 +111,7 @@ def zero_requeued(s: Stage) -> None:
 def of_the_unacknowledged(s: Stage) -> None:
     """Those do not expire until they come back."""
     ch = s.channel()
-    ch.declare(s.q(), {"x-message-ttl": _SOON_MS})
+    ch.declare(s.q(), {"x-message-ttl": _AFTER_A_GET_MS})
     _publish(ch, s.q(), None, None)
     ch.get(s.q(), no_ack=False)
     s.until(s.q(), 0)

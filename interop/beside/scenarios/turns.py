@@ -1,4 +1,8 @@
-"""Consumer selection: priorities, prefetch, and single active and exclusive consumers."""
+"""Consumer selection: priorities, prefetch, and single active and exclusive consumers.
+
+If a nack frees a slot of a channel's prefetch limit for which a queue waits, RabbitMQ's queue
+may use that slot before or after it handles the nack. No scenario may depend on that order.
+"""
 
 from __future__ import annotations
 
@@ -184,9 +188,10 @@ def prefetch_that_changes(s: Stage) -> None:
     ch.qos(1, everywhere=True)
     ch.ack(3, multiple=True)
     s.settle()
-    for tag in (5, 4):
-        ch.nack(tag)
-        s.settle()
+    ch.nack(5)
+    s.settle()
+    ch.ack(4)
+    s.settle()
     s.counts(s.q())
 
 
@@ -226,9 +231,10 @@ def _high_and_low(s: Stage, own: int = 0) -> tuple[Channel, Channel]:
 
 @scenario("nack", "reject", "recover")
 def what_comes_back_under_the_channels_limit(s: Stage, how: str) -> None:
-    """Others get it before the channel that gave it back has room again."""
+    """A requeue frees exactly one slot, and the message is redelivered once, to either consumer."""
     ch, other = _high_and_low(s)
     s.publish(other, s.q(), "1", "2", "3")
+    ch.connection.record = other.connection.record = lambda *_: None
     if how == "recover":
         ch.recover()
     elif how == "nack":
@@ -237,6 +243,8 @@ def what_comes_back_under_the_channels_limit(s: Stage, how: str) -> None:
         ch.reject(1, requeue=True)
     s.settle()
     s.publish(other, s.q(), "4", "5")
+    s.note(len(ch.delivered), len(other.delivered), ch.closed, other.closed)
+    s.note(*sorted((each.body, each.method.redelivered) for each in ch.delivered + other.delivered))
     s.counts(s.q())
 
 
@@ -270,7 +278,11 @@ def own_limits_within_the_channels(s: Stage, whole: int, first: int) -> None:
     for tag in (2, 3, 1):
         ch.ack(tag)
         s.settle()
+    # The lower limit keeps the channel full until the message is back.
+    ch.qos(whole - 1, everywhere=True)
     ch.nack(first)
+    s.settle()
+    ch.qos(whole, everywhere=True)
     s.settle()
     other.ack(1)
     s.settle()
@@ -289,7 +301,7 @@ def one_ack_of_two_consumers(s: Stage, prefetch: int, order: str) -> None:
     s.counts(s.q())
 
 
-@scenario(*itertools.product((0, 1), (1, 2)))
+@scenario((0, 1), (1, 1), (1, 2))
 def what_comes_back_where_nobody_was_refused(s: Stage, own: int, messages: int) -> None:
     """The queue has not asked the channel in vain, and asks it first."""
     ch, other = _high_and_low(s, own)
