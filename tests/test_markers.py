@@ -68,9 +68,9 @@ def test_io_and_slow_tests_are_recorded_and_can_be_deselected(run, tmp_path):
     assert "1 failed, 1 passed, 6 deselected" in run("-m", "not io and not slow")
 
 
-def listed(run, root, rows, expression):
+def listed(run, root, rows, expression, file="tests/test_sample.py"):
     """Return the names of the cases that match a marker expression, given these durations."""
-    lines = [DURATIONS_HEADER, *(f"tests/test_sample.py::{row}" for row in rows)]
+    lines = [DURATIONS_HEADER, *(f"{file}::{row}" for row in rows)]
     (root / DURATIONS_FILE).write_text("\n".join(lines) + "\n")
     return re.findall(r"::(.+)", run("-m", expression, "--collect-only"))
 
@@ -86,6 +86,15 @@ def test_essential_tests_and_the_quickest_test_of_a_file_keep_one_case(run, tmp_
     assert listed(run, tmp_path, rows, "not long") == ["test_quick", "test_busy[a [b]]"]
     rows = [f"{name} 9 -" for name in names]
     assert listed(run, tmp_path, rows, "not long") == ["test_busy[a [b]]"]
+
+
+def test_a_cheap_deterministic_cluster_test_keeps_one_case(run, tmp_path):
+    file = "tests/cluster/test_sample.py"
+    (tmp_path / file).parent.mkdir()
+    (tmp_path / "tests/test_sample.py").rename(tmp_path / file)
+    rows = ["test_busy 0.249 -", "test_quick 0.250 -", "test_marked 0.100 io"]
+    expected = ["test_quick", "test_busy[c]", "test_marked"]
+    assert listed(run, tmp_path, rows, "long", file) == expected
 
 
 def test_only_failures_of_io_tests_allow_a_retry(run, tmp_path):

@@ -5,8 +5,9 @@ itself or through a fixture. Its result may depend on the machine's load, wherea
 are deterministic. The plugin observes this while the test runs.
 
 Each test gets `SAMPLE_S` in `make test`. Its cases beyond that are `long`, and left to
-`make test-long`. Two kinds of test keep their first case: those marked `essential`, and the
-quickest test of each file, unless it takes more than `QUICKEST_S`.
+`make test-long`. Three kinds of test keep their first case: those marked `essential`, the
+deterministic tests in `CLUSTER_TESTS` that take less than `CLUSTER_S`, and the quickest test of
+each file, unless it takes more than `QUICKEST_S`.
 
 Selecting tests needs the markers before the run, so they also come from tests/durations.txt.
 `make durations` regenerates that file. A test that is not listed there counts as quick.
@@ -35,6 +36,8 @@ DURATIONS_HEADER = (
 SLOW_S = 0.05
 SAMPLE_S = 0.08
 QUICKEST_S = 2.0
+# An ordinary test of an in-memory cluster already takes about `SAMPLE_S`.
+CLUSTER_TESTS, CLUSTER_S = "tests/cluster/", 0.25
 # Audit events. An event loop counts too, because it opens a socket pair.
 IO_EVENTS = frozenset(
     ["socket.__new__", "os.fork", "os.posix_spawn", "os.system", "subprocess.Popen"]
@@ -197,8 +200,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for item, (seconds, is_io) in recorded.items():
         name = function_id(item.nodeid)
         case_counts[name] += 1
+        is_cheap = name.startswith(CLUSTER_TESTS) and not is_io and seconds < CLUSTER_S
         is_kept = (item is quickest[item.path] and seconds <= QUICKEST_S) or (
-            case_counts[name] == 1 and item.get_closest_marker("essential")
+            case_counts[name] == 1 and (is_cheap or item.get_closest_marker("essential"))
         )
         if case_counts[name] * seconds > SAMPLE_S and not is_kept:
             item.add_marker(pytest.mark.long)
