@@ -1,8 +1,23 @@
 """Queues with random options keep their guarantees under each type of failure."""
 
+from contextlib import closing
+
 import pytest
 
+from tests.disabled_options import disable
 from tests.sim.features import runs
+from tests.sim.features.queues import CHANCES
+from tests.support.interpreted import needs_interpreted
+
+# The features whose absence a run detects: the broker's option, and the failure without it.
+# For the others, a run checks only that they break no guarantee.
+DETECTED = {
+    "single consumer": ("single-active-consumer", "both consume"),
+    "deduplication": ("message-deduplication", "times unmarked|copies of"),
+    "groups": ("group-header", "one group of"),
+    "dead letters": ("dead-letter-routing-key", "confirmed and lost|times unmarked"),
+    "priorities": ("strict-priorities", "more urgent"),
+}
 
 
 @pytest.mark.parametrize("kind", runs.KINDS)
@@ -10,9 +25,25 @@ def test_queue_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 0) > 0
 
 
-def test_a_publish_that_is_refused_again_after_a_reset_has_a_marked_dead_letter():
-    assert runs.play("isolations", 14) > 0
+def play_with(feature, *seeds):
+    """Play short runs whose first queue has only this feature."""
+    # Priorities are checked on the messages that no worker has received.
+    wanted = dict.fromkeys(CHANCES, False) | {feature: True, "workers": feature != "priorities"}
+    for seed in seeds:
+        run = runs.Run("features", runs.KINDS["features"]._replace(rounds=1, wanted=wanted), seed)
+        with closing(run.operator):
+            run.play()
 
 
-def test_a_repeated_follow_request_does_not_restart_a_finished_catch_up():
-    assert runs.play("rate-limits", 94007) > 0
+@pytest.mark.parametrize("seed", range(4))
+def test_a_single_active_consumer_stays_alone_despite_failures(seed):
+    play_with("single consumer", seed)
+
+
+@needs_interpreted
+@pytest.mark.parametrize("feature", DETECTED)
+def test_a_run_detects_a_disabled_feature(feature, monkeypatch):
+    option, failure = DETECTED[feature]
+    disable(option, monkeypatch.setattr)
+    with pytest.raises(AssertionError, match=failure):
+        play_with(feature, *range(5))

@@ -1,4 +1,4 @@
-"""The choice of the node that leads a new queue."""
+"""The choice of the node that leads a new queue, and of the number of its replicas."""
 
 import pytest
 
@@ -103,3 +103,14 @@ def test_the_leaders_of_durable_partitions_are_assigned_round_robin(cluster, dur
         assert sum(len(ch.get_bodies(f"x-{number}")) for number in range(6)) == 30
     else:
         assert len(set(found)) == 1
+
+
+@pytest.mark.parametrize(
+    ("kind", "argument"),
+    [("stream", "x-initial-cluster-size"), ("quorum", "x-quorum-initial-group-size")],
+)
+def test_the_initial_size_sets_the_number_of_replicas(cluster, kind, argument):
+    for size in (2, 3):
+        name, arguments = f"q{size}", {"x-queue-type": kind, argument: size}
+        channel(cluster, "a").declare_queue(name, durable=True, arguments=arguments)
+        assert len(queue(cluster, "a", name).placement.replicas) == size

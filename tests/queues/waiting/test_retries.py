@@ -45,6 +45,15 @@ def test_retry_state_is_freed_after_the_last_retry_is_requeued(node, ch):
     assert node.broker.timers.next_deadline() is None
 
 
+def test_the_multiplier_makes_the_delays_grow_exponentially(node, ch):
+    fail(node, ch, 1, WAITING | {"x-delayed-retry-multiplier": 3, "x-delayed-retry-max": 60_000})
+    for delay_s in (1, 3, 9):
+        node.advance(delay_s - 0.1)
+        assert ch.get("q") is None
+        node.advance(0.2)
+        ch.reject(ch.must_get("q").tag)
+
+
 def test_due_retries_are_requeued_in_batches(node, ch):
     count = 3 * SHARE
     fail(node, ch, count)

@@ -336,3 +336,13 @@ def check_groups(workers):
                 out[held.queue, held.record.group].append(place)
     for (queue, _), places in out.items():
         assert len(places) <= queue.group_limit, f"one group of {queue} is out as {places}"
+
+
+def check_single_consumers(workers):
+    """Check that only one worker on a healthy node holds a single-active queue's messages."""
+    holders = {}
+    for worker in workers:
+        for held in worker.held.values() if worker.is_connected() else ():
+            if held.queue.keeps_single_consumer and worker.is_healthy(held):
+                first = holders.setdefault(held.queue, worker)
+                assert first is worker, f"{first.name} and {worker.name} both consume {held.queue}"

@@ -145,14 +145,21 @@ class DrawnQueue:
         return waits and self.replication != "async"
 
     @property
-    def keeps_groups(self):
-        """Whether a worker's message group stays blocked until it settles the delivery.
+    def keeps_deliveries(self):
+        """Whether a delivery stays with its worker until the worker settles it.
 
-        A consumer timeout unblocks the group earlier, and so does the restart of a queue's only
-        node.
+        A consumer timeout requeues it earlier, and so does the restart of a queue's only node.
         """
         is_replicated = self.replication not in ("no mirror", "async")
-        return self.group_limit > 0 and is_replicated and "timeout" not in self.options
+        return is_replicated and "timeout" not in self.options
+
+    @property
+    def keeps_groups(self):
+        return self.group_limit > 0 and self.keeps_deliveries
+
+    @property
+    def keeps_single_consumer(self):
+        return "single consumer" in self.options and self.keeps_deliveries
 
 
 def draw_queues(random, wanted, count=4):

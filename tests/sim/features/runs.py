@@ -10,6 +10,7 @@ from tests.sim.features.clients import (
     TransactionalWorker,
     Worker,
     check_groups,
+    check_single_consumers,
 )
 from tests.sim.features.deletions import DeletingOperator, LargeDeletions, interrupted_deletion
 from tests.sim.features.faults import TICKS, Faults
@@ -212,6 +213,7 @@ class Run:
     def step_clients(self):
         self.read_clients()
         check_groups(self.workers)
+        check_single_consumers(self.workers)
         check_waits(self.cluster, self.ledger)
         for client in (*self.clients, self.operator):
             client.step()
