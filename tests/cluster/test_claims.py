@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Exchange
 
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.consumers import LINK_ARGUMENT
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
@@ -312,3 +313,14 @@ def test_an_unacknowledged_nack_is_not_resent_on_a_definition_change():
     cluster.late = set()
     cluster.advance(0.5)
     assert ch.must_get("q").headers == {"x-delivery-count": 1, "x-acquired-count": 1}
+
+
+def test_a_link_that_requeues_during_a_failover_uses_up_no_attempt(cluster):
+    declared(cluster, "b", **{"x-delivery-limit": 0}).fill("q", b"m")
+    link = channel(cluster, "c")
+    link.consume("q", arguments={LINK_ARGUMENT: "shovel"})
+    tag = link.expect_delivery().tag
+    cluster.nodes["b"].stop()
+    link.nack(tag)
+    cluster.advance(5.0)
+    link.expect_delivery(b"m")

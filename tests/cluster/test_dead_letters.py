@@ -134,3 +134,36 @@ def test_a_dead_letter_that_a_full_queue_dead_letters_again_waits_for_the_second
     cluster.advance(3.0)
     start_b_and_c(cluster)
     assert ch.get_bodies("dead") == [b"m"]
+
+
+def refuse_unheard(cluster):
+    """Let `b` refuse and dead-letter a publish from `c`, which does not receive the refusal."""
+    channel(cluster, "a").declare_queue("dead", durable=True)
+    policy = {"ha-mode": "nodes", "ha-params": ["node-a", "node-b"]}
+    set_policy(cluster.administered, "/", "p", "^q$", policy)
+    arguments = {"x-max-length": 0, "x-overflow": "reject-publish-dlx", **TO_DEAD}
+    channel(cluster, "b").declare_queue("q", durable=True, arguments=arguments)
+    cluster.advance(1.0)
+    ch = channel(cluster, "c")
+    cluster.late = {("b", "c")}
+    ch.publish(b"m", key="q", properties=PERSISTENT)
+
+
+def test_a_handover_waits_for_a_refusal_in_flight(cluster):
+    refuse_unheard(cluster)
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.advance(1.0)
+    cluster.late = set()
+    cluster.advance(1.0)
+    assert queue(cluster, "a").leader == "a"
+    assert channel(cluster, "a").get_bodies("dead") == [b"m"]
+
+
+def test_a_publish_that_is_refused_again_after_a_reset_has_a_marked_dead_letter(cluster):
+    refuse_unheard(cluster)
+    cluster.nodes["c"].node.cluster.connection_closed("b", cluster.now)
+    cluster.run()
+    cluster.late = set()
+    cluster.advance(1.0)
+    ch = channel(cluster, "a")
+    assert [ch.must_get("dead").redelivered for _ in range(2)] == [False, True]

@@ -452,6 +452,28 @@ def test_a_forced_leader_reissues_uncommitted_messages_at_unused_offsets(cluster
     assert contents(cluster, "a") == expected
 
 
+def test_no_publish_overtakes_the_messages_that_a_forced_leader_reissues(cluster):
+    set_policy(cluster.administered, "/", "p", "^s$", {"min-in-sync": 1}, 0, "streams")
+    leave_uncommitted_message_on_c(cluster)
+    stream(cluster, "c").storage.replica().move_to_segments(0)
+    cluster.late.add(("c", "b"))
+    publish(channel(cluster, "c"), [2])
+    broker(cluster, "a").cluster.placements.force_leader(queue(cluster, "a", "s"), "c")
+    cluster.late = set()
+    cluster.advance(3.0)
+    assert [number for _, number in contents(cluster, "a")] == [0, 99, 2]
+
+
+def test_a_publish_to_a_stream_with_a_failed_journal_is_not_counted_as_stored():
+    cluster = MemoryCluster()
+    ch = channel(cluster, "b")
+    arguments = {"x-queue-type": "stream", "x-initial-cluster-size": 1}
+    ch.declare_queue("alone", durable=True, arguments=arguments)
+    cluster.nodes["b"].fail_disk()
+    ch.publish(key="alone")
+    assert queue(cluster, "b", "alone").ledger.entered == 0
+
+
 def test_stream_readers_skip_the_old_offsets_of_reissued_messages(cluster):
     reader = Reader(channel(cluster, "a"), arguments=BILLING, prefetch=1)
     leave_uncommitted_message_on_c(cluster)

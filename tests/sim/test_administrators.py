@@ -5,7 +5,6 @@ import pytest
 from tests.sim import mixed
 
 
-# Each of these seeds once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
 def test_confirmed_messages_survive_and_refused_ones_are_marked_redelivered(seed):
     mixed.play("administrators", seed)

@@ -19,18 +19,6 @@ def test_scripted_disk_faults_lose_no_confirmed_data(play):
     play()
 
 
-def test_a_publish_to_a_stream_with_a_failed_journal_keeps_the_ledger_balanced():
-    assert runs.play("lost-writes", 17) > 0
-
-
-def test_a_consumer_name_does_not_depend_on_the_last_disk():
-    assert runs.play("last-node-erased", 1103) > 0
-
-
-def test_a_consumer_that_starts_on_the_last_disk_skips_no_message():
-    assert runs.play("replaced-witness", 2183) > 0
-
-
 def test_a_seed_always_produces_the_same_run():
     logs = [], []
     for log in logs:

@@ -5,8 +5,6 @@ import pytest
 from tests.sim.members import play
 
 
-# The last seed elects a new controller during the turn in which the old one sends a snapshot and
-# changes a definition.
 @pytest.mark.parametrize("seed", range(10))
 def test_members_agree_on_acknowledged_changes_and_recover_from_faults(seed):
     play(seed)

@@ -10,10 +10,6 @@ def test_no_confirmed_message_is_lost_under_random_faults(seed):
     messages.play(seed)
 
 
-def test_a_replaced_node_in_a_two_node_cluster_stays_a_replica_until_forgotten():
-    messages.play(9100026)
-
-
 @pytest.mark.parametrize("seed", [13, 14])
 def test_handovers_neither_lose_nor_duplicate_messages(seed):
     messages.hand_over(seed)

@@ -5,7 +5,6 @@ import pytest
 from tests.sim import mixed, operators
 
 
-# These seeds cover each recovery procedure, and most once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
 def test_recovery_procedures_lose_only_data_that_the_surviving_nodes_lack(seed):
     mixed.play("operators", seed)

@@ -11,10 +11,5 @@ def test_stream_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 1) > 0
 
 
-@pytest.mark.long
-def test_no_publish_overtakes_the_messages_that_a_forced_leader_appends_again():
-    assert runs.play("stream-recoveries", 200) > 0
-
-
 def test_stream_guarantees_hold_alongside_queues_and_random_faults():
     assert mixed.play("streams", 0, steps=600) > 0

@@ -5,7 +5,6 @@ import pytest
 from tests.sim import mixed
 
 
-# Each of these seeds once exposed a bug.
 @pytest.mark.parametrize("seed", range(2))
 def test_a_transaction_never_loses_both_the_acked_message_and_the_published_one(seed):
     mixed.play("transactions", seed)

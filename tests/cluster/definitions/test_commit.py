@@ -2,6 +2,7 @@
 
 from amqbroker.cluster.definitions.log import Change, Version, pack_changes
 from amqbroker.cluster.transport.packing import Packer, Unpacker
+from amqbroker.management.policies import set_policy
 from tests.support.cluster.memory import MemoryCluster
 
 
@@ -20,3 +21,13 @@ def test_a_member_ignores_changes_from_a_node_that_is_not_the_controller():
     assert commits.log.known_version().is_same(before)
     commits.on_change(connections["a"], Unpacker(data))
     assert commits.log.known_version().is_same(after)
+
+
+def test_a_node_is_admissible_only_once_it_has_applied_the_committed_changes(cluster):
+    commits = cluster.nodes["a"].node.cluster.commits
+    before = commits.controller.committed_version
+    set_policy(cluster.administered, "/", "p", "q", {"max-length": 1})
+    cluster.until(lambda: before.is_before(commits.controller.committed_version))
+    assert "c" not in commits.admissible_nodes()
+    cluster.run()
+    assert "c" in commits.admissible_nodes()

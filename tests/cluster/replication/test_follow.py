@@ -1,5 +1,6 @@
 """A leader starts a mirror only from a reply that reflects all the changes that it has sent."""
 
+from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.follow import FollowRequest
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
 from tests.support.cluster.access import broker, queue
@@ -77,3 +78,26 @@ def test_a_late_reply_does_not_start_a_removed_mirror():
     apply(cluster, "b", removed_and_added(queue(cluster, "b").placement)[0])
     broker(cluster, "b").cluster.queue_leaders.on_mirror_ranges("c", Unpacker(late_reply))
     assert list(queue(cluster, "b").replicator.mirrors) == ["a"]
+
+
+def test_a_reply_that_precedes_the_removal_of_a_rejoining_replica_is_ignored(cluster):
+    declared(cluster, "b").fill("q", b"kept")
+    led = queue(cluster, "b").replicator
+    cluster.late = {("b", "a"), ("b", "c")}
+    led.remove_mirror("c")
+    late_reply = reply_of(queue(cluster, "c"), led.follow_rounds["c"])
+    for placement in removed_and_added(led.placement):
+        broker(cluster, "b").cluster.failover.apply_placement(led.queue, "b", placement)
+    broker(cluster, "b").cluster.queue_leaders.on_mirror_ranges("c", Unpacker(late_reply))
+    assert list(led.mirrors) == ["a"]
+
+
+def test_a_repeated_request_does_not_restart_a_finished_catch_up(cluster):
+    declared(cluster, "b").fill("q", b"kept")
+    mirror = queue(cluster, "c")
+    placement = mirror.placement.next_version(["a", "b", "c"], ["a", "b", "c"])
+    repeated = FollowRequest(mirror.id, placement.term, 0, placement.version)
+    broker(cluster, "b").cluster.nodes.send("c", protocol.FOLLOW, repeated.pack())
+    cluster.run()
+    apply(cluster, "c", placement)
+    assert mirror.id not in broker(cluster, "c").cluster.mirrored_queues._unconfirmed_state

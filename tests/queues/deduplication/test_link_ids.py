@@ -15,6 +15,7 @@ from tests.support.cluster.replicas import kill_leader
 from tests.support.messages import PERSISTENT
 from tests.support.queues.dead_letters import TO_DEAD
 from tests.support.queues.moves import begin, carry_out
+from tests.support.queues.paging import PagingNode
 
 
 def ids(messages):
@@ -168,3 +169,23 @@ def test_link_ids_of_source_and_destination_survive_a_failover():
     cluster.advance(1.0)
     assert queue(cluster, queue(cluster, node).leader).ready_count() == 2
     assert "x-link-id" not in ch.must_get("q").properties.headers
+
+
+def test_a_dead_letter_that_is_read_from_disk_after_a_restart_gets_a_new_link_id():
+    node = PagingNode()
+    ch = node.channel()
+    declare(ch, "source", "dead")
+    ch.declare_queue("q", durable=True, arguments=TO_DEAD | {"x-schedule-header": "eta"})
+    ch.fill("source", *[b"m"] * 10, properties=PERSISTENT)
+    messages = take(node.channel(), "source", 10)
+    send(ch, "dead", *messages)
+    for message in messages:
+        message.properties.expiration = "30000"
+        message.properties.headers["eta"] = "2100-01-01T00:00:00+00:00"
+    # The restart reads only the head of the queue, which has no link ids.
+    ch.fill("q", *[b"plain"] * 10, properties=PERSISTENT)
+    send(ch, "q", *messages)
+    node.advance(1.0)
+    node.restart(clean=True)
+    node.advance(31.0)
+    assert len(node.channel().get_bodies("dead")) == 20

@@ -420,3 +420,35 @@ def test_reverting_a_smaller_burst_refunds_no_tokens(node, ch, used, restarts):
         node.restart(clean=True)
     policy(node, {"delivery-rate": "5/d", "delivery-burst": 5})
     assert len(node.channel().get_bodies("q")) == 5 - used
+
+
+def full_and_throttled(node, ch):
+    """Return a full channel whose consumer has spent the last token of `q`, on group `a`.
+
+    Its delivery with tag 2 belongs to another queue.
+    """
+    declare(ch, delivery_rate="1/h")
+    ch.declare_queue("other")
+    worker = node.channel()
+    worker.qos(2, global_=True)
+    for name in ("other", "q"):
+        worker.consume(name)
+    for body in (b"1", b"2"):
+        ch.publish(body, key="other")
+    publish(ch, b"a0", b"a1")
+    worker.ack(1)
+    assert list(bodies(worker)) == [b"1", b"2", b"a0"]
+    return worker
+
+
+def test_a_queue_without_tokens_claims_no_share_of_a_channel_prefetch(node, ch):
+    worker = full_and_throttled(node, ch)
+    assert node.queue("q").id not in node.core_channel(worker).stalled_queues
+
+
+def test_a_count_expires_nothing_after_a_throttled_consumer_regains_its_prefetch(node, ch):
+    worker = full_and_throttled(node, ch)
+    ch.publish(key="q", properties=Basic.Properties(expiration="100"))
+    node.advance(1.0)
+    worker.ack(2)
+    assert node.queue("q").ready_count() == ready(ch)

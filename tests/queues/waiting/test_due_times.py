@@ -1,6 +1,7 @@
 """Retry delays outlast restarts, crashes, handovers and failovers."""
 
 import pytest
+from pamqp.commands import Basic
 
 from amqbroker.queues.stored_state import state_names
 from tests.queues.waiting.groups import GROUPS, bodies, publish
@@ -9,6 +10,7 @@ from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
+from tests.support.queues.dead_letters import TO_DEAD
 from tests.support.queues.paging import PagingNode, press
 
 
@@ -141,3 +143,16 @@ def test_a_lower_maximum_caps_the_current_delays_durably(node, ch):
     for seconds, expected in ((1.5, []), (1.0, [b"a1"]), (14.0, []), (1.0, [b"a0"])):
         node.advance(seconds)
         assert list(bodies(worker)) == expected
+
+
+def test_a_retry_that_expires_while_the_node_is_down_does_not_wait_behind_live_messages(node, ch):
+    ch.declare_queue("dead", durable=True)
+    ch.declare_queue("q", durable=True, arguments=RETRIES | TO_DEAD)
+    ch.fill("q", b"live", properties=PERSISTENT)
+    ch.fill("q", b"expired", properties=Basic.Properties(delivery_mode=2, expiration="30000"))
+    fail_all(ch, node.channel())
+    node.advance(1.0)
+    node.now += 100.0
+    node.restart(clean=False)
+    node.advance(1.0)
+    assert node.channel().get_bodies("dead") == [b"expired"]
