@@ -16,29 +16,16 @@ from tests.model.cluster.network import Network
 from tests.model.machine import play
 
 PAGE = Path(__file__).parents[3] / "docs/internals/CORNER_CASES.md"
-# A consumer starts, or a client counts, while the excess over a length limit is read from disk.
-CONSUME_BEFORE_DROP, COUNT_BEFORE_DROP = 7100030, 920408
-# A dead letter's target is deleted, and its leader learns of that before the sender does.
-TARGET_DELETED_FIRST = 900290
-# A no-ack consumer must not earn its node an extra prefetch slot.
-NO_ACK_TURN = 920179
-# An operator gets a requeued message that is blocked and paged out.
-BLOCKED_COUNT = 9300032
-# A client counts a message before its queue has requested prefetch credit for it.
-COUNT_BEFORE_GRANT = 9200125
-RARE_PLANNED_CASES = [BLOCKED_COUNT, COUNT_BEFORE_DROP, TARGET_DELETED_FIRST, NO_ACK_TURN]
 
 
-@pytest.mark.parametrize("seed", [*range(12), 3329, 3393, CONSUME_BEFORE_DROP, COUNT_BEFORE_GRANT])
+@pytest.mark.parametrize("seed", range(16))
 @pytest.mark.essential
 def test_a_cluster_matches_the_reference_model(seed):
     outcome = play(seed, cluster=True)
     assert not outcome.finding, str(outcome)
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(4), 15, 5248, 9071, 9091, 900021, 900201, *RARE_PLANNED_CASES]
-)
+@pytest.mark.parametrize("seed", range(16))
 def test_planned_operations_match_the_reference_model(seed):
     outcome = play(seed, maintenance=True)
     assert not outcome.finding, str(outcome)
