@@ -25,6 +25,7 @@ from amqbroker.management.errors import (
     leader_changed_error,
 )
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import paced
 
 # The command error codes that map to 404.
 NOT_FOUND_CODES: Final = (NOT_FOUND, NO_SUCH_USER)
@@ -32,6 +33,14 @@ HTTP_UNAVAILABLE: Final = 503
 # How long `run_on_leader` waits for a queue's next leader, and how often it tries.
 LEADER_WAIT_S: Final = 10.0
 LEADER_POLL_S: Final = 0.05
+# These listings scan the whole node even for one virtual host. For a user of more than SCANS_MAX
+# virtual hosts, they run once, with these arguments, and their rows are filtered.
+SCANNING_COMMANDS: Final[dict[str, Item]] = {
+    "list_consumers": {},
+    "list_links": {},
+    "list_queue_values": {"count": 0},
+}
+SCANS_MAX: Final = 16
 
 
 Run = Callable[[str, Mapping[str, object]], Awaitable[Result | Rows]]
@@ -131,7 +140,17 @@ class Api:
         if not request.path_param("vhost") and len(vhosts) == len(self.broker.vhosts):
             vhosts = [""]
         run = self._commands.run
-        return [await _listing(run, command, {"vhost": vhost, **arguments}) for vhost in vhosts]
+        if command in SCANNING_COMMANDS and len(vhosts) > SCANS_MAX:
+            listing = await _listing(run, command, arguments | SCANNING_COMMANDS[command])
+            at, visible = listing.columns.index("vhost"), set(vhosts)
+            rows = (row if row[at] in visible else None for row in _rows_as_lists(listing))
+            return [Rows(listing.columns, iter(await self.pacer.collect(rows)))]
+        return [
+            await _listing(run, command, {"vhost": vhost, **arguments})
+            async for vhost in paced(vhosts)
+            # Skip a virtual host that was deleted during a pause.
+            if len(vhosts) == 1 or vhost in self.broker.vhosts
+        ]
 
 
 def is_leader_change(error: ApiError, arguments: Item) -> bool:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import time
-from typing import Final, final
+from collections.abc import Sequence
+from typing import Annotated, Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.findings import current_conditions, current_findings
-from amqbroker.admin.registry import Commands, On, Rows
+from amqbroker.admin.registry import Commands, On, Rows, Since
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
@@ -44,20 +45,23 @@ class DiagnosticCommands:
         commands.add(On.LEADER, self.list_unacknowledged)
         commands.add(On.LEADER, self.list_blocked_groups)
 
-    async def list_findings(self, vhost: str = "", disk: bool = False) -> Rows:
+    async def list_findings(
+        self, vhost: str = "", disk: bool = False, vhosts: Annotated[Sequence[str], Since(8)] = ()
+    ) -> Rows:
         """List the queues of this node that need attention.
 
-        `disk` adds the findings about the node itself.
+        `disk` adds the findings about the node itself. `vhosts` selects several virtual hosts.
         """
         broker = self._runner.node.broker
-        vhosts = [find_vhost(broker, vhost)] if vhost else list(broker.vhosts.values())
+        names = {find_vhost(broker, vhost).name} if vhost else set(vhosts)
         wanted = list(report.QUEUE_KINDS)
         if not await self._should_report_unreplicated():
             wanted.remove(kinds.UNREPLICATED)
-        rows = (await current_findings(broker)).rows(vhost, wanted)
+        rows = (await current_findings(broker)).rows(names, wanted)
         if disk:
-            queues = (queue for each in vhosts for queue in each.queues.values())
-            rows += DiskHealth(broker).finding_rows(queues) + report.drop_findings(broker, vhost)
+            chosen = (each for each in broker.vhosts.values() if not names or each.name in names)
+            queues = (queue for each in chosen for queue in each.queues.values())
+            rows += DiskHealth(broker).finding_rows(queues) + report.drop_findings(broker, names)
             rows += certificate_findings(broker, time.time())
             for node, reason in (await plaintext_nodes(broker, self._commands)).items():
                 rows.append([kinds.PLAINTEXT, "", node, 1, 0.0, 0.0, reason, "", ""])

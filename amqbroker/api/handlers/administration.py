@@ -246,8 +246,11 @@ async def _list_permissions(api: Api, request: Request, command: str) -> list[It
     columns = ["user", "vhost", "configure", "write", "read"]
     if command == "list_topic_permissions":
         columns[2] = "exchange"
-    rows = await api.rows(command, columns=columns, vhost=request.path_param("vhost"))
-    return [row for row in rows if not name or row["user"] == name]
+    vhost = request.path_param("vhost")
+    if not name:
+        return await api.rows(command, columns=columns, vhost=vhost)
+    rows = await api.rows(command.replace("list_", "list_user_"), name=name)
+    return [{"user": name, **row} for row in rows if vhost in ("", row["vhost"])]
 
 
 async def permission(api: Api, request: Request) -> Response:

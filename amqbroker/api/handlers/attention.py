@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from amqbroker.admin.coverage import recording_omissions
-from amqbroker.api.api import Api
+from amqbroker.api.api import SCANS_MAX, Api
 from amqbroker.api.handlers.links import may_view_links
 from amqbroker.api.http import Item, Request, Response
 from amqbroker.auth.permissions import EXCHANGE, QUEUE, READ
@@ -16,7 +16,13 @@ from amqbroker.queues.statistics.reasons import UNROUTABLE
 async def attention(api: Api, request: Request) -> Response:
     """List the problems detected in the user's virtual hosts, and what could not be checked."""
     with recording_omissions() as omissions:
-        listing = await api.iter_visible_rows("list_findings", request, disk=True)
+        visible, cluster = api.visible_vhosts(request), api.broker.cluster
+        # An older node would ignore `vhosts`, and report on all of them.
+        has_older_node = cluster is not None and cluster.why_too_old(8, include_stopped=True)
+        if SCANS_MAX < len(visible) < len(api.broker.vhosts) and not has_older_node:
+            listing = await api.iter_rows("list_findings", disk=True, vhosts=visible)
+        else:
+            listing = await api.iter_visible_rows("list_findings", request, disk=True)
         rows = await api.pacer.collect(listing)
         if may_view_links(request.user):
             links = await api.iter_visible_rows("list_links", request)

@@ -50,7 +50,7 @@ class _Gauges:
         self.unnamed.append(({"kind": kind}, max(0, total - NAMED_QUEUES_MAX)))
 
     def add_drops(self, broker: Broker) -> None:
-        for values in drop_findings(broker, "", NAMED_QUEUES_MAX):
+        for values in drop_findings(broker, (), NAMED_QUEUES_MAX):
             row: Item = dict(zip(COLUMNS, values, strict=True))
             if row["vhost"]:
                 self.add(row["kind"], values)

@@ -43,7 +43,8 @@ def _per_vhost(
 
     def items(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
         for vhost in found:
-            for item in list_items(broker, vhost.name):
+            # It may have been deleted since the listing began.
+            for item in list_items(broker, vhost.name) if vhost.name in broker.vhosts else ():
                 yield {**item, "vhost": vhost.name}
 
     return items
@@ -54,8 +55,9 @@ def _node_wide(list_items: Callable[[Broker], list[Item]]) -> Callable[..., Iter
 
 
 def _vhost_limits(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
-    names = [vhost.name for vhost in found]
-    return (item for item in vhosts.list_vhost_limits(broker) if item["vhost"] in names)
+    names = sorted(vhost.name for vhost in found)
+    items = [item for name in names for item in vhosts.list_vhost_limits(broker, name)]
+    return (item for item in items if item["limits"])
 
 
 def _parameters_named(broker: Broker, found: list[VirtualHost], name: str) -> Iterator[Item]:
@@ -77,13 +79,13 @@ ACCESS_LISTINGS: Final = (
     _make_listing(
         "permissions",
         ("user", *PERMISSION_COLUMNS, "vhost"),
-        _per_vhost(users.list_permissions),
+        lambda broker, found: users.list_permissions(broker, *[each.name for each in found]),
         ("user", *PERMISSION_COLUMNS),
     ),
     _make_listing(
         "topic_permissions",
         ("user", "exchange", "write", "read", "vhost"),
-        _per_vhost(users.list_topic_permissions),
+        lambda broker, found: users.list_topic_permissions(broker, *[each.name for each in found]),
         ("user", "exchange", "write", "read"),
     ),
     _make_listing("vhost_limits", ("vhost", "limits"), _vhost_limits),

@@ -12,8 +12,8 @@ Source: RabbitMQ's `rabbit_auth_backend_internal` and `rabbitmq_cli`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, TypeVar
 
 from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.users import NO_LIMIT, User, parse_qualified_name
@@ -37,6 +37,8 @@ from amqbroker.runtime import log
 MAX_CONNECTIONS: Final = "max-connections"
 MAX_CHANNELS: Final = "max-channels"
 LIMITS: Final = (MAX_CONNECTIONS, MAX_CHANNELS, *PUBLISH_LIMITS)
+
+T = TypeVar("T")
 
 
 def config_warning(broker: Broker, name: str) -> str:
@@ -160,14 +162,13 @@ def clear_permissions(broker: Broker, vhost: str, name: str) -> int:
     return _record_change(broker, user, f"no longer has permissions in vhost '{vhost}'")
 
 
-def list_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """Return the permissions of every user who has access to a virtual host."""
-    find_vhost(broker, vhost)
-    return [
-        {"user": user.name, **_permission_fields(user.permissions[vhost])}
-        for user in _sorted_users(broker)
-        if vhost in user.permissions
-    ]
+def list_permissions(broker: Broker, *vhosts: str) -> Iterator[dict[str, object]]:
+    """Iterate over the permissions in some virtual hosts, each sorted by user."""
+    return (
+        {"user": name, **_permission_fields(permissions), "vhost": vhost}
+        for vhost, by_user in _by_vhost(broker, vhosts, lambda user: user.permissions).items()
+        for name, permissions in sorted(by_user.items())
+    )
 
 
 def list_user_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
@@ -238,14 +239,14 @@ def clear_topic_permissions(
     )
 
 
-def list_topic_permissions(broker: Broker, vhost: str) -> list[dict[str, object]]:
-    """Return the topic permissions of all users in a virtual host."""
-    find_vhost(broker, vhost)
-    return [
-        {"user": user.name, "exchange": exchange, **_topic_permission_fields(allowed)}
-        for user in _sorted_users(broker)
-        for exchange, allowed in sorted(user.topic_permissions.get(vhost, {}).items())
-    ]
+def list_topic_permissions(broker: Broker, *vhosts: str) -> Iterator[dict[str, object]]:
+    """Iterate over the topic permissions in some virtual hosts, each sorted by user."""
+    return (
+        {"user": name, "exchange": exchange, **_topic_permission_fields(allowed), "vhost": vhost}
+        for vhost, by_user in _by_vhost(broker, vhosts, lambda user: user.topic_permissions).items()
+        for name, exchanges in sorted(by_user.items())
+        for exchange, allowed in sorted(exchanges.items())
+    )
 
 
 def list_user_topic_permissions(broker: Broker, name: str) -> list[dict[str, object]]:
@@ -304,6 +305,19 @@ def limits_of(user: User) -> dict[str, int]:
 
 
 # Helpers.
+
+
+def _by_vhost(
+    broker: Broker, vhosts: Sequence[str], table_of: Callable[[User], dict[str, T]]
+) -> dict[str, dict[str, T]]:
+    """Index a table of each user by virtual host and user name, in one pass over the users."""
+    found: dict[str, dict[str, T]] = {find_vhost(broker, vhost).name: {} for vhost in vhosts}
+    for user in broker.users.users.values():
+        table = table_of(user)
+        for vhost in table if len(table) < len(found) else found:
+            if vhost in table and vhost in found:
+                found[vhost][user.name] = table[vhost]
+    return found
 
 
 def _sorted_users(broker: Broker) -> list[User]:

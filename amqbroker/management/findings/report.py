@@ -74,19 +74,21 @@ class Findings:
             problems.append(Problem(kinds.UNREPLICATED, int(queue.ready_count())))
         return problems
 
-    def rows(self, vhost: str = "", wanted: Collection[str] = QUEUE_KINDS) -> list[Row]:
+    def rows(
+        self, vhosts: Collection[str] = (), wanted: Collection[str] = QUEUE_KINDS
+    ) -> list[Row]:
         """Return the findings of the wanted kinds, and those about lagging nodes, as COLUMNS.
 
-        An empty `vhost` selects all virtual hosts.
+        Empty `vhosts` select all virtual hosts.
         """
         found: list[Row] = []
         for kind in wanted:
-            variants = self.variants(kind, LISTED_QUEUES_MAX, vhost).values()
+            variants = self.variants(kind, LISTED_QUEUES_MAX, vhosts).values()
             rows = [row for listed, _ in variants for row in listed]
             found += nsmallest(LISTED_QUEUES_MAX, rows, key=_rank_of)
             found.append([kind, "", "", sum(total for _, total in variants), *NO_DETAILS])
         lagging: Counter[str] = Counter()
-        for each in self._lists(kinds.BEHIND, vhost):
+        for each in self._lists(kinds.BEHIND, vhosts):
             lagging[each.variant] += each.size
         if cluster := self._broker.cluster:
             for node, count in lagging.items():
@@ -97,10 +99,12 @@ class Findings:
                 found.append([kinds.BEHIND, "", name, count, 0.0, 0.0, reason, "", ""])
         return found
 
-    def variants(self, kind: str, limit: int, vhost: str = "") -> dict[str, tuple[list[Row], int]]:
+    def variants(
+        self, kind: str, limit: int, vhosts: Collection[str] = ()
+    ) -> dict[str, tuple[list[Row], int]]:
         """Return the rows of the `limit` largest queues, and the number of queues, by variant."""
         by_variant: dict[str, list[WatchList]] = {}
-        for each in self._lists(kind, vhost):
+        for each in self._lists(kind, vhosts):
             by_variant.setdefault(each.variant, []).append(each)
         found = {}
         for variant, lists in by_variant.items():
@@ -118,24 +122,28 @@ class Findings:
 
     def lagging_queues(self, limit: int) -> list[Queue]:
         """Return up to `limit` of the queues that have a mirror which is not in sync."""
-        lists = self._lists(kinds.BEHIND, "")
+        lists = self._lists(kinds.BEHIND, ())
         found = {queue: None for each in lists for queue, _ in each.largest(limit)}
         return list(found)[:limit]
 
-    def _lists(self, kind: str, vhost: str) -> list[WatchList]:
+    def _lists(self, kind: str, vhosts: Collection[str]) -> list[WatchList]:
         lists = self._watched.lists.values()
-        return [each for each in lists if each.kind == kind and vhost in ("", each.vhost)]
+        return [
+            each for each in lists if each.kind == kind and (not vhosts or each.vhost in vhosts)
+        ]
 
 
-def drop_findings(broker: Broker, vhost: str, limit: int = LISTED_QUEUES_MAX) -> list[Row]:
+def drop_findings(
+    broker: Broker, vhosts: Collection[str], limit: int = LISTED_QUEUES_MAX
+) -> list[Row]:
     """Return the findings about recent drops that seem unintended.
 
     A finding's kind is the name of the ledger's reason, its age is that of the latest drop, and its
-    `reason` is `DropSeries.detail`. An empty `vhost` selects all virtual hosts.
+    `reason` is `DropSeries.detail`. Empty `vhosts` select all virtual hosts.
     """
     by_kind: dict[str, list[DropSeries]] = {}
     for series in broker.context.ledger.drops.current():
-        if vhost in ("", series.vhost) and not _is_normal(broker, series):
+        if (not vhosts or series.vhost in vhosts) and not _is_normal(broker, series):
             by_kind.setdefault(series.reason.name, []).append(series)
     rows: list[Row] = []
     for kind, found in by_kind.items():

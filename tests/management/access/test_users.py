@@ -206,9 +206,9 @@ def test_permissions_are_listed_by_vhost_and_by_user(node: DefaultNode) -> None:
     vhosts.add_vhost(node.broker, "v")
     users.set_permissions(node.broker, "v", "ann", "c", "w", "r")
     everything = {"configure": ".*", "write": ".*", "read": ".*"}
-    assert users.list_permissions(node.broker, "/") == [
-        {"user": "ann", "configure": "^a", "write": "^a", "read": "^a"},
-        {"user": "guest", **everything},
+    assert list(users.list_permissions(node.broker, "/")) == [
+        {"user": "ann", "vhost": "/", "configure": "^a", "write": "^a", "read": "^a"},
+        {"vhost": "/", "user": "guest", **everything},
     ]
     assert users.list_user_permissions(node.broker, "ann") == [
         {"vhost": "/", "configure": "^a", "write": "^a", "read": "^a"},
@@ -241,9 +241,9 @@ def test_topic_permissions_are_listed_by_vhost_and_by_user(node: DefaultNode) ->
     users.set_topic_permissions(node.broker, "v", "ann", "x", "1", "2")
     row = {"exchange": "x", "write": "^w", "read": "^r"}
     topic = {"exchange": "amq.topic", "write": "{username}", "read": ""}
-    assert users.list_topic_permissions(node.broker, "/") == [
-        {"user": "ann", **topic},
-        {"user": "ann", **row},
+    assert list(users.list_topic_permissions(node.broker, "/")) == [
+        {"vhost": "/", "user": "ann", **topic},
+        {"vhost": "/", "user": "ann", **row},
     ]
     third = {"vhost": "v", "exchange": "x", "write": "1", "read": "2"}
     assert users.list_user_topic_permissions(node.broker, "ann") == [
@@ -340,8 +340,8 @@ def state(broker: Broker) -> dict[str, object]:
     return {
         "users": users.list_users(broker),
         "hashes": {name: broker.users.password_hash(name) for name in broker.users.users},
-        "permissions": users.list_permissions(broker, "/"),
-        "topics": users.list_topic_permissions(broker, "/"),
+        "permissions": list(users.list_permissions(broker, "/")),
+        "topics": list(users.list_topic_permissions(broker, "/")),
         "limits": users.list_user_limits(broker),
     }
 

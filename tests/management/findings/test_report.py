@@ -201,7 +201,7 @@ def test_a_senders_own_expiration_is_reported_only_without_workers(node, ch, has
     ch.publish(b"poll", key="q", properties=Basic.Properties(expiration="1000"))
     node.advance(2.0)
     assert node.queue("q").ledger.totals()["expired"] == 1
-    assert bool(drop_findings(node.broker, "")) == (ttl_ms == 500 or not has_worker)
+    assert bool(drop_findings(node.broker, ())) == (ttl_ms == 500 or not has_worker)
 
 
 def test_unchanged_queues_are_reported_without_being_judged_again(node, ch):

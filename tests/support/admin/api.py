@@ -21,6 +21,8 @@ class Answer:
 class Api:
     """A client for a running broker's API, logged in as a user whose password equals the name."""
 
+    timeout_s = 10
+
     def __init__(self, running, user="guest"):
         self.running = running
         self.port = int(running.management_url.rpartition(":")[2])
@@ -32,7 +34,7 @@ class Api:
 
     def open(self, method, path, body=None, **headers):
         """Send one request on a new connection and return the response."""
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=10)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=self.timeout_s)
         if body is not None and not isinstance(body, bytes):
             body = json.dumps(body)
         names = {name.replace("_", "-"): value for name, value in headers.items()}
