@@ -83,7 +83,7 @@ COMPILED = (
 INTERPRETED = (
     *("cluster/membership/coordinator.py", "cluster/membership/in_memory.py"),
     *("store/io/backup.py", "store/io/files.py", "store/io/uncached_reads.py"),
-    *("store/encryption/conversion.py", "wire/methods.py"),
+    *("store/io/deletions.py", "store/encryption/conversion.py", "wire/methods.py"),
 )
 
 PURE = os.environ.get("AMQBROKER_PURE")

@@ -799,6 +799,7 @@ class Node:
         self.compaction.prepare_batch()
         if memory.spilling_lines or memory.next_batch_lines:
             memory.write_spills()
+        self.compaction.on_spills_written()
         if memory.is_evicting_unacked:
             page_out_unacked(self._broker)
         elif memory.lines_with_long_waits:

@@ -4,6 +4,9 @@ The journal only counts the live entries of a file. To find them, a search visit
 every holder of messages, which takes several turns on a large node. An entry that moves from one
 owner to another meanwhile may be missed. That is safe, because its file then stays on disk, and the
 search is repeated.
+
+A file's first search only schedules long queues for paging, which may take many batches. The next
+one waits for that, and rewrites the entries that paging has left behind.
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ class Compaction:
         # The oldest file at the last search of excess files, and how often it has been searched.
         self._oldest_file = 0
         self._search_count = 0
+        # No search starts until this line is paged out, and thus all that were scheduled before it.
+        self._awaited_line: Line | None = None
         self._sparse_segments = SparseSegments(broker)
 
     def prepare_batch(self) -> None:
@@ -50,19 +55,26 @@ class Compaction:
         The journal must be idle.
         """
         self._sparse_segments.prepare_batch()
-        if self.search is None:
+        if self.search is None and self._awaited_line is None:
             self._start_search()
         search, journal = self.search, self._broker.journal
         if search is None or not search.is_finished:
             return
         self.search = None
         policy = journal.compaction_policy
-        if not search.is_sparse and search.turn_count > 1:
+        if search.has_skipped_lines and self._broker.memory.spilling_lines:
+            self._awaited_line = self._broker.memory.spilling_lines[-1]
+        if not search.is_sparse and (search.turn_count > 1 or search.has_skipped_lines):
             policy.reconsider_excess_files()
         if not search.is_sparse or search.found_bytes <= policy.sparse_bytes(
             journal.file_bytes_max
         ):
             journal.rewrite(list(search.found))
+
+    def on_spills_written(self) -> None:
+        """Notice the end of the awaited paging, before new messages schedule the line again."""
+        if self._awaited_line is not None and self._awaited_line.spill_target_bytes < 0:
+            self._awaited_line = None
 
     def _start_search(self) -> None:
         broker, work = self._broker, self._broker.budget.share()
@@ -77,11 +89,13 @@ class Compaction:
             if self._search_count > PACED_SEARCHES_MAX:
                 work = UNLIMITED_WORK
         if last != 0:
-            self.search = EntrySearch(broker, last, is_sparse=is_sparse)
+            is_repeated = not is_sparse and self._search_count > 1
+            self.search = EntrySearch(broker, last, is_sparse=is_sparse, is_repeated=is_repeated)
             self.search.run(work)
 
     def release(self) -> None:
         """Drop all references to entries, because the node will not run again."""
+        self._awaited_line = None
         if self.search is not None:
             self.search.finish()
             self.search.found = {}
@@ -94,12 +108,16 @@ class EntrySearch(Job):
     Long queues and streams are moved to segments, so that they need not be rewritten again.
     """
 
-    def __init__(self, broker: Broker, last_file: int, *, is_sparse: bool) -> None:
+    def __init__(
+        self, broker: Broker, last_file: int, *, is_sparse: bool, is_repeated: bool = False
+    ) -> None:
         super().__init__(broker.scheduler.background)
         self._broker = broker
         self._last_file = last_file
         # Whether the file is compacted early, which is worthwhile only if little must be rewritten.
         self.is_sparse = is_sparse
+        self._is_repeated = is_repeated
+        self.has_skipped_lines = False
         self.is_finished = False
         self.turn_count = 0
         # Some of these entries may have been settled or paged out since. The journal skips those.
@@ -152,7 +170,8 @@ class EntrySearch(Job):
         is_long = line.ready.tail_count() >= SEGMENT_MESSAGES_MIN
         if is_long and (len(log.live) == 1 or not self.is_sparse):
             line.memory.spill(line, 0)
-            if self.is_sparse:
+            if not self._is_repeated:
+                self.has_skipped_lines = True
                 return 0
         visits = self._collect(line.ready.entries())
         if isinstance(log.observer, Replica):

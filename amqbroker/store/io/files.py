@@ -36,6 +36,7 @@ from amqbroker.store.encryption.key_usage import bytes_by_key
 from amqbroker.store.encryption.keyring import Keyring
 from amqbroker.store.format.records import SEED_BYTES, journal_number
 from amqbroker.store.io.backup import Backup, GrowingFiles
+from amqbroker.store.io.deletions import BackgroundDeletions
 from amqbroker.store.io.open_file import CREATE_FLAGS, OpenFile, OsErrors, sync_all
 from amqbroker.store.io.uncached_reads import UncachedReads
 from amqbroker.store.io.writer import JournalWriter
@@ -129,6 +130,7 @@ class RealDisk:
         self._prefix = os.path.join(directory, "")
         # The journal files that were deleted while they were being written, and were restored.
         self.restored_names: list[str] = []
+        self._deletions = BackgroundDeletions()
 
     def list_names(self, directory: str = "") -> list[str]:
         path = self._directory / directory
@@ -254,7 +256,10 @@ class RealDisk:
     def delete(self, name: str) -> None:
         path = self._prefix + name
         with OsErrors(path, "delete"):
-            os.unlink(path)
+            if journal_number(name) is None:
+                os.unlink(path)
+            else:
+                self._deletions.unlink(path)
 
     def sync_directory(self, directory: str = "") -> None:
         path = self._directory / directory

@@ -319,3 +319,24 @@ def test_a_search_visits_the_dead_letters_that_wait_for_a_read_over_several_turn
     while not search.is_finished:
         search.run(LOOKUP_BATCH_SIZE // VISITS_PER_UNIT)
     assert search.turn_count == 4
+
+
+def test_queues_that_take_several_batches_to_page_out_are_not_also_rewritten(
+    node: MemoryNode, ch: Channel
+) -> None:
+    """Only the requeued message of each queue, which is not in its tail, is copied."""
+    names, bodies = "abc", [b"%1000d" % number for number in range(300)]
+    for name in names:
+        fill(ch, *bodies, queue=name)
+        ch.nack(ch.must_get(name).tag)
+    journal, entries = node.broker.journal, node.queue("c").line.ready.entries()
+    old_file, rewritten = entries[0].file, set()
+    node.broker.memory.set_free_space(0)
+    node.paused = True
+    journal.replace_files()
+    for _ in range(100):
+        node._turn()
+        rewritten.update(each for each in entries if each.file > old_file)
+    assert rewritten == {entries[0]}
+    assert_old_files_are_freed(node)
+    assert all(node.channel().get_bodies(name) == bodies for name in names)
