@@ -273,6 +273,9 @@ class Node:
         self._broker.now = now
         if check.request is not None:
             self._broker.authenticators.pending_checks.request_finished(check)
+        elif is_valid and check.stored_hash is not None and not self._is_awaited(check):
+            # The client has given up. Its next attempt need not wait for another hash.
+            self._broker.users.cache_password(check.user_name, check.stored_hash, check.password)
         client = self._broker.clients.get(check.connection_id)
         if client is not None:
             connection_methods.password_checked(client, check, is_valid)

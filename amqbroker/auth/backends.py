@@ -171,7 +171,7 @@ class Authenticators:
         """Return the check that verifies the credentials. Only AMQP logins have a connection id."""
         source = self.backend_name_for(credentials)
         check = self._backends[source].create_check(credentials, connection_id)
-        check.source = source
+        check.source, check.user_name = source, credentials.user
         if source == INTERNAL and self.internal_login_user(credentials.user) is None:
             if self._users.get(credentials.user) is not None:
                 check.refusal = INTERNAL_USERS_OFF

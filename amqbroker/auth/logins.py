@@ -48,6 +48,7 @@ class PasswordCheck:
         self.password = password
         self.request = request
         self.user: User | None = None
+        self.user_name = ""
         # Whether another login has verified the same password while this check was waiting.
         self.is_verified = False
         # The reason to log if the login is refused.

@@ -251,3 +251,11 @@ def test_the_paging_benchmark_times_purge_and_delete() -> None:
     few, many = [json.loads(line) for line in done.stdout.splitlines()]
     assert (few["messages"], many["messages"]) == (10, 2000)
     assert min(few["purge_us"], few["delete_us"], many["purge_us"], many["delete_us"]) > 0
+
+
+@needs_compiler
+@pytest.mark.long
+def test_the_reconnect_storm_benchmark_admits_its_clients() -> None:
+    command = [sys.executable, BENCHMARKS / "reconnect_storm.py", "--clients=5", "--producers=1"]
+    environment = {**os.environ, "PYTHONPATH": str(BENCHMARKS.parent), "CFLAGS": "-O0"}
+    assert b"5 of 5 clients got in" in subprocess.check_output(command, env=environment)

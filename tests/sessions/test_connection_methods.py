@@ -73,6 +73,22 @@ def test_a_disconnect_during_the_password_check_leaves_no_client(node: MemoryNod
     assert node.broker.clients == {}
 
 
+@pytest.mark.parametrize("password", ["alice-pw", "wrong"])
+def test_a_correct_password_is_cached_although_its_client_has_left(
+    node: MemoryNode, password: str
+) -> None:
+    peer = _greeted(node)
+    node.paused = True
+    peer.log_in("alice", password)
+    node.hand_over()
+    (check,) = node.node.take_password_checks(1)
+    node.core_client(peer).finish()
+    node.node.password_checked(check, verify(check.stored_hash, check.password), node.now)
+    is_cached = node.broker.users.matches_cached_password("alice", password.encode())
+    assert is_cached == (password != "wrong")
+    node.paused = False
+
+
 def test_a_client_closed_during_the_password_check_is_not_logged_in(
     node: MemoryNode,
 ) -> None:

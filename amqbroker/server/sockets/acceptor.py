@@ -3,6 +3,9 @@
 asyncio's servers start reading a socket as soon as they accept it, neither report why a TLS
 handshake failed, nor allow replacing the TLS context. These sockets are therefore accepted here,
 and passed to the event loop once the header has been read.
+
+asyncio's servers also accept only one connection per iteration. If a plain listener's queue grows
+long, it is therefore emptied here too. arrivals.py chooses the order of the handshakes.
 """
 
 from __future__ import annotations
@@ -18,14 +21,22 @@ from typing import Final, final
 from amqbroker.config import Listener
 from amqbroker.node import PeerInfo
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.resources.file_limit import CLIENT, is_unreserved
+from amqbroker.server.sockets.arrivals import STARTS_PER_ROUND, Arrival, Arrivals
 from amqbroker.server.sockets.connecting import lost_if_cancelled
 from amqbroker.server.sockets.connection import Connection, address_of
+from amqbroker.server.sockets.pacing import CALLS_PER_ROUND
 from amqbroker.server.sockets.protocol import ClientProtocol
+from amqbroker.server.sockets.tcp_info import listen_queue_length
 from amqbroker.server.tls.handshakes import TlsHandshake
 from amqbroker.server.tls.loaded import Certificates
 
 # The delay before accepting again after an error, such as running out of file descriptors.
 ACCEPT_RETRY_S: Final = 1.0
+# The event loop serves a shorter queue of plain connections itself, which takes less CPU time.
+SHORT_QUEUE_MAX: Final = 32
+# Beyond this many accepted sockets, further ones wait in the listen queue.
+WAITING_MAX: Final = 16_384
 
 logger = logging.getLogger("amqbroker")
 
@@ -37,6 +48,7 @@ class Acceptor:
     def __init__(self, runner: Runner) -> None:
         self._runner = runner
         self._tasks: set[asyncio.Task[None]] = set()
+        self._arrivals = Arrivals(asyncio.get_running_loop().call_soon)
 
     def accept(
         self,
@@ -49,6 +61,7 @@ class Acceptor:
 
     def close(self) -> None:
         """Stop accepting connections, and close those that have not started AMQP."""
+        self._arrivals.close()
         for task in self._tasks:
             task.cancel()
 
@@ -70,11 +83,50 @@ class Acceptor:
                 logger.error("cannot accept a connection on %s: %s", listener, error)
                 await asyncio.sleep(ACCEPT_RETRY_S)
                 continue
-            peer = PeerInfo(*address_of(address), *address_of(accepted.getsockname()))
-            if self._runner.file_limit.admit(accepted.fileno(), str(peer)):
-                self._start_task(self._set_up(accepted, peer, listener, certificates))
-            else:
-                accepted.close()
+            self._add(accepted, address, listener, certificates)
+            self.accept_queued(listening, listener, certificates, 1)
+            if len(self._arrivals.waiting) > SHORT_QUEUE_MAX:
+                # Unlike uvloop, asyncio accepts a waiting connection without yielding.
+                await asyncio.sleep(0)
+
+    def accept_queued(
+        self,
+        listening: socket.socket,
+        listener: Listener,
+        certificates: Certificates[ssl.SSLContext] | None = None,
+        count_min: int = SHORT_QUEUE_MAX,
+    ) -> None:
+        """Accept a round of connections, if at least `count_min` are in the listen queue."""
+        try:
+            count = listen_queue_length(listening)
+            for _ in range(min(count, CALLS_PER_ROUND) if count >= count_min else 0):
+                accepted, address = listening.accept()
+                accepted.setblocking(False)
+                # Waiting in the kernel takes no descriptor, and is better than a refusal.
+                is_ample = is_unreserved(accepted.fileno() * 4 // 3, CLIENT)
+                self._add(accepted, address, listener, certificates)
+                waiting_max = WAITING_MAX if is_ample else 2 * STARTS_PER_ROUND
+                if len(self._arrivals.waiting) >= waiting_max or accepted.fileno() < 0:
+                    return
+        except OSError:
+            pass  # The listener's next accept reports a lasting error.
+
+    def _add(
+        self,
+        accepted: socket.socket,
+        address: object,
+        listener: Listener,
+        certificates: Certificates[ssl.SSLContext] | None,
+    ) -> None:
+        peer = PeerInfo(*address_of(address), *address_of(accepted.getsockname()))
+
+        def start() -> None:
+            self._start_task(self._set_up(accepted, peer, listener, certificates))
+
+        if self._runner.file_limit.admit(accepted.fileno(), str(peer)):
+            self._arrivals.add(Arrival(accepted, certificates is not None, start))
+        else:
+            accepted.close()
 
     async def _set_up(
         self,

@@ -95,7 +95,7 @@ class Listeners:
             host, port = address_of(bound.getsockname())
             opened.append(Listener(host, port, listener.mechanisms, listener.proxy_protocol))
             if certificates is None and not listener.proxy_protocol:
-                await self._add_server(bound, listener.mechanisms)
+                await self._add_server(bound, opened[-1])
             else:
                 self._acceptor_sockets.append((bound, opened[-1], certificates))
         return opened
@@ -133,9 +133,13 @@ class Listeners:
                 )
         self._resolved_addresses += [(listener, address) for address in addresses]
 
-    async def _add_server(self, bound: socket.socket, mechanisms: tuple[str, ...]) -> None:
+    async def _add_server(self, bound: socket.socket, listener: Listener) -> None:
+        def create_protocol() -> ClientProtocol:
+            self._acceptor.accept_queued(bound, listener)
+            return ClientProtocol(Connection(self._runner, listener.mechanisms))
+
         server = await asyncio.get_running_loop().create_server(
-            lambda: ClientProtocol(Connection(self._runner, mechanisms)),
+            create_protocol,
             sock=bound,
             # asyncio accepts up to `backlog` connections in a row, even after file descriptors run
             # out. The real backlog is set by `_listen`.

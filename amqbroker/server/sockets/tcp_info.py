@@ -16,6 +16,8 @@ import termios
 from typing import Final
 
 INFO_SIZE: Final = 128
+# The offset of tcpi_unacked, in which a listening socket reports the length of its queue.
+UNACKED_OFFSET: Final = 24
 # The offset of tcpi_last_data_recv, which is followed by tcpi_last_ack_recv. Both are in ms.
 LAST_RECEIVED_OFFSET: Final = 52
 # The offset of tcpi_bytes_acked.
@@ -65,6 +67,21 @@ def is_quiet(transport: asyncio.WriteTransport, seconds: float) -> bool:
         and not has_unsent_output(transport)
         and _buffered_bytes(transport, termios.TIOCOUTQ) == 0
     )
+
+
+def has_hung_up(connected: socket.socket) -> bool:
+    """Return whether the peer will send nothing beyond the input that has already arrived."""
+    poll = select.poll()
+    poll.register(connected, getattr(select, "POLLRDHUP", 0))
+    return bool(poll.poll(0))
+
+
+def listen_queue_length(listening: socket.socket) -> int:
+    """Return the number of connections that wait to be accepted, or 0 if unknown."""
+    info = b""
+    if sys.platform == "linux":
+        info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, INFO_SIZE)
+    return int.from_bytes(info[UNACKED_OFFSET : UNACKED_OFFSET + 4], sys.byteorder)
 
 
 def _tcp_info(transport: asyncio.WriteTransport) -> bytes:
