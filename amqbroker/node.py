@@ -192,6 +192,9 @@ class Node:
         client = Client(
             self._broker, connection_id, str(peer), peer.host, now, peer.tls, self.large_bodies
         )
+        if client.message_size_max > self.large_bodies.capacity_bytes:
+            client.message_size_max = self.large_bodies.capacity_bytes
+            client.parser.message_size_max = client.message_size_max
         client.login.load_balancer = peer.load_balancer
         if peer.mechanisms:
             client.set_mechanisms(
@@ -411,6 +414,8 @@ class Node:
             # With publishers blocked, no growth would trigger the next round of paging.
             self._broker.memory.end_paging_round(True)
         self._broker.alarms_changed()
+        link_bytes = self.relay.body_bytes() if alarms.memory_is_low else 0
+        self.large_bodies.relieve_alarm(self._broker, link_bytes)
 
     def check_clock(self, now: float) -> None:
         """Detect a wall-clock step or a suspended machine. Called once per second.

@@ -56,7 +56,7 @@ from amqbroker.sessions.consume.cancels import CancelNotifier
 from amqbroker.sessions.consume.settling import ack
 from amqbroker.sessions.error_source import cause_suffix, channel_of, set_failing_method
 from amqbroker.sessions.flow.blocking import block_publisher
-from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, LargeBodies, Upload
+from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, LargeBodies, Upload, use_credit
 from amqbroker.sessions.flow.pending_commands import PendingCommands
 from amqbroker.sessions.flow.publish_limits import throttle_if_needed
 from amqbroker.sessions.flow.read_ahead import ReadAhead, ensure_read_ahead
@@ -159,6 +159,7 @@ class Client(TimerTarget):
         self.read_ahead: ReadAhead | None = None
         self._large_bodies = large_bodies
         self.upload: Upload | None = None
+        self.alarm_credit: i64 = 0  # See flow/large_bodies.py.
         self._exclusive_cleanup: ExclusiveQueueCleanup | None = None
         self.byte_counters = SocketCounters()
         self.output = Outbox(broker.buffer_pool)
@@ -176,12 +177,11 @@ class Client(TimerTarget):
         self.deferred_bytes: i64 = 0
         self.reading_blocked = False  # Set if the client has published during an alarm.
         self.is_throttled = False  # Set while a publish rate limit holds the client back.
-        self.blocked_notice_sent = self.has_published = False
+        self.blocked_notice_sent = self.has_published = self._has_received_data = False
         self.last_publish_node = ""
         # The destination queue of a local link. Publishes go directly to it and bypass routing.
         self.target_queue = ""
         self.heartbeat_s = 0
-        self._has_received_data = False
         self._heartbeat: Heartbeat | None = None
         self.close_reason = ""
         self._close_logged = self.is_hung = self.is_dismissed = False
@@ -445,7 +445,7 @@ class Client(TimerTarget):
         if isinstance(command, Message):
             channel = self._find_channel(command.channel, command)
             if channel is not None:
-                if self.broker.alarm_reason:
+                if self.broker.alarm_reason and not use_credit(self, command):
                     block_publisher(self)
                     if not self.broker.journal.broken:
                         raise MustWait(None)

@@ -108,12 +108,22 @@ class Alarms:
             self.memory_is_low = False
         elif used > watermark:
             self.memory_is_low = True
-        elif used <= watermark - watermark // MEMORY_HYSTERESIS_DIVISOR:
+        elif self.would_clear_without(0):
             self.memory_is_low = False
 
     def used_bytes(self, resident_bytes: i64, accounted_bytes: i64) -> i64:
         """Return the memory that would count towards the watermark with this measurement."""
         return max(accounted_bytes, resident_bytes - self.retained_bytes(accounted_bytes))
+
+    def is_low_only_on_memory(self) -> bool:
+        """Return whether this node has measured too much memory, and no disk has an alarm."""
+        has_disk_alarm = self.is_disk_low_or_full() or bool(self.nodes_low_on_disk)
+        return self.memory_is_low and MEMORY not in self.forced_alarms and not has_disk_alarm
+
+    def would_clear_without(self, size: i64) -> bool:
+        """Return whether freeing `size` bytes would end the memory alarm."""
+        used = self.used_bytes(self.memory_bytes, self.accounted_memory_bytes) - size
+        return used <= self.memory_watermark - self.memory_watermark // MEMORY_HYSTERESIS_DIVISOR
 
     def record_freed_garbage(self, size: i64) -> None:
         """Count the memory of collected garbage as retained by the allocator."""

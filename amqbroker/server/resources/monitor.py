@@ -48,6 +48,8 @@ STATM: Final = Path("/proc/self/statm")
 STATM_BYTES_MAX: Final = 256
 CGROUP: Final = Path("/proc/self/cgroup")
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
+# An empty broker takes more memory than this.
+PROCESS_BYTES_MIN: Final = 24 * 1024 * 1024
 
 logger = logging.getLogger("amqbroker")
 
@@ -144,9 +146,27 @@ class ResourceLimits:
             )
 
 
+def body_capacity_bytes(machine_bytes: int, meminfo: Path = Path("/proc/meminfo")) -> int:
+    """Return the size beyond which a body cannot be received, because joining it takes a copy."""
+    try:
+        swap_bytes = 1024 * int(meminfo.read_bytes().split(b"SwapTotal:")[1].split()[0])
+    except (OSError, IndexError, ValueError):
+        swap_bytes = machine_bytes
+    return max(machine_bytes + swap_bytes - PROCESS_BYTES_MIN, machine_bytes // 2) // 2
+
+
 def set_limits(node: Node, config: Config) -> None:
     """Set the node's memory and disk limits from the configuration."""
-    limits = ResourceLimits(config, machine_memory_bytes())
+    machine_bytes = machine_memory_bytes()
+    limits = ResourceLimits(config, machine_bytes)
+    capacity = node.large_bodies.capacity_bytes = body_capacity_bytes(machine_bytes)
+    if capacity < config.limits.message_size_bytes_max:
+        logger.warning(
+            "limits.message_size_bytes_max is %d bytes, but this machine's memory can receive only "
+            "%d: larger messages are refused",
+            config.limits.message_size_bytes_max,
+            capacity,
+        )
     node.limit_memory(limits.memory_bytes_max, limits.queue_bytes_max)
     node.limit_disk(limits.disk_free_bytes_min)
 

@@ -8,6 +8,10 @@ it has completed a message.
 
 At least two connections get a reservation, so one stalled sender delays nobody for long. Several
 could, so a sender that does not use its reservation while others wait is disconnected.
+
+A memory alarm must not stop the messages that cause it. A reservation that precedes the alarm
+therefore comes with *credit*, the bytes that the connection may publish during the alarm. If
+messages in transit still sustain the alarm, one more connection at a time gets credit.
 """
 
 from __future__ import annotations
@@ -15,10 +19,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.errors import RESOURCE_ERROR, ConnectionException
+from amqbroker.message import Message
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.flow.blocking import block_publisher
 
 if TYPE_CHECKING:
+    from amqbroker.core.broker import Broker
     from amqbroker.sessions.client import Client
 
 # The size of one socket read, which a connection can make the broker hold in any case.
@@ -32,13 +38,15 @@ RESERVATIONS_MIN: Final = 2
 CHECK_INTERVAL_S: Final = 1.0
 # A sender has stalled if it takes this many checks to send LARGE_BYTES.
 STALLED_CHECKS: Final = 10
+# Credit exceeds the reservation by this factor, because other channels may interleave messages.
+CREDIT_FACTOR: Final = 2
 
 
 @final
 class Upload:
     """The partly received bodies of one connection. They are in the pool if `reserved` is 0."""
 
-    __slots__ = ("checked_size", "is_waiting", "reserved", "size", "slow_checks")
+    __slots__ = ("checked_size", "is_waiting", "reserved", "resumed_size", "size", "slow_checks")
 
     def __init__(self) -> None:
         self.size = 0
@@ -47,6 +55,8 @@ class Upload:
         # The size at the last check that found progress, and the number of checks since.
         self.checked_size = 0
         self.slow_checks = 0
+        # The size at which it last got credit during an alarm.
+        self.resumed_size = 0
 
 
 @final
@@ -55,6 +65,9 @@ class LargeBodies(TimerTarget):
 
     def __init__(self) -> None:
         self.received_bytes = 0
+        # The size of the bodies that the machine's memory can hold while they are being joined.
+        self.capacity_bytes: int = 1 << 60
+        self._sustains_alarm = False
         self._pooled_bytes = 0
         self._reserved_bytes = 0
         self._admitted: dict[Client, Upload] = {}
@@ -108,6 +121,9 @@ class LargeBodies(TimerTarget):
         upload, client.upload = client.upload, None
         if upload is None:
             return
+        # During an alarm, the completed message still needs the credit.
+        if not client.broker.alarm_reason:
+            client.alarm_credit = 0
         self.received_bytes -= upload.size
         self._reserved_bytes -= upload.reserved
         self._waiting.pop(client, None)
@@ -118,29 +134,71 @@ class LargeBodies(TimerTarget):
     def _admit(self) -> None:
         while self._waiting:
             client = next(iter(self._waiting))
-            broker, size = client.broker, max(int(client.parser.announced_bytes()), LARGE_BYTES)
-            limit = broker.alarms.memory_watermark // RESERVED_DIVISOR
-            if len(self._admitted) >= RESERVATIONS_MIN and self._reserved_bytes + size > limit:
-                if self._timer is None:
-                    self._timer = broker.timers.set(broker.now + CHECK_INTERVAL_S, self, 0)
+            broker, total = client.broker, self._reserved_bytes + _size_to_reserve(client)
+            limit: int = broker.alarms.memory_watermark // RESERVED_DIVISOR
+            if len(self._admitted) < RESERVATIONS_MIN:
+                limit = self.capacity_bytes
+            if self._admitted and total > limit:
+                self._schedule_check(broker)
                 return
-            upload = self._admitted[client] = self._waiting.pop(client)
-            upload.is_waiting, upload.reserved, upload.checked_size = False, size, upload.size
-            self._pooled_bytes -= upload.size
-            self._reserved_bytes += size
+            upload = self._waiting[client]
+            self._reserve(client, upload)
+            if not broker.alarm_reason:
+                client.alarm_credit = CREDIT_FACTOR * upload.reserved
+
+    def _reserve(self, client: Client, upload: Upload) -> None:
+        self._waiting.pop(client, None)
+        self._admitted[client] = upload
+        upload.is_waiting, upload.checked_size = False, upload.size
+        upload.reserved = _size_to_reserve(client)
+        self._pooled_bytes -= upload.size
+        self._reserved_bytes += upload.reserved
+
+    def _schedule_check(self, broker: Broker) -> None:
+        if self._timer is None:
+            self._timer = broker.timers.set(broker.now + CHECK_INTERVAL_S, self, 0)
+
+    def relieve_alarm(self, broker: Broker, link_bytes: int) -> None:
+        """Let a blocked message proceed, if the memory alarm would end without those in transit.
+
+        Call this after each measurement. `link_bytes` is the size of the bodies that links hold.
+        """
+        self._sustains_alarm = False
+        if not broker.alarms.is_low_only_on_memory():
+            return
+        complete = [each for each in broker.clients.values() if _blocked_bytes(each) > LARGE_BYTES]
+        complete_bytes = sum([_blocked_bytes(each) for each in complete])
+        if not broker.alarms.would_clear_without(self.received_bytes + link_bytes + complete_bytes):
+            return
+        if complete:
+            _resume(complete[0], _blocked_bytes(complete[0]))
+            return
+        self._sustains_alarm = broker.alarms.would_clear_without(self.received_bytes)
+        self._schedule_check(broker)
+        for client in list(self._admitted) + list(broker.clients.values()):
+            upload = client.upload
+            # Pass over a sender that has sent nothing since it was resumed.
+            if upload is not None and (client.reading_blocked or upload.size > upload.resumed_size):
+                if upload.reserved == 0:
+                    self._reserve(client, upload)
+                upload.resumed_size = upload.size
+                _resume(client, CREDIT_FACTOR * upload.reserved)
+                return
 
     def on_timer(self, kind: int, now: float) -> None:
         """Disconnect the stalled senders for whom others wait."""
         self._timer = None
         for client in self._waiting:
             _block_during_alarm(client)
+        # An alarm alone closes only a sender that sends nothing at all.
+        progress_min = LARGE_BYTES if self._waiting else 1
         for client, upload in list(self._admitted.items()):
             if client.parser.partial_bytes < upload.size:
                 # Its channel has closed.
                 self._remove(client)
-            elif upload.size - upload.checked_size >= LARGE_BYTES:
+            elif upload.size - upload.checked_size >= progress_min:
                 upload.checked_size, upload.slow_checks = upload.size, 0
-            elif self._waiting and not _is_held_back(client):
+            elif (self._waiting or self._sustains_alarm) and not _is_held_back(client):
                 upload.slow_checks += 1
                 if upload.slow_checks >= STALLED_CHECKS:
                     text = "stalled in a large message while other publishers wait for its memory"
@@ -148,7 +206,37 @@ class LargeBodies(TimerTarget):
         self._admit()
 
 
+def use_credit(client: Client, message: Message) -> bool:
+    """Return whether a message may be published in spite of the alarm, and charge it if so."""
+    if not _has_credit(client):
+        return False
+    is_last = len(message.body) > LARGE_BYTES and (client.upload is None or client.reading_blocked)
+    client.alarm_credit = 0 if is_last else max(0, client.alarm_credit - message.cost)
+    return True
+
+
+def _resume(client: Client, credit: int) -> None:
+    client.alarm_credit, client.reading_blocked = credit, False
+    client.pending_commands.schedule()
+
+
+def _has_credit(client: Client) -> bool:
+    return client.alarm_credit > 0 and client.broker.alarms.is_low_only_on_memory()
+
+
+def _size_to_reserve(client: Client) -> int:
+    return max(int(client.parser.announced_bytes()), LARGE_BYTES)
+
+
+def _blocked_bytes(client: Client) -> int:
+    """Return the size of the complete body with which a connection waits for an alarm, or 0."""
+    commands = client.pending_commands.commands[:1] if client.reading_blocked else []
+    return sum([len(each.body) for each in commands if isinstance(each, Message)])
+
+
 def _block_during_alarm(client: Client) -> None:
+    if client.upload is not None and client.upload.reserved > 0 and _has_credit(client):
+        return
     # After a journal failure, the message must arrive in order to be refused.
     broker = client.broker
     if broker.alarm_reason and not broker.journal.broken and not client.is_draining():
@@ -159,4 +247,6 @@ def _is_held_back(client: Client) -> bool:
     """Return whether the broker is not reading a connection, through no fault of the client."""
     if client.broker.context.is_cut_off or client.pending_commands.commands or client.is_draining():
         return True
+    if client.blocked_notice_sent and client.broker.alarm_reason:
+        return True  # It may be waiting for connection.unblocked.
     return client.must_hold_input() and not client.ignores_replies()

@@ -124,6 +124,10 @@ class Relay:
             if link.spec == current.get(link.spec.id) and self._runs_on_this_node(link.spec)
         ]
 
+    def body_bytes(self) -> int:
+        """Return the size of the bodies that the links keep in memory until they are confirmed."""
+        return sum(link.body_bytes() for link in self._links.values())
+
     def idle_status(self, spec: LinkSpec) -> LinkStatus:
         """Return the status of a link that no node reports, with its saved progress."""
         saved = saved_progress(self._broker, spec)

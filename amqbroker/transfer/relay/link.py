@@ -193,6 +193,9 @@ class Link:
             and not intake.is_check_due()
         )
 
+    def body_bytes(self) -> int:
+        return self._window.body_bytes()
+
     def on_topology_changed(self) -> None:
         """Let the driver adapt the source to the local bindings."""
         if self.driver.follows_topology:

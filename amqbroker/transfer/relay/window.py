@@ -144,6 +144,10 @@ class Window:
         """Return the number of messages in the window."""
         return len(self._slots)
 
+    def body_bytes(self) -> int:
+        """Return the size of the bodies that are in memory."""
+        return sum([len(slot.delivery.body) for slot in self._slots])
+
     def is_full(self) -> bool:
         """Return whether the source must not be read."""
         return self.size >= WINDOW_BYTES_MAX

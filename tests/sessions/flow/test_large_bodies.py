@@ -6,9 +6,12 @@ from random import Random
 import pytest
 from pamqp import body, commands, header
 
+from amqbroker.core.resources.memory_usage import MemoryUsage
+from amqbroker.server.resources.monitor import body_capacity_bytes
 from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, STALLED_CHECKS
 from amqbroker.wire.parser import Parser
 from tests.support.client import publish
+from tests.support.links.sites import LOCAL, Sites
 
 PIECE, PIECES = 65_536, 32
 SIZE = PIECE * PIECES
@@ -143,3 +146,106 @@ def test_a_parser_does_not_keep_its_last_message():
     parser, unshared = Parser(0, SIZE), object()
     (message,) = parser.receive(publish("", "q", b"m", persistent=False))
     assert sys.getrefcount(message) == sys.getrefcount(unshared)
+
+
+def measure(node, other_bytes=WATERMARK - SIZE // 2):
+    """Report the memory of the incomplete bodies plus `other_bytes`, and return any alarm."""
+    usage = MemoryUsage(other_bytes + node.node.large_bodies.received_bytes)
+    node.node.memory_measured(0, node.now, usage)
+    node.run()
+    return node.node.broker.alarm_reason
+
+
+def test_a_memory_alarm_lets_admitted_messages_finish_but_no_others(node):
+    first, second, waiting = crowd(node)
+    sibling = first.ch.peer.open_channel()
+    assert measure(node, 2 * WATERMARK)
+    sibling.publish(b"interleaved", key="q")
+    assert [each.send() for each in (first, second, waiting)] == [True, True, False]
+    first.ch.publish(b"next", key="q")
+    assert not Sender(node, ch=second.ch).send()
+    assert measure(node, 2 * WATERMARK)
+    assert not waiting.send()
+    assert node.queue("q").ready_count() == 3
+    node.measured()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_alarm_that_incomplete_bodies_cause_ends_by_itself(node, seed):
+    random = Random(seed)
+    senders = [Sender(node, random.randint(5, 20)) for _ in range(8)]
+    assert measure(node)
+    for _ in range(100):
+        for each in senders:
+            each.send(random.randint(1, 16))
+        measure(node)
+    assert node.queue("q").ready_count() == len(senders)
+    assert not measure(node)
+
+
+def test_an_admitted_message_waits_for_a_disk_alarm_and_then_continues(node):
+    sender = Sender(node, 20)
+    for is_low in (True, False):
+        node.broker.alarms.disk_is_low = is_low
+        assert measure(node)
+        assert sender.send() != is_low
+    assert node.queue("q").ready_count() == 1
+
+
+@pytest.mark.parametrize("is_cause", [True, False])
+def test_a_silent_sender_is_closed_only_if_bodies_cause_the_alarm_and_a_slow_one_never(
+    node, is_cause
+):
+    slow, silent = Sender(node, 20), Sender(node, 20)
+    for _ in range(STALLED_CHECKS + 2):
+        assert measure(node) if is_cause else measure(node, 2 * WATERMARK)
+        slow.ch.send(body.ContentBody(b"."))
+        node.advance(1.0)
+    assert not node.core_client(slow.ch.peer).is_closing()
+    assert node.core_client(silent.ch.peer).is_closing() == is_cause
+
+
+def test_a_sender_that_obeys_connection_blocked_is_neither_closed_nor_waited_for(node):
+    assert measure(node, 2 * WATERMARK)
+    obedient, other = Sender(node, 20), Sender(node, 20)
+    for _ in range(STALLED_CHECKS + 2):
+        assert measure(node, WATERMARK - WATERMARK // 20)
+        other.send()
+        node.advance(1.0)
+    assert node.queue("q").ready_count() == 1
+    assert obedient.send()
+    assert node.queue("q").ready_count() == 2
+
+
+def test_a_shovel_into_its_own_broker_passes_only_an_alarm_that_it_causes():
+    sites = Sites()
+    here = sites.sites["here"]
+    here.node.broker.alarms.memory_watermark = WATERMARK
+    sites.here.declare_queue("in", durable=True)
+    sites.send(sites.here, [bytes(SIZE)])
+    assert measure(here, 2 * WATERMARK)
+    sites.push(dest_uri=LOCAL)
+    for used, count in ((2 * WATERMARK, 0), (WATERMARK + SIZE, 1)):
+        assert measure(here, used)
+        sites.advance(0.1)
+        assert len(sites.here.get_bodies("out")) == count
+
+
+def test_bodies_that_the_machine_cannot_hold_together_take_turns(node):
+    node.node.large_bodies.capacity_bytes = SIZE
+    first, second = Sender(node, 20), Sender(node, 20)
+    assert [each.send() for each in (second, first, second)] == [False, True, True]
+
+
+def test_a_body_that_can_never_fit_is_refused_without_being_kept(node):
+    node.node.large_bodies.capacity_bytes = SIZE - 1
+    sender = Sender(node, 20)
+    assert node.core_client(sender.ch.peer).parser.partial_bytes == 0
+    assert sender.send()
+    sender.ch.expect_channel_close(406)
+
+
+@pytest.mark.parametrize(("swap_kib", "fits"), [(0, False), (100_000, True)])
+def test_swap_space_counts_towards_the_largest_body(tmp_path, swap_kib, fits):
+    (tmp_path / "meminfo").write_text(f"SwapCached: 0 kB\nSwapTotal: {swap_kib} kB\n")
+    assert (body_capacity_bytes(256 << 20, tmp_path / "meminfo") >= 128 << 20) == fits
