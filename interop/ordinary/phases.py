@@ -11,6 +11,7 @@ class Phase(IntEnum):
     DOWNLOADS_START = auto()
     SLOW_DOWNLOADS = auto()
     SLOW_WORKERS = auto()
+    UPLOADS = auto()
     # The findings are read before a restart can clear them.
     FINDINGS = auto()
     # On a single node, nothing happens in these three.

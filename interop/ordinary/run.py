@@ -7,7 +7,7 @@ import time
 import traceback
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
 
-from interop.ordinary.applications import scripts, services, tasks, workers
+from interop.ordinary.applications import publishers, scripts, services, tasks, workers
 from interop.ordinary.deployment import TIMEOUT_S, deployed
 from interop.ordinary.phases import Phase, Schedule
 from interop.ordinary.tenant import Tenant
@@ -15,7 +15,7 @@ from tests.support.polling import FailedError
 
 APPLICATIONS = {
     name: function
-    for module in (workers, services, tasks, scripts)
+    for module in (workers, services, tasks, scripts, publishers)
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if function.__module__ == module.__name__ and not name.startswith("_")
 }
