@@ -7,7 +7,6 @@ import sys
 import textwrap
 import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,6 +14,7 @@ from tempfile import TemporaryDirectory
 from interop.ordinary.accepted import EXPECTED_FAILURES, INTENDED
 from interop.ordinary.comparison import Verdict, judge, upgrade_notes
 from interop.ordinary.deployment import LAYOUTS, prepare
+from interop.ordinary.failovers import OverloadedError
 from interop.ordinary.run import APPLICATIONS, observe
 from tests.promises.releases import LATEST_RELEASE, RELEASE_COMMITS, ROOT, MissingHistory
 from tests.support.ports import use_share
@@ -52,12 +52,15 @@ def observe_side(side, build, layout, names, logs):
 
 def observe_both(builds, layout, names, logs):
     """Run both builds at the same time, so that they share the machine's conditions."""
-    with ProcessPoolExecutor(len(SIDES), get_context("fork")) as pool:
+    # The pool terminates its processes, in which applications still run after a failure.
+    with get_context("fork").Pool(len(SIDES)) as pool:
         runs = [
-            pool.submit(observe_side, side, build, layout, names, logs)
+            pool.apply_async(observe_side, (side, build, layout, names, logs))
             for side, build in zip(SIDES, builds, strict=True)
         ]
-        return [run.result() for run in runs]
+        for run in runs:
+            run.wait()
+        return [run.get() for run in runs]
 
 
 def report(previous, current, options):
@@ -93,7 +96,12 @@ def main():
         names = [name for name in APPLICATIONS if name in (options.only or APPLICATIONS)]
         for layout in [options.layout] if options.layout else LAYOUTS:
             logs = options.logs.absolute() / layout
-            verdicts.update(report(*observe_both(builds, layout, names, logs), options))
+            try:
+                observations = observe_both(builds, layout, names, logs)
+            except OverloadedError as error:
+                print(f"the machine is overloaded, so the {layout} runs once more: {error}")
+                observations = observe_both(builds, layout, names, logs)
+            verdicts.update(report(*observations, options))
     print(", ".join(f"{verdicts[each]} {each.value}" for each in Verdict if verdicts[each]))
     print(f"{time.monotonic() - started_at:.0f} s, and {sum(os.times()[:4]):.0f} s of CPU time")
     return any(verdict.fails for verdict in verdicts)

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from amqbroker.cli.client import ControlClient
 from interop.broker import DEFAULT_COMMAND, started
 from interop.cluster import cluster_section, running_zookeeper
+from interop.ordinary.failovers import check_members
 from tests.promises.releases import ROOT, released_python
 from tests.support.polling import wait_until
 from tests.support.ports import free_port
@@ -68,9 +69,7 @@ def deployed(build, layout, directory):
             nodes.append(stack.enter_context(started(command, log_file=log, **build._asdict())))
             # A clean stop would hand over queues that nobody needs any more.
             stack.callback(nodes[-1].kill)
-        deployment = Deployment(nodes, http_ports)
-        deployment.settle()
-        yield deployment
+        yield Deployment(nodes, http_ports)
 
 
 class Deployment:
@@ -79,6 +78,8 @@ class Deployment:
         self.http_ports = http_ports
         self.is_cluster = len(nodes) > 1
         self._disturbed_until = dict.fromkeys(nodes, -math.inf)
+        self.settle()
+        self._log_offsets = {node: node.log_file.stat().st_size for node in nodes}
 
     def node(self, index):
         return self.nodes[index % len(self.nodes)]
@@ -117,6 +118,17 @@ class Deployment:
             for status in self.ask_all("cluster_status")
         )
 
+    def check_nodes(self, disturbed=None):
+        """Raise if a node has exited, or another than `disturbed` has left since the last check."""
+        log = b""
+        for node in self.nodes:
+            node.check()
+            added = node.log_file.read_bytes()[self._log_offsets[node] :]
+            self._log_offsets[node] += len(added)
+            log += added
+        expected = [node.log_file.stem for node in self.nodes if node is not disturbed]
+        check_members(log.decode(errors="replace"), expected)
+
     def pause(self):
         """Freeze one node, as the migration of a virtual machine does."""
         with self._disturbing(self.nodes[PAUSED]) as node:
@@ -131,7 +143,10 @@ class Deployment:
         for node in self.nodes:
             with self._disturbing(node):
                 node.control("drain")
-                node.restart(kill=False)
+                node.send_signal(signal.SIGTERM)
+                node.wait(TIMEOUT_S)
+                node.start()
+                wait_until(node.is_ready, "the node has restarted", TIMEOUT_S)
 
     def was_disturbed(self, index, since):
         """Return whether a node has been paused or restarted since a monotonic time."""
@@ -143,4 +158,5 @@ class Deployment:
         self._disturbed_until[node] = math.inf
         yield node
         self.settle()
+        self.check_nodes(disturbed=node)
         self._disturbed_until[node] = time.monotonic()

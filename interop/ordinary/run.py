@@ -2,10 +2,11 @@
 
 import inspect
 import pprint
+import sys
 import threading
 import time
 import traceback
-from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from contextlib import ExitStack
 
 from interop.ordinary.applications import publishers, scripts, services, tasks, workers
 from interop.ordinary.deployment import TIMEOUT_S, deployed
@@ -26,10 +27,8 @@ _OPERATOR = "the operator"
 def observe(build, layout, names, directory):
     """Return the observations by `layout/application/name`. Needs a process of its own."""
     directory.mkdir(parents=True)
+    sys.stdout = sys.stderr = (directory / "clients.log").open("w", buffering=1)
     with ExitStack() as stack:
-        log = stack.enter_context((directory / "clients.log").open("w", buffering=1))
-        stack.enter_context(redirect_stdout(log))
-        stack.enter_context(redirect_stderr(log))
         deployment = stack.enter_context(deployed(build, layout, directory))
         schedule = Schedule([_OPERATOR, *names])
         tenants = [Tenant(name, deployment, schedule, directory) for name in names]
@@ -65,7 +64,9 @@ def _run_application(tenant):
 
 def _operate(deployment, schedule, tenants):
     for phase in Phase:
-        if not schedule.advance(_OPERATOR, phase, PHASE_TIMEOUT_S):
+        has_begun = schedule.advance(_OPERATOR, phase, PHASE_TIMEOUT_S)
+        deployment.check_nodes()
+        if not has_begun:
             raise FailedError(f"{phase.name} still waits for {schedule.behind(phase)}")
         print(time.strftime("%X"), phase.name)
         if phase == Phase.FINDINGS:
@@ -76,5 +77,3 @@ def _operate(deployment, schedule, tenants):
             deployment.pause()
         elif phase == Phase.ROLLING_RESTART and deployment.is_cluster:
             deployment.restart_in_turn()
-        for node in deployment.nodes:
-            node.check()

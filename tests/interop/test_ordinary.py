@@ -11,8 +11,10 @@ from interop.ordinary.comparison import (
     judge,
     upgrade_notes,
 )
+from interop.ordinary.failovers import OverloadedError, check_members
 from interop.ordinary.phases import Phase, Schedule
 from tests.promises.releases import RELEASE_COMMITS, ROOT
+from tests.support.polling import FailedError
 
 KEY = "node/export/saved"
 CORRECT, WRONG = Observation(100, True), Observation(66, False)
@@ -88,6 +90,21 @@ def test_the_changelog_announces_every_intended_change():
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     notes = upgrade_notes(changelog, next(iter(RELEASE_COMMITS)))
     assert [each for each in INTENDED if not each.reason or each.phrase not in notes] == []
+
+
+@pytest.mark.parametrize(
+    ("stall", "error"),
+    [
+        ("", FailedError),
+        ("the broker did not respond for 2.7 s: it ran for only 0.1 s", OverloadedError),
+    ],
+)
+def test_an_unplanned_failover_is_blamed_on_the_machine_only_with_evidence(stall, error):
+    log = f"{stall}\nnodes of the cluster: b, c; the controller is b\n"
+    check_members(log, ["b", "c"])
+    with pytest.raises(FailedError, match="failover of node a") as raised:
+        check_members(log, ["a", "b", "c"])
+    assert raised.type is error
 
 
 def test_a_phase_waits_for_every_participant():

@@ -5,6 +5,7 @@ Only on a single node is that enough to fill the memory for output.
 
 import threading
 import time
+from functools import partial
 
 from interop.ordinary.clients import (
     KIB,
@@ -57,7 +58,9 @@ def model_loaders(tenant):
     arguments = {"x-queue-type": "quorum", "x-delivery-limit": 0}
     jobs = fill(tenant, "jobs", [size] * count, arguments=arguments)
     loaded = threading.Event()
-    workers = [Consumer(tenant, "jobs", node=each, load=loaded.wait) for each in range(count)]
+    # The first worker must not reach the send timeout while the others connect.
+    load = partial(loaded.wait, 2 * LOAD_S)
+    workers = [Consumer(tenant, "jobs", node=each, load=load) for each in range(count)]
     time.sleep(LOAD_S)
     loaded.set()
     path = f"queues/{tenant.vhost}/jobs"
