@@ -8,6 +8,7 @@ class Phase(IntEnum):
     """Each source of memory pressure has its own phase, or it would change the others' outcomes."""
 
     START = auto()
+    EXPORT = auto()
     DOWNLOADS_START = auto()
     SLOW_DOWNLOADS = auto()
     SLOW_WORKERS = auto()

@@ -6,11 +6,13 @@ import sys
 
 from interop.ordinary.clients import MIB, await_ready_count, fill
 from interop.ordinary.deployment import FIRST, LAST, TIMEOUT_S
+from interop.ordinary.phases import Phase
 
 
 def queue_export(tenant):
     """A script saves a queue with one request, and leaves the messages in it."""
     count = len(fill(tenant, "failed", [MIB] * 15, node=LAST))
+    tenant.await_phase(Phase.EXPORT)
     request = {"count": count, "ackmode": "reject_requeue_true", "encoding": "base64"}
     rows = tenant.deployment.api("POST", f"queues/{tenant.vhost}/failed/get", request)
     tenant.check("saved messages", len(rows), count)
