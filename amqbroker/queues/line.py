@@ -419,8 +419,9 @@ class Line:
         not_evicted = backlog.evict([cast("Entry", entry) for entry in paged_out])
         assert not not_evicted, not_evicted[0].index
         counts_deliveries = self.queue.rules.counts_deliveries
-        # A blocked message passes through here on its way to a consumer, which must see its count.
-        keeps_counts = counts_deliveries or self.queue.groups is not None
+        # A blocked message or a due task passes through here to a client that must see its count.
+        sets_aside = self.queue.groups is not None or self.queue.schedule is not None
+        keeps_counts = counts_deliveries or sets_aside
         for entry in paged_out:
             is_journaled = counts_deliveries and entry.state != VOLATILE
             if keeps_counts and entry.deliveries > 0 and not is_journaled:

@@ -87,11 +87,16 @@ class Backlog:
             return b""
         if len(self._chunks) == 1:
             self.free_until(self._added_bytes)
-        return b"".join(self._chunks.popleft().pieces)
+        pieces = self._chunks.popleft().pieces
+        data = b"".join(pieces)
+        # A write in progress has the same list, and must neither store nor keep what is gone.
+        pieces.clear()
+        return data
 
     def close(self) -> None:
         self._spool.backlogs.pop(self, None)
-        self._chunks.clear()
+        while self._chunks:
+            self._chunks.pop().pieces.clear()
         self._on_read = self._on_spool = None
         self.share.close()
 

@@ -42,13 +42,16 @@ class SpoolFile:
         self.size = 0
 
     def append(self, chunks: list[list[Piece]]) -> list[Extent]:
-        """Write chunks, and return where each one is. Raises OSError."""
+        """Write chunks, and return where each one is. Raises OSError.
+
+        Another thread may empty a chunk that is no longer needed.
+        """
         extents = []
         for first in range(0, len(chunks), CHUNKS_PER_WRITE):
             start, sealed = self.size, []
             for pieces in chunks[first : first + CHUNKS_PER_WRITE]:
                 nonce = self.size.to_bytes(NONCE_BYTES)
-                sealed.append(self._key.encrypt(nonce, b"".join(pieces), b""))
+                sealed.append(self._key.encrypt(nonce, b"".join(pieces[:]), b""))
                 extents.append(Extent(self, self.size, len(sealed[-1])))
                 self.size += len(sealed[-1])
             if os.pwritev(self._descriptor, sealed, start) < self.size - start:
