@@ -421,10 +421,9 @@ class Line:
         counts_deliveries = self.queue.rules.counts_deliveries
         # A blocked message or a due task passes through here to a client that must see its count.
         sets_aside = self.queue.groups is not None or self.queue.schedule is not None
-        keeps_counts = counts_deliveries or sets_aside
         for entry in paged_out:
-            is_journaled = counts_deliveries and entry.state != VOLATILE
-            if keeps_counts and entry.deliveries > 0 and not is_journaled:
+            needs_count = sets_aside or (counts_deliveries and entry.state == VOLATILE)
+            if needs_count and entry.deliveries > 0:
                 self.requeue_counts[entry.index] = entry.deliveries
             if entry.state == VOLATILE:
                 backlog.adjust_unacked_transient(entry.index, -1)

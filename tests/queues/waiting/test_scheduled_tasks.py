@@ -115,6 +115,17 @@ def test_a_requeued_task_counts_towards_the_length_limit(any_node):
     assert ch.get_bodies("q") == [b"11", b"-1"]
 
 
+def test_a_paged_out_due_task_keeps_its_delivery_count():
+    node = PagingNode()
+    ch = served(node, TTL)
+    schedule(node, ch, 10)
+    node.advance(11.0)
+    slow_worker(node.channel()).close()
+    press(node)
+    policy(node, delivery_limit=5)
+    assert ch.must_get("q").properties.headers["x-delivery-count"] == 1
+
+
 def test_a_task_with_its_own_expiration_shields_no_other_message(node):
     ch = served(node)
     schedule(node, ch, 10, expiration="1000")
