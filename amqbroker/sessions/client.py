@@ -271,7 +271,7 @@ class Client(TimerTarget):
                 channel.unblock_consumers()
 
     def set_unsent(self, size: i64) -> None:
-        """Record how much of the taken output is still in a write buffer or a link."""
+        """Record how much of the taken output is still in a write buffer, a link or a peer."""
         self.unsent_bytes = size
         self.output_share.hold(self.output.size() + size)
         if self.remote_sessions:
@@ -923,7 +923,9 @@ class Client(TimerTarget):
         buffered = self.output.size() + self.parser.unfinished_bytes() + self.deferred_bytes
         if self.read_ahead is not None:
             buffered += self.read_ahead.size
-        usage.add_connection(self.tls is not None, buffered + self.unsent_bytes)
+        if not self.proxy_for:
+            buffered += self.unsent_bytes
+        usage.add_connection(self.tls is not None, buffered)
         for channel in self.channels.values():
             usage.add_channel(len(channel.consumers), channel.unacked.count)
 

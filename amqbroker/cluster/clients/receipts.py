@@ -14,9 +14,10 @@ from mypy_extensions import i64
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
-from amqbroker.core.resources.output_budget import OutputBudgets
+from amqbroker.core.resources.output_budget import PEER_DIVISOR, OutputBudgets
+from amqbroker.sessions.client import Client
 
-# Deliveries to nodes of earlier releases are not counted.
+# Earlier releases send no receipts, and have no spool.
 RECEIPTS_RELEASE: Final = 8
 # A receipt covers at least this multiple of the budget's `free_bytes`.
 RECEIPT_FACTOR: Final = 16
@@ -33,10 +34,18 @@ class Receipts:
         self._received: dict[str, int] = {}
         self._is_due = False
 
-    def count_sent(self, node: str, size: i64) -> None:
+    def count_sent(self, proxy: Client, size: i64) -> None:
+        """Count the bytes that a proxy has sent. After a grant of credit, `size` is 0."""
+        node = proxy.proxy_for
         if node in self._sent or self._nodes.release_of(node) >= RECEIPTS_RELEASE:
-            self._sent[node] = self._sent.get(node, 0) + size
-            self._budgets.of_peer(node).add(size)
+            self._add(node, size)
+        else:
+            # That node's clients may leave as much unread as local ones.
+            proxy.set_unsent(proxy.bytes_in_flight // PEER_DIVISOR)
+
+    def _add(self, node: str, size: i64) -> None:
+        self._sent[node] = self._sent.get(node, 0) + size
+        self._budgets.of_peer(node).add(size)
 
     def count_received(self, node: str, size: i64) -> None:
         total = self._received[node] = self._received.get(node, 0) + size
@@ -50,7 +59,7 @@ class Receipts:
 
     def on_receipt(self, node: str, unpacker: Unpacker) -> None:
         # The other node also counts the commands for a proxy that it has closed.
-        self.count_sent(node, -min(unpacker.number(), self._sent.get(node, 0)))
+        self._add(node, -min(unpacker.number(), self._sent.get(node, 0)))
 
     def connection_lost(self, node: str) -> None:
         self._received.pop(node, 0)

@@ -155,7 +155,8 @@ class RemoteSessions:
             write_i64_be(connection.begin(protocol.SESSION_BYTES, 8 + size), proxy.id)
             for piece in pieces:
                 connection.writer.write(bytes(piece))
-            self.receipts.count_sent(proxy.proxy_for, size)
+        if connection is not None:
+            self.receipts.count_sent(proxy, size if pieces else 0)
 
     def reply(self, node: str, key: str, message: Message) -> None:
         """Send a direct reply to a requester connected to `node`."""
@@ -231,6 +232,7 @@ class RemoteSessions:
         proxy = self.proxy(node, unpacker.number())
         if proxy is not None:
             proxies.grant_credit(proxy, unpacker.number())
+            self.receipts.count_sent(proxy, 0)
 
     def on_session_prefetch(self, node: str, unpacker: Unpacker) -> None:
         """Pass prefetch credit to a proxy, behind the commands that it has already received."""

@@ -12,10 +12,13 @@ limit of 1, t for tasks and m for other messages:
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, final
 
 from mypy_extensions import i64
 
+from amqbroker.message import IN_SEGMENT
+from amqbroker.queues.paging.memory import SMALL_READ_BYTES
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.queues.waiting.base import WaitingMessages
 from amqbroker.queues.waiting.skipped import RESTORE_BATCH_SIZE, precedes_head
@@ -30,13 +33,15 @@ if TYPE_CHECKING:
 class DueTasks(WaitingMessages):
     """The tasks of one queue that are set aside."""
 
-    __slots__ = ("_counted", "_queue")
+    __slots__ = ("_counted", "_queue", "_read_ahead")
 
     def __init__(self, queue: Queue) -> None:
         super().__init__()
         self._queue = queue
         # Those that are exempt only from a TTL, for example because they were requeued.
         self._counted = SortedEntries()
+        # The line ids and indexes of the tasks that have shared the last read from disk.
+        self._read_ahead: set[tuple[int, int]] = set()
 
     def set_aside_head(self, line: Line) -> None:
         self._queue.context.holders.add(self)
@@ -62,11 +67,30 @@ class DueTasks(WaitingMessages):
         first = entries.first()
         if first is None or not precedes_head(self._queue, first):
             return False
-        tasks = entries.first_n(RESTORE_BATCH_SIZE) if first.message.is_evicted() else [first]
+        tasks = self._share_read(entries) if first.message.is_evicted() else [first]
         for task in tasks:
             self.take(task)
         self._queue.put_back(tasks)
         return True
+
+    def _share_read(self, entries: SortedEntries) -> list[QueueEntry]:
+        """Return the first task, and those that fit into the same read."""
+        tasks: list[QueueEntry] = []
+        size: i64 = 0
+        for task in entries.first_n(RESTORE_BATCH_SIZE):
+            size += task.message.body_bytes()
+            if not tasks or size <= SMALL_READ_BYTES:
+                tasks.append(task)
+        self._read_ahead = {(int(task.queue_id), int(task.index)) for task in tasks[1:]}
+        return tasks
+
+    def paging_slices(self, cutoffs: dict[int, int]) -> Iterator[list[QueueEntry]]:
+        """Omit the tasks that were read ahead, or every delivery would read them again."""
+        for tasks in self.entries.paging_chunks(cutoffs):
+            yield [task for task in tasks if not self._was_read_ahead(task)]
+
+    def _was_read_ahead(self, task: QueueEntry) -> bool:
+        return task.file == IN_SEGMENT and (int(task.queue_id), int(task.index)) in self._read_ahead
 
     def take(self, task: QueueEntry) -> None:
         self.remove_entry(task)

@@ -20,6 +20,8 @@ from amqbroker.wire.outbox import Piece
 
 # A file of this size gets no further output.
 FILE_BYTES: Final = 32 * 1024 * 1024
+# The files take at most this fraction of the disk space that is not reserved.
+SPACE_DIVISOR: Final = 4
 CHUNKS_PER_WRITE: Final = 32
 NONCE_BYTES: Final = 12
 
@@ -82,20 +84,22 @@ class SpoolFiles:
     def __init__(self, directory: str, close: Callable[[int], None]) -> None:
         self._directory = directory
         self._close = close
-        self._files: weakref.WeakSet[SpoolFile] = weakref.WeakSet()
+        self._files: list[weakref.ref[SpoolFile]] = []
+
+    def open_files(self) -> list[SpoolFile]:
+        return [file for each in self._files if (file := each()) is not None]
 
     def write(self, chunks: list[list[Piece]], reserved_bytes: int) -> list[Extent]:
-        """Write chunks, and return where each one is. Raises OSError.
-
-        The files take at most half of the space beyond `reserved_bytes`.
-        """
-        files, status = list(self._files), os.statvfs(self._directory)
+        """Write chunks, and return where each one is. Raises OSError."""
+        files, status = self.open_files(), os.statvfs(self._directory)
         size = sum(len(piece) for pieces in chunks for piece in pieces)
-        remaining = status.f_bavail * status.f_frsize - reserved_bytes - size
-        if remaining < size + sum(each.size for each in files):
+        used = sum(each.size for each in files)
+        if (
+            used + size
+        ) * SPACE_DIVISOR > status.f_bavail * status.f_frsize + used - reserved_bytes:
             raise OSError(errno.ENOSPC, "the free disk space is close to disk.free_limit")
         file = next((each for each in files if each.size < FILE_BYTES), None)
         if file is None:
             file = SpoolFile(self._directory, self._close)
-            self._files.add(file)
+            self._files = [weakref.ref(each) for each in (*files, file)]
         return file.append(chunks)

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final, TypeVar, final
 
 from amqbroker.core.resources.alarms import Condition, format_megabytes
@@ -126,6 +127,12 @@ class Spool:
         self._threads.shutdown(wait=False)
 
     def _conditions(self) -> Iterator[Condition]:
+        on_disk = sum(each.size for each in self._files.open_files())
+        if on_disk > 0 and self._broker.alarms.is_disk_low_or_full():
+            names = ", ".join(each.name for each in islice(self.backlogs, NAMED_RECEIVERS_MAX))
+            size_text = format_megabytes(on_disk)
+            text = f"unsent output takes {size_text} of the disk. The oldest is for {names}"
+            yield kinds.OUTPUT_BLOCKED, "disk", text
         sizes: Counter[str] = Counter()
         for backlog in self.backlogs if self._problem else ():
             if backlog.share.budget.is_exhausted:

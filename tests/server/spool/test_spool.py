@@ -58,7 +58,9 @@ class Site:
         return self.administer(lambda core: core.vhosts["/"].queues[queue].ready_count())
 
     def descriptors(self):
-        return self.thread.call(lambda: [each._descriptor for each in self.spool._files._files])
+        return self.thread.call(
+            lambda: [each._descriptor for each in self.spool._files.open_files()]
+        )
 
     def await_spooling(self):
         def is_on_disk():
@@ -113,6 +115,13 @@ def test_replies_and_a_close_follow_the_spooled_output(site):
     assert stalled.expect_delivery().body == LARGE
     stalled.expect(Basic.QosOk)
     stalled.peer.expect(Connection.CloseOk)
+
+
+def test_a_disk_alarm_names_the_space_that_the_spool_takes(site):
+    site.filled("q", LARGE).consume("q")
+    site.await_spooling()
+    site.thread.call(lambda: site.thread.runner.node.limit_disk(1 << 60))
+    wait_until(lambda: any("MB of the disk" in each[2] for each in site.findings()), "it is named")
 
 
 def test_a_disconnect_frees_the_file(site):
