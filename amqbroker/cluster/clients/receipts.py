@@ -59,7 +59,8 @@ class Receipts:
 
     def on_receipt(self, node: str, unpacker: Unpacker) -> None:
         # The other node also counts the commands for a proxy that it has closed.
-        self._add(node, -min(unpacker.number(), self._sent.get(node, 0)))
+        if node in self._sent:
+            self._add(node, -min(unpacker.number(), self._sent[node]))
 
     def connection_lost(self, node: str) -> None:
         self._received.pop(node, 0)

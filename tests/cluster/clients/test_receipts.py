@@ -5,6 +5,7 @@ import pytest
 from amqbroker.core.resources.output_budget import FREE_BYTES, PEER_DIVISOR, OutputShare
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.versions import run_version
 from tests.support.node import items
 
 LARGE = bytes(300_000)
@@ -14,8 +15,11 @@ LIMIT = 2 * len(LARGE)
 @pytest.fixture
 def remote():
     """A cluster in which node a leads the queue of five consumers on node b."""
-    cluster = MemoryCluster()
-    broker(cluster, "a").output_budgets.set_limit(PEER_DIVISOR * LIMIT, FREE_BYTES)
+    return add_consumers(MemoryCluster(), PEER_DIVISOR * LIMIT)
+
+
+def add_consumers(cluster, limit_bytes):
+    broker(cluster, "a").output_budgets.set_limit(limit_bytes, FREE_BYTES)
     cluster.publisher = channel(cluster, "a")
     cluster.publisher.declare_queue("q")
     cluster.consumers = [channel(cluster, "b") for _ in range(5)]
@@ -51,3 +55,14 @@ def test_a_node_without_memory_holds_back_only_its_own_deliveries(remote, ends):
     assert not broker(remote, "a").output_budgets.holds_back_deliveries()
     if ends == "shortage":
         assert sum(len(items(each)) for each in remote.consumers) == 3
+
+
+def test_deliveries_to_a_node_without_a_spool_count_until_its_clients_read_them():
+    cluster = MemoryCluster()
+    run_version(cluster, "b", "0.7.0")
+    add_consumers(cluster, LIMIT)
+    cluster.nodes["b"].sockets_are_full = True
+    assert undelivered_of_five(cluster) == 3
+    cluster.nodes["b"].sockets_are_full = False
+    cluster.advance(1.0)
+    assert [each.expect_delivery().body for each in cluster.consumers] == [LARGE] * 5

@@ -148,6 +148,18 @@ def test_paged_out_due_tasks_keep_their_order(limit):
     assert list(work(slow_worker(ch), 150)) == list(range(10, 160))
 
 
+def test_due_tasks_that_were_read_ahead_are_not_evicted_again():
+    node = PagingNode()
+    ch = served(node, TTL)
+    schedule(node, ch, *range(10, 20))
+    node.advance(21.0)
+    press(node)
+    assert list(work(slow_worker(ch), 1)) == [10]
+    press(node)
+    tasks = node.queue("q").schedule.due_tasks.held_entries()
+    assert [task.message.is_evicted() for task in tasks] == [False] * 8
+
+
 def test_a_crash_marks_only_the_first_due_tasks_as_redelivered(node):
     node.broker.budget.size = 128
     schedule(node, served(node, TTL), *[10] * 40)
