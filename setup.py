@@ -111,18 +111,22 @@ HOT = (
     "queues.delayed_exchange.delays",
     "queues.delayed_exchange.last_second",
     "queues.entry",
+    "queues.limits.admission",
     "queues.limits.ttl",
     "queues.line",
     "queues.paging.memory",
+    "queues.paging.page_in",
     "queues.queue",
     "queues.ready",
     "queues.replication.direct_writes",
     "queues.replication.replica",
+    "queues.replication.watermark",
     "queues.sorted_entries",
     "queues.statistics.ledger",
     "queues.streams.cursors",
     "queues.streams.reader",
     "queues.streams.stamps",
+    "queues.streams.stream",
     "queues.unacked",
     "runtime.scheduler",
     "server.loop.batch_timing",
@@ -146,6 +150,33 @@ HOT = (
 )
 HOT_PIECE = "hot.c"
 HOT_OPTION = "-O3"
+# Precedes the modules in HOT_PIECE. It inlines the common case of two calls that every message
+# makes several times: appending to a list, and to a BytesWriter, that has room.
+HOT_PRELUDE = """
+#include "byteswriter_extra_ops.h"
+#ifndef Py_GIL_DISABLED
+static inline int append_item(PyObject *list, PyObject *item) {
+    Py_ssize_t size = PyList_GET_SIZE(list);
+    if (unlikely(size >= ((PyListObject *)list)->allocated))
+        return PyList_Append(list, item);
+    PyList_SET_ITEM(list, size, Py_NewRef(item));
+    Py_SET_SIZE(list, size + 1);
+    return 0;
+}
+static inline char append_bytes(PyObject *object, PyObject *data) {
+    BytesWriterObject *writer = (BytesWriterObject *)object;
+    Py_ssize_t start = writer->len, size = Py_SIZE(data);
+    if (unlikely(!PyBytes_CheckExact(data) || size > writer->capacity - start))
+        return CPyBytesWriter_Write(object, data);
+    writer->len = start + size;
+    memcpy(writer->buf + start, PyBytes_AS_STRING(data), size);
+    return CPY_NONE;
+}
+#define PyList_Append append_item
+#define CPyBytesWriter_Write append_bytes
+#endif
+"""
+HOT_POSTLUDE = "#undef PyList_Append\n#undef CPyBytesWriter_Write\n"
 # Target size of each translation unit for the remaining modules.
 PIECE_BYTES = 1_000_000
 # mypyc generates a small import shim for each module. Parsing Python.h takes ten times as long as
@@ -171,6 +202,12 @@ COMPILER_OPTIONS = ("-fvisibility=hidden", "-w", "-Wno-misleading-indentation")
 # which Python 3.12 deprecated. If warnings are errors, that breaks every cancellation.
 DEPRECATED_THROW = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
 THROW = "PyObject_CallOneArg(_m, value)"
+# mypyc guards every deallocator against deep recursion with CPython's trashcan, which costs four
+# calls. It works only for objects with a GC header, whose deallocators begin by untracking them.
+# This matches the others: those of `acyclic` classes, such as messages and entries.
+ACYCLIC_TRASHCAN = re.compile(
+    r"\n\{\n +CPy_TRASHCAN_BEGIN.*\n(.*_clear\(.*\n.*tp_free\(.*\n) +CPy_TRASHCAN_END.*\n"
+)
 
 BUILDING = {"bdist_wheel", "build", "build_ext", "install"}
 # `setup.py --generate-c FILE` runs mypyc, and pickles the extensions to FILE.
@@ -403,11 +440,13 @@ def merge_sources(sources: list[str]) -> list[str]:
     Every file includes the same large headers, so fewer files compile faster.
     """
     codes = {Path(source).name: Path(source).read_text() for source in sources}
+    codes = {name: ACYCLIC_TRASHCAN.sub(r"\n{\n\1", code) for name, code in codes.items()}
     codes["misc_ops.c"] = without_deprecated_throw(codes["misc_ops.c"])
     hot = [f"__native_{PACKAGE}___{name.replace('.', '___')}.c" for name in HOT if not ONLY]
-    hot += [name for name in codes if not name.startswith("__native")]
+    runtime = [name for name in codes if not name.startswith("__native")]
+    parts = [HOT_PRELUDE, *map(codes.pop, hot), HOT_POSTLUDE] if hot else []
     # The hot unit takes longest to compile, so it starts first.
-    pieces = {HOT_PIECE: "".join([codes.pop(name) for name in hot])}
+    pieces = {HOT_PIECE: "".join([*parts, *map(codes.pop, runtime)])}
     piece = ""
     for code in codes.values():
         if len(pieces.get(piece, "")) + len(code) > PIECE_BYTES or not piece:
