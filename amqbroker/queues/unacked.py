@@ -357,7 +357,8 @@ class UnackedDeliveries:
                 self._paging_index.remove_prefix(self._head)
             self._head = 0
         elif size > COMPACT_MIN and self.count * 2 < size:
-            self._entries = self.entries()
+            has_holes = self._head + self.count < size
+            self._entries = self.entries() if has_holes else self._entries[self._head :]
             self._head = 0
             self._paging_index = None
 

@@ -60,6 +60,8 @@ class Ranges:
 
     def overlaps(self, first: i64, last: i64) -> bool:
         """Return whether any index from `first` to `last` is in the set."""
+        if self.total == 0:
+            return False
         position = bisect_left(self._lasts, first)
         return position < len(self._firsts) and self._firsts[position] <= last
 

@@ -554,8 +554,14 @@ def _slice_or_reuse(data: bytes, start: i64, end: i64, previous: bytes) -> bytes
     if size != len(previous) or size > REUSE_BYTES_MAX:
         return data[start:end]
     offset: i64 = 0
-    while offset + 8 <= size and read_i64_le(data, start + offset) == read_i64_le(previous, offset):
-        offset += 8
+    last_word = size - 8
+    if last_word >= 0:
+        # Compare eight bytes at a time. The last word may overlap the one before it.
+        while read_i64_le(data, start + offset) == read_i64_le(previous, offset):
+            if offset == last_word:
+                return previous
+            offset = min(offset + 8, last_word)
+        return data[start:end]
     while offset < size and data[start + offset] == previous[offset]:
         offset += 1
     return previous if offset == size else data[start:end]

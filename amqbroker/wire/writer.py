@@ -183,7 +183,15 @@ def write_content(
             write_i64_be(out, END_AND_BODY | channel_bits | size)
             out.write(body)
         out.append(frames.END)
-        return
+    else:
+        _write_large_body(outbox, channel_bits, body, payload_size_max)
+
+
+def _write_large_body(
+    outbox: Outbox, channel_bits: i64, body: bytes, payload_size_max: i64
+) -> None:
+    out = outbox.frame_buffer
+    size: i64 = len(body)
     view = memoryview(body)
     start: i64 = 0
     while start < size:

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, final
 
+from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message, evicted_message
@@ -180,6 +181,7 @@ class Memory:
         self.read_bytes: i64 = READ_BYTES
         self.outbox = outbox
         self.writer = SegmentWriter()
+        self.stamp_buffer = BytesWriter()
         # The lines that are being paged out.
         self.spilling_lines: list[Line] = []
         # The reads that the I/O layer has not started yet.

@@ -225,7 +225,7 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     size: i64 = 0
     body_bytes: i64 = 0
     durable_count: i64 = 0
-    # Consecutive messages usually share one header object, which is searched only once.
+    # Consecutive messages usually have the same header, which is searched only once.
     header = b""
     passed: dict[int, Message] = {}
     while reader.next_block():
@@ -265,9 +265,9 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
                 or (some_redelivered and redelivered.contains(index))
             )
             if message.header is not header:
-                header = message.header
-                if may_have_hidden_headers(header):
+                if message.header != header and may_have_hidden_headers(message.header):
                     queue.enable_header_hiding()
+                header = message.header
             message.holders = 1
             size += message.cost
             body_bytes += len(message.body)

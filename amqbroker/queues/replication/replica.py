@@ -98,11 +98,13 @@ class Replica(LogObserver):
         if self.replicator is not None:
             self.replicator.settled(self.line, first, last)
 
-    def moved(self, entry: Entry) -> None:
-        self.entries.pop(entry.index, None)
-        if entry.deliveries != 0 and self.line.log is not None:
-            # A new leader needs the count of a claimed message without reading its segment.
-            self.line.log.counts.remember(entry.index, entry.deliveries)
+    def moved(self, entries: list[Entry]) -> None:
+        for entry in entries:
+            if self.entries and entry.index in self.entries:
+                del self.entries[entry.index]
+            if entry.deliveries != 0 and self.line.log is not None:
+                # A new leader needs the count of a claimed message without reading its segment.
+                self.line.log.counts.remember(entry.index, entry.deliveries)
 
     def requeued(self, entry: Entry) -> None:
         if self.replicator is not None:
@@ -261,8 +263,8 @@ class Replica(LogObserver):
         log = line.log
         if log is None or self.journal_bytes <= keep_bytes:
             return
-        self._recompute_cost()
         entries = self._sorted_entries()
+        self.journal_bytes = _total_cost(entries)
         if self.missing_until == 0:
             self._write_segments(log, entries, keep_bytes, is_direct)
             return
@@ -277,21 +279,13 @@ class Replica(LogObserver):
 
     def _sorted_entries(self) -> list[Entry]:
         """Return the entries in index order. Most arrive in that order, and need no sorting."""
-        entries: list[Entry] = []
-        is_sorted = True
+        entries: list[Entry] = list(self.entries.values())
         previous: i64 = -1
-        for entry in self.entries.values():
-            is_sorted = is_sorted and previous < entry.index
+        for entry in entries:
+            if entry.index < previous:
+                return sorted(entries, key=index_of)
             previous = entry.index
-            entries.append(entry)
-        if not is_sorted:
-            entries.sort(key=index_of)
         return entries
-
-    def _recompute_cost(self) -> None:
-        self.journal_bytes = 0
-        for entry in self.entries.values():
-            self.journal_bytes += entry.message.cost + ENTRY_OVERHEAD_BYTES
 
     def _write_segments(
         self, log: QueueLog, entries: list[Entry], keep_bytes: i64, is_direct: bool = False
@@ -319,6 +313,9 @@ class Replica(LogObserver):
                 holes = []
             start += len(run)
             size = memory.writer.size
+            if len(run) == len(self.entries):
+                # This is the usual case, and much faster than removing the entries one by one.
+                self.entries.clear()
             log.moved_to_segment(run)
             log.settle_ranges(holes)
             memory.add_to_next_batch(line, size)
@@ -344,7 +341,7 @@ class Replica(LogObserver):
                 line.memory.evicted_unacked_count -= 1
             else:
                 line.memory.release(entry.message)
-        self._recompute_cost()
+        self.journal_bytes = _total_cost(list(self.entries.values()))
         log.apply_pending_settlements()
         log.backlog.mark_all_read()
         line.backlog = None
@@ -466,6 +463,13 @@ class Replica(LogObserver):
         log.backlog.close()
         log.journal.drop_state(line.id)
         log.observer = None
+
+
+def _total_cost(entries: list[Entry]) -> i64:
+    cost: i64 = 0
+    for entry in entries:
+        cost += entry.message.cost + ENTRY_OVERHEAD_BYTES
+    return cost
 
 
 def _oldest(entries: list[Entry], size: i64) -> list[Entry]:

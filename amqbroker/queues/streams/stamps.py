@@ -29,16 +29,19 @@ _TIME_AT: Final = 44
 _STAMPS_BYTES: Final = 48
 
 
-def stamp(message: Message, offset: i64, time_ms: i64, keeps_link_id: bool) -> Message:
+def stamp(
+    out: BytesWriter, message: Message, offset: i64, time_ms: i64, keeps_link_id: bool
+) -> Message:
     """Return the copy of a published message that a stream stores.
 
-    Hidden headers are removed, and so are the stamps of another stream.
+    Hidden headers are removed, and so are the stamps of another stream. `out` is a scratch buffer.
     """
     header = message.header
-    if properties.flags_of(header) & properties.HEADERS != 0:
+    flags = properties.flags_of(header)
+    if flags & properties.HEADERS != 0:
         header = as_seen_by_links(header) if keeps_link_id else without_hidden_headers(header)
         header = _without_stamps(header)
-    flags = properties.flags_of(header)
+        flags = properties.flags_of(header)
     start = properties.offset_of(header, properties.HEADERS)
     rest = start
     table_bytes: i64 = 0
@@ -46,8 +49,10 @@ def stamp(message: Message, offset: i64, time_ms: i64, keeps_link_id: bool) -> M
         table_bytes = i64(read_i32_be(header, start))
         rest += 4
     flags |= properties.HEADERS
-    out = BytesWriter()
-    out.write(header[: properties.FLAGS_OFFSET])
+    out.truncate(0)
+    # The fixed fields are copied as integers, because a slice would need an allocation.
+    write_i32_be(out, read_i32_be(header, 0))
+    write_i64_be(out, properties.body_size_of(header))
     out.append(int(flags >> 8))
     out.append(int(flags & 0xFF))
     if start > properties.PROPERTIES_OFFSET:

@@ -247,7 +247,10 @@ class Stream(Job):
         if self._next_offset < self.checkpoint.full_size_from:
             self.checkpoint.full_size_from = self._next_offset
             self.checkpoint.save()
-        stamped = stamp(message, self._next_offset, self._newest_ms, queue.rules.has_link_ids)
+        buffer = line.memory.stamp_buffer
+        stamped = stamp(
+            buffer, message, self._next_offset, self._newest_ms, queue.rules.has_link_ids
+        )
         self._next_offset += 1
         position = self.storage.replica().put(stamped, index, 0, 0)
         self.watermark().withhold(line, index, 1, len(message.body), position)

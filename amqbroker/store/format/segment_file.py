@@ -235,6 +235,7 @@ class SegmentReader:
         stops_at_damage: bool = False,
     ) -> None:
         self._data = data
+        self._view = memoryview(data)
         self._stops_at_damage = stops_at_damage
         self._cipher = cipher
         self._plaintext = data  # the buffer that contains the current block's records
@@ -285,7 +286,7 @@ class SegmentReader:
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
                 return self._request_more_data(end - at)
-            is_intact = read_i32_be(data, at + 28) == as_i32(crc32(memoryview(data)[start:end]))
+            is_intact = read_i32_be(data, at + 28) == as_i32(crc32(self._view[start:end]))
             if is_intact and not self._open_block(start, end):
                 return self._stop(TAMPERED_BLOCK)
             if not is_intact and self._stops_at_damage:
@@ -311,7 +312,7 @@ class SegmentReader:
             self._block_end = end
             return True
         header = self._data[start - SEGMENT_BLOCK_HEADER_BYTES : start - BLOCK_CRCS_BYTES]
-        records = self._cipher.decrypt(header, memoryview(self._data)[start:end])
+        records = self._cipher.decrypt(header, self._view[start:end])
         if records is None:
             return False
         self._plaintext = records

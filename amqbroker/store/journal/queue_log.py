@@ -46,8 +46,8 @@ class LogObserver:
         """Handle a settled range, which may include indexes that have no entry."""
         raise NotImplementedError
 
-    def moved(self, entry: Entry) -> None:
-        """Handle an entry that moves from the journal to a segment."""
+    def moved(self, entries: list[Entry]) -> None:
+        """Handle entries that move from the journal to a segment."""
         raise NotImplementedError
 
     def requeued(self, entry: Entry) -> None:
@@ -221,9 +221,9 @@ class QueueLog:
         """Stop counting entries as live in the journal, because they are moving to a segment."""
         journal = self.journal
         moved: i64 = 0
+        if self.observer is not None:
+            self.observer.moved(entries)
         for entry in entries:
-            if self.observer is not None:
-                self.observer.moved(entry)
             state = entry.state
             if state == WRITTEN:
                 if entry.file != self._settled_file:
