@@ -29,6 +29,8 @@ LIMIT_BYTES_MIN: Final = 32 * 1024 * 1024
 PEER_DIVISOR: Final = 4
 # A receiver may always hold this much, and less is not counted.
 FREE_BYTES: Final = 16 * 1024
+# Up to twice the limit, a receiver may hold this much, or a sixteenth of the limit if that is less.
+SMALL_BYTES: Final = 1024 * 1024
 # Waiting receivers try again at this interval, because their next message may have changed.
 RETRY_S: Final = 0.25
 
@@ -95,6 +97,12 @@ class OutputBudget(Job):
         if was_exhausted and not self.is_exhausted:
             self.schedule()
 
+    def allowance(self) -> i64:
+        """Return how much each receiver may hold although the budget is exhausted."""
+        if self.used_bytes >= 2 * self.limit_bytes:
+            return self.free_bytes
+        return min(self.limit_bytes // 16, SMALL_BYTES)
+
     def is_ample(self) -> bool:
         return self.used_bytes <= self.limit_bytes // 4
 
@@ -128,7 +136,7 @@ class OutputShare:
     def admits(self, size: i64, retry: Callable[[], None]) -> bool:
         """Return whether `size` more bytes may be sent now. If not, call `retry` later."""
         budget = self.budget
-        if not budget.is_exhausted or self._is_closed or self.size + size <= budget.free_bytes:
+        if not budget.is_exhausted or self._is_closed or self.size + size <= budget.allowance():
             return True
         self.wait(retry)
         return False

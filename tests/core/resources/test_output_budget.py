@@ -60,6 +60,13 @@ def test_a_small_message_does_not_wait(full, kind):
     assert [each.body for each in items(ask(full, kind, b"small"))] == [b"small"]
 
 
+@pytest.mark.parametrize(("stalled_count", "delivered"), [(1, 1), (2, 0)])
+def test_a_medium_message_waits_only_at_twice_the_limit(full, stalled_count, delivered):
+    for _ in range(stalled_count):
+        stall(full, full.channel())
+    assert len(items(ask(full, "consume", bytes(2 * FREE_BYTES)))) == delivered
+
+
 @pytest.mark.parametrize("method", [Basic.Consume(queue="q", nowait=True), Basic.Get(queue="q")])
 def test_a_client_gets_no_message_until_its_spooled_output_is_sent(node, ch, method):
     ch.declare_queue("q")
