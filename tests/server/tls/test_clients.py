@@ -5,6 +5,7 @@ import socket
 from pathlib import Path
 
 import amqbroker
+from amqbroker.cli import rabbitmqadmin
 from amqbroker.server.tls.clients import client_context
 from amqbroker.testing import broker
 from tests.support.auth.certificates import PlainAuthority
@@ -28,6 +29,7 @@ def test_no_other_module_creates_a_client_context():
     package = Path(amqbroker.__file__).parent
     found = [file for file in package.rglob("*.py") if creation.search(file.read_text())]
     # The setup commands print example code for applications.
-    assert [file.name for file in found if "setup" not in file.relative_to(package).parts] == [
-        "clients.py"
-    ]
+    names = {file.name for file in found if "setup" not in file.relative_to(package).parts}
+    # The downloaded script cannot import the package, so it repeats the flags.
+    assert names == {"clients.py", "rabbitmqadmin.py"}
+    assert client_context(None).verify_flags == rabbitmqadmin.VERIFY_FLAGS
