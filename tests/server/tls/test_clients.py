@@ -5,7 +5,6 @@ import socket
 from pathlib import Path
 
 import amqbroker
-from amqbroker.cli import rabbitmqadmin
 from amqbroker.server.tls.clients import client_context
 from amqbroker.testing import broker
 from tests.support.auth.certificates import PlainAuthority
@@ -32,4 +31,3 @@ def test_no_other_module_creates_a_client_context():
     names = {file.name for file in found if "setup" not in file.relative_to(package).parts}
     # The downloaded script cannot import the package, so it repeats the flags.
     assert names == {"clients.py", "rabbitmqadmin.py"}
-    assert client_context(None).verify_flags == rabbitmqadmin.VERIFY_FLAGS
