@@ -41,9 +41,9 @@ def recorded(release: str) -> dict[str, object]:
 
 @pytest.fixture(autouse=True)
 def _time_of_recording(request, monkeypatch) -> None:
-    """Set the broker's clock back, because stored retry delays and quotas run out."""
+    """Set the broker's clock back, because stored ids, retry delays and quotas run out."""
     release = request.getfixturevalue("release") if "release" in request.fixturenames else ""
-    if release in SINCE_0_6:
+    if release:
         with tarfile.open(HERE / f"data-{release}.tar.xz") as packed:
             age_s = time.time() - max(member.mtime for member in packed)
         monkeypatch.setattr(ThreadEnvironment, "wall_time", lambda _: time.time() - age_s)
