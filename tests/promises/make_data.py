@@ -28,6 +28,7 @@ import pika
 from pika.adapters.blocking_connection import BlockingChannel
 
 from amqbroker import __version__
+from amqbroker.queues.replication.transient_messages import store_transient
 from amqbroker.releases import release_of
 from amqbroker.testing import Broker, broker
 from tests.support.polling import wait_until
@@ -50,6 +51,7 @@ SETTINGS: dict[str, object] = {"store": {"journal_file_size_bytes": 65536, "sett
 # encrypted directory cannot be compressed.
 QUEUE_BYTES_MAX = 32 * 1024
 STREAM_LENGTH = 40
+STORED_TRANSIENT_COUNT = 40
 # The simulated time of the recording, far in the future so that no message expires.
 WRITTEN_AT = datetime(2100, 1, 1, tzinfo=UTC).timestamp()
 LONG_MS = 4_000_000_000
@@ -77,6 +79,8 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
                 fill_timed_queues(channel)
             if release_of(version) >= release_of("0.7.0"):
                 fill_tasks(running, channel)
+            if release_of(version) >= release_of("0.8.0"):
+                fill_stored_transient(running, channel)
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -390,6 +394,20 @@ def fill_tasks(running: Broker, channel: BlockingChannel) -> None:
     soon = datetime.now(UTC) + timedelta(seconds=0.5)
     publish(channel, "tasks", b"due", headers=task | {"eta": soon.isoformat()})
     wait_until(lambda: running.messages("tasks", state="ready"), "the task is due")
+
+
+def fill_stored_transient(running: Broker, channel: BlockingChannel) -> None:
+    """Page out transient messages, and store them as a queue does when it gets its first mirror."""
+    channel.queue_declare("first-mirrored", durable=True)
+    with little_memory(running):
+        for number in range(STORED_TRANSIENT_COUNT):
+            publish(channel, "first-mirrored", f"{number:8}".encode() * 128, delivery_mode=1)
+    thread = running._require_thread()
+    queue = thread.runner.node.broker.vhosts["/"].queues["first-mirrored"]
+    assert queue.line.log.backlog.segments
+    thread.call(lambda: store_transient(queue, [], 1 << 30))
+    # This confirm proves that they are on disk.
+    publish(channel, "first-mirrored", b"persistent")
 
 
 PROPERTIES: dict[str, object] = {

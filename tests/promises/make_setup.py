@@ -23,7 +23,11 @@ COMMANDS = (
     "add-operator east ann",
     "add-operator east bob",
     "revoke-operator east bob",
+    "replace-keys east",
+    "replace-keys east --finish",
+    "update east --name alias",
 )
+SHARED_FILES = {"settings.yaml": "encryption: {key_file: files/keys}\n", "files/keys": "ab" * 32}
 # An operator's edits, in the cluster directory and on the node.
 EDIT = "# An edit.\n"
 EDITED = (Path("east/remote.yaml"), Path("etc/amqbroker.yaml"))
@@ -36,8 +40,13 @@ def changes() -> Changes:
 
 def record(version: str) -> None:
     with tempfile.TemporaryDirectory() as directory, chdir(directory):
-        for command in COMMANDS:
-            run(command)
+        run(COMMANDS[0])
+        for name, text in SHARED_FILES.items():
+            Path("east", name).write_text(text)
+        # The hosts do not exist, and must not be looked up.
+        with patch("amqbroker.cli.setup.peers.ask_all", lambda *_: []):
+            for command in COMMANDS[1:]:
+                run(command)
         with patch("sys.executable", "/opt/amqbroker/bin/python"):
             changes().apply(-1)
         for path in EDITED:

@@ -25,7 +25,7 @@ from .data import (
     settings_for,
     unpack,
 )
-from .make_data import STREAM_LENGTH, connected, publish, publish_job
+from .make_data import STORED_TRANSIENT_COUNT, STREAM_LENGTH, connected, publish, publish_job
 
 RELEASES = sorted(file.stem.removeprefix("data-") for file in HERE.glob("data-*.json"))
 RELEASES.sort(key=release_of)
@@ -33,6 +33,7 @@ SINCE_0_4 = RELEASES[RELEASES.index("0.4.0") :]
 SINCE_0_5 = RELEASES[RELEASES.index("0.5.0") :]
 SINCE_0_6 = RELEASES[RELEASES.index("0.6.0") :]
 SINCE_0_7 = RELEASES[RELEASES.index("0.7.0") :]
+SINCE_0_8 = RELEASES[RELEASES.index("0.8.0") :]
 
 
 def recorded(release: str) -> dict[str, object]:
@@ -150,11 +151,22 @@ def test_celery_tasks_from_an_earlier_release_neither_expire_nor_fill_their_queu
         assert [channel.basic_get("tasks")[2] for _ in range(3)] == [b"due", b"new", None]
 
 
+@pytest.mark.parametrize("release", SINCE_0_8)
+def test_transient_messages_that_an_earlier_release_stored_for_a_mirror_are_delivered(
+    release: str, tmp_path: Path
+) -> None:
+    with opened(release, tmp_path) as running, connected(running) as channel:
+        *bodies, last = iter(lambda: channel.basic_get("first-mirrored", auto_ack=True)[2], None)
+    assert [int(body[:8]) for body in bodies] == list(range(STORED_TRANSIENT_COUNT))
+    assert last == b"persistent"
+
+
 @pytest.mark.parametrize("release", SINCE_0_4)
 def test_a_recorded_directory_has_every_kind_of_file(release: str, tmp_path: Path) -> None:
     folder = unpack(release, tmp_path)
     segments = list(folder.glob("queues/*.seg"))
-    assert len({segment.name.partition("-")[0] for segment in segments}) == 2
+    owners = {segment.name.partition("-")[0] for segment in segments}
+    assert len(owners) == (3 if release in SINCE_0_8 else 2)
     assert len(list(folder.glob("journal-*"))) > 1
     assert (folder / "definitions").exists()
     is_plain = any(b"x-stream-offset" in segment.read_bytes() for segment in segments)

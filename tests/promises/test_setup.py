@@ -34,8 +34,8 @@ def test_a_released_cluster_can_be_changed_and_keeps_its_secrets_and_edits(comma
     plan, installed = Path("east/plan.json"), bundle("a")
     before = json.loads(plan.read_text())
     run(command)
-    for field in ("nodes", "node_pairs", "revision", "earlier_revisions"):
-        del before[field]
+    for field in ("nodes", "node_pairs", "revision", "earlier_revisions", "required_revision"):
+        before.pop(field, None)
     assert not list(lost(before, json.loads(plan.read_text())))
     assert not list(lineage_problems(bundle("a"), installed))
     assert changes().conflicts == []
