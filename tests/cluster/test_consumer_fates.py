@@ -8,6 +8,15 @@ from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared
 
 
+def mirrored_queue(cluster):
+    """Declare a mirrored classic queue, and return a channel on its leader b and another on c."""
+    set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
+    publisher, ch = channel(cluster, "b"), channel(cluster, "c")
+    publisher.declare_queue("q", durable=True)
+    cluster.advance(1.0)
+    return publisher, ch
+
+
 @pytest.mark.parametrize("leader", "abc")
 def test_a_consumer_whose_queue_was_deleted_during_a_pause_is_cancelled(cluster, leader):
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
@@ -39,10 +48,7 @@ def test_a_consumer_whose_queue_is_deleted_during_a_handover_is_cancelled(cluste
 
 @pytest.mark.parametrize("pause_s", [2.8, 5.0])
 def test_an_auto_ack_consumer_misses_nothing_while_its_node_is_paused(cluster, pause_s):
-    set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
-    publisher, ch = channel(cluster, "b"), channel(cluster, "c")
-    publisher.declare_queue("q", durable=True)
-    cluster.advance(1.0)
+    publisher, ch = mirrored_queue(cluster)
     ch.consume("q", no_ack=True)
     publisher.publish(b"before", key="q")
     assert ch.expect_delivery().body == b"before"
@@ -53,6 +59,22 @@ def test_an_auto_ack_consumer_misses_nothing_while_its_node_is_paused(cluster, p
     cluster.advance(2.0)
     assert [item.body for _, item in ch.peer.waiting()] == [b"during"]
     assert queue(cluster, "b").unacked_count == 0
+
+
+@pytest.mark.parametrize("pause_s", [2.8, 5.0])
+def test_an_auto_ack_get_misses_nothing_while_its_node_is_paused(cluster, pause_s):
+    publisher, ch = mirrored_queue(cluster)
+    publisher.fill("q", b"before", b"during", b"after")
+    assert ch.must_get("q", no_ack=True).body == b"before"
+    cluster.late = {("b", "c")}
+    ch.send(Basic.Get(queue="q", no_ack=True))
+    assert queue(cluster, "b").traffic.gets_no_ack == 2
+    cluster.hung, cluster.late = {"c"}, set()
+    cluster.advance(pause_s)
+    cluster.wake()
+    cluster.advance(2.0)
+    assert [item.body for _, item in ch.peer.waiting()] == [b"during"]
+    assert publisher.get_bodies("q") == [b"after"]
 
 
 def test_a_handover_repeats_no_auto_ack_delivery(cluster):
@@ -71,10 +93,7 @@ def test_a_handover_repeats_no_auto_ack_delivery(cluster):
 
 
 def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
-    set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
-    publisher, ch = channel(cluster, "b"), channel(cluster, "c")
-    publisher.declare_queue("q", durable=True)
-    cluster.advance(1.0)
+    publisher, ch = mirrored_queue(cluster)
     ch.consume("q", no_ack=True)
     publisher.publish(b"acknowledged", key="q")
     cluster.late = {("c", "b")}
@@ -91,10 +110,7 @@ def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
 
 @pytest.mark.parametrize("is_consumer", [True, False])
 def test_a_late_no_ack_delivery_from_a_former_leader_closes_no_channel(cluster, is_consumer):
-    set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
-    publisher, ch = channel(cluster, "b"), channel(cluster, "c")
-    publisher.declare_queue("q", durable=True)
-    cluster.advance(1.0)
+    publisher, ch = mirrored_queue(cluster)
     # The first delivery moves the horizon, which needs all replicas.
     publisher.publish(b"first", key="q")
     ch.must_get("q", no_ack=True)

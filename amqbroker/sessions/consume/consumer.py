@@ -24,6 +24,21 @@ if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
 
+def settle_no_ack(channel: Channel, queue: Queue, entry: QueueEntry) -> None:
+    """Settle a no-ack delivery. For another node's client, if possible only once it has arrived.
+
+    A broken peer connection cancels the consumers of an unreplicated queue. A group's next message,
+    or a publish with the same id, must not find this message still unsettled.
+    """
+    client = channel.client
+    is_held = bool(client.proxy_for) and queue.placement is not None
+    if is_held and queue.groups is None and queue.deduplication is None:
+        assert client.broker.cluster is not None
+        client.broker.cluster.settle_when_received(client.proxy_for, client.id, entry)
+    else:
+        entry.line.settle(entry, reasons.ACKNOWLEDGED)
+
+
 @final
 class ChannelConsumer(Consumer):
     """A consumer created by basic.consume."""
@@ -134,10 +149,8 @@ class ChannelConsumer(Consumer):
         if channel.client.proxy_for and not self.no_ack:
             write_position(channel.client.output, channel.number, entry.queue_id, entry.index)
         tag = self.write(message, entry.redelivered)
-        if self.no_ack and channel.client.proxy_for:
-            self._settle_remote(entry)
-        elif self.no_ack:
-            entry.line.settle(entry, reasons.ACKNOWLEDGED)
+        if self.no_ack:
+            settle_no_ack(channel, self.queue, entry)
         else:
             entry.delivery_tag = tag
             entry.consumer = self
@@ -154,19 +167,6 @@ class ChannelConsumer(Consumer):
         if channel.vhost.is_traced:
             # Trace last, because the trace copy may trigger another delivery on this channel.
             trace_delivery(channel, self.queue.name, original, entry.redelivered)
-
-    def _settle_remote(self, entry: QueueEntry) -> None:
-        """Settle a no-ack delivery to another node's client, if possible only once it has arrived.
-
-        A broken peer connection cancels the consumers of an unreplicated queue. A group's next
-        message, or a publish with the same id, must not find this message still unsettled.
-        """
-        queue, client = self.queue, self.channel.client
-        if queue.placement is None or queue.groups is not None or queue.deduplication is not None:
-            entry.line.settle(entry, reasons.ACKNOWLEDGED)
-        else:
-            assert client.broker.cluster is not None
-            client.broker.cluster.settle_when_received(client.proxy_for, client.id, entry)
 
     def send_direct(self, message: Message) -> None:
         """Deliver a message that has no queue entry and needs no acknowledgement."""

@@ -29,7 +29,6 @@ from amqbroker.queues.consumers import WaitingGet
 from amqbroker.queues.queue import is_head_known, take_next
 from amqbroker.queues.replication.non_durable import record_consumer
 from amqbroker.queues.rules.arguments import check_consumer_arguments, value_error
-from amqbroker.queues.statistics import reasons
 from amqbroker.queues.streams.stream import Stream, StreamError
 from amqbroker.queues.streams.subscription import NAME_ARGUMENT, Subscription, check_subscription
 from amqbroker.sessions.access import permissions
@@ -39,7 +38,7 @@ from amqbroker.sessions.consume.ack_timeouts import (
     track_basic_get_timeout,
     watch_consumer,
 )
-from amqbroker.sessions.consume.consumer import ChannelConsumer
+from amqbroker.sessions.consume.consumer import ChannelConsumer, settle_no_ack
 from amqbroker.sessions.consume.reply_to import ReplyConsumer
 from amqbroker.sessions.monitoring.celery_names import note_consumed_queue
 from amqbroker.sessions.monitoring.firehose import trace_delivery
@@ -330,7 +329,7 @@ def _reply_to_get(channel: Channel, queue: Queue, no_ack: bool) -> None:
     )
     client.mark_output()
     if no_ack:
-        entry.line.settle(entry, reasons.ACKNOWLEDGED)
+        settle_no_ack(channel, queue, entry)
     else:
         entry.delivery_tag = tag
         entry.consumer = None

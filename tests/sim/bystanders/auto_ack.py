@@ -1,4 +1,4 @@
-"""An auto-ack consumer that stays connected receives every confirmed message of its queue."""
+"""An auto-ack client that stays connected receives every confirmed message of its queue."""
 
 from pamqp.commands import Basic, Confirm, Queue
 
@@ -12,6 +12,8 @@ INTERVAL_S = 0.3
 class Feed:
     """A replicated queue, a publisher and a consumer, each on a random node."""
 
+    subscribes = True
+
     def __init__(self, cluster, random, name):
         self._cluster, self._name, self._count, self._due_at = cluster, name, 0, 0.0
         arguments = {"x-queue-type": random.choice(("quorum", "classic", "classic"))}
@@ -19,7 +21,8 @@ class Feed:
         Client(random.choice(cluster.up()), declare)
         cluster.advance(1.0)
         self._publisher = Client(random.choice(cluster.up()), Confirm.Select())
-        self._consumer = Client(random.choice(cluster.up()), Basic.Consume(queue=name, no_ack=True))
+        consume = [Basic.Consume(queue=name, no_ack=True)] * self.subscribes
+        self._consumer = Client(random.choice(cluster.up()), *consume)
         cluster.advance(0.2)
 
     def step(self):
@@ -41,3 +44,33 @@ class Feed:
             answered |= tags
         missing = confirmed - {int(each.body) for each in self._consumer.got(Message)}
         assert not missing, f"the consumer of {self._name} never got {sorted(missing)}"
+
+
+class PolledFeed(Feed):
+    """The consumer sends a basic.get whenever a message is published, and at the end."""
+
+    subscribes = False
+    _gets = 0
+
+    def step(self):
+        count = self._count
+        super().step()
+        if self._count > count:
+            with paused(self._cluster):
+                self._get()
+
+    def _get(self):
+        answers = len(self._consumer.got((Message, Basic.GetEmpty)))
+        if answers == self._gets and not self._consumer.is_closed():
+            self._gets += 1
+            self._consumer.channel.send(Basic.Get(queue=self._name, no_ack=True))
+
+    def check(self):
+        # One more get than the open one must find the queue empty.
+        empty = len(self._consumer.got(Basic.GetEmpty)) + 2
+        for _ in range(2 * self._count + 50):
+            if self._consumer.is_closed() or len(self._consumer.got(Basic.GetEmpty)) >= empty:
+                break
+            self._get()
+            self._cluster.advance(0.05)
+        super().check()
