@@ -14,7 +14,7 @@ from tests.support.messages import PERSISTENT
 
 REPETITIONS = 10
 # These keep a limited number of recent samples and changes.
-BOUNDED = ("History", "DefinitionLog", "ClientProblems")
+BOUNDED = ("History", "DefinitionLog")
 CONTAINERS = (dict, list, set, tuple, deque)
 QUEUE = {"x-queue-type": "quorum", "x-consumer-timeout": 86_400_000, "x-group-header": "group"}
 
@@ -133,6 +133,9 @@ def test_a_repeated_operation_leaves_no_state_behind(cluster, operation, client_
                 pass
         # The sample has saved the ledgers, which must reach the journals before they are counted.
         cluster.advance(1.0)
+        for node in nodes:
+            # This list has a limit, which the repetitions do not reach.
+            node.broker.vhosts["/"].client_problems.deleted_names.clear()
         return references_by_class(nodes)
 
     before = repeat("first")
