@@ -83,7 +83,8 @@ def hold_connections(
         if broker.open_sockets() < before + connections:
             sys.exit(f"connections were closed during the measurement: more than --hold {hold_s:g}")
         cpu_before, started = cpu_seconds([broker.pid]), time.monotonic()
-        time.sleep(min(1.0, hold_s / 4))
+        # Long enough to include the periodic sampling of statistics.
+        time.sleep(hold_s / 2)
         idle = (cpu_seconds([broker.pid]) - cpu_before) / (time.monotonic() - started)
         printed = load.communicate(timeout=OPEN_S_MAX)[0]
     found: dict[str, float] = json.loads(printed)

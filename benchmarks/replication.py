@@ -12,8 +12,9 @@
              in sync, the memory of both nodes, and confirm latency before and during the sync.
 --against    Compare with another build: a checkout compiled in place, or a virtual environment.
              The builds alternate on the same workloads, on one node and on three (with two
-             mirrors, and with a quorum queue). The ratio is this build's CPU time per message
-             divided by the other's, as the median of ten pairs. Up to 1.03 is noise.
+             mirrors, with a quorum queue, and with an auto-ack consumer on a mirror). The ratio is
+             this build's CPU time per message divided by the other's, as the median of ten pairs.
+             Up to 1.03 is noise.
 """
 
 from __future__ import annotations
@@ -59,6 +60,8 @@ THEIRS = {
 ALONE = ("W1", "W2", "W3", "W4", "W5", "W6", "W7")
 MIRRORED = ("W3", "W4", "W6")
 QUORUM = ("W3", "W4", "W7")
+REMOTE = ("W3", "W7")
+REMOTE_AUTO_ACK = ("--ack", "auto", "--consumer-uri", "{last}")
 NOISE = 1.03
 PREFIX = "long"
 QUEUE = f"{PREFIX}-d-0"
@@ -204,6 +207,7 @@ def measure_builds(
             ("one node", alone, ALONE, ["--prefix", "two"]),
             ("two mirrors", mirrored, MIRRORED, ["--prefix", "two"]),
             ("quorum queue", mirrored, QUORUM, quorum),
+            ("remote auto-ack", mirrored, REMOTE, ["--prefix", "two", *REMOTE_AUTO_ACK]),
         ):
             for workload in filter(wanted.__contains__, workloads):
                 pairs = found[f"{workload}, {way}"] = []
@@ -215,7 +219,8 @@ def measure_builds(
 
 
 def cost(amqload: Path, nodes: list[BrokerProcess], load: list[str], seconds: float) -> float:
-    """Microseconds of all nodes for each message. The clients are on the first."""
+    """Microseconds of all nodes for each message. Clients use the first, or `{last}`."""
+    load = [word.format(last=nodes[-1].address) for word in load]
     taken = run_amqload(
         amqload,
         nodes[0].address,

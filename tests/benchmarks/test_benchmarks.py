@@ -188,7 +188,8 @@ def test_the_replication_benchmark_compares_two_builds() -> None:
     """The current build is compared with itself."""
     quick = ("--workloads", "W3", "--pairs", "1", "--seconds", "0.1")
     found = run("replication.py", "--against", str(BENCHMARKS.parent), *quick)
-    assert list(found["pairs"]) == ["W3, one node", "W3, two mirrors", "W3, quorum queue"]
+    ways = ("one node", "two mirrors", "quorum queue", "remote auto-ack")
+    assert list(found["pairs"]) == [f"W3, {way}" for way in ways]
     assert all(min(pair) > 0 for pairs in found["pairs"].values() for pair in pairs)
 
 
