@@ -176,8 +176,8 @@ def measure(port: int, way: Way, count: int) -> float:
     ]
     worker.send(b"".join(consume))
     worker.work(count * way.attempts, way.decide)
-    # Wait until the broker has read the last ack.
-    worker.drop()
+    # Without the handshake, RabbitMQ can discard the last acks and requeue their messages.
+    worker.close()
     while any(observer.queue_depth(name) for name in way.queues):
         # Pause, so that polling does not distort the measurement.
         time.sleep(0.01)
