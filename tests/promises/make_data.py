@@ -70,6 +70,8 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
             make_topology(channel)
             with little_memory(running):
                 fill_segments(channel)
+                if release_of(version) >= release_of("0.8.0"):
+                    fill_stored_transient(running, channel)
             fill(channel)
             fill_streams_and_links(running, channel)
             fill_features(running, channel)
@@ -79,8 +81,6 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
                 fill_timed_queues(channel)
             if release_of(version) >= release_of("0.7.0"):
                 fill_tasks(running, channel)
-            if release_of(version) >= release_of("0.8.0"):
-                fill_stored_transient(running, channel)
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -399,9 +399,8 @@ def fill_tasks(running: Broker, channel: BlockingChannel) -> None:
 def fill_stored_transient(running: Broker, channel: BlockingChannel) -> None:
     """Page out transient messages, and store them as a queue does when it gets its first mirror."""
     channel.queue_declare("first-mirrored", durable=True)
-    with little_memory(running):
-        for number in range(STORED_TRANSIENT_COUNT):
-            publish(channel, "first-mirrored", f"{number:8}".encode() * 128, delivery_mode=1)
+    for number in range(STORED_TRANSIENT_COUNT):
+        publish(channel, "first-mirrored", f"{number:8}".encode() * 128, delivery_mode=1)
     thread = running._require_thread()
     queue = thread.runner.node.broker.vhosts["/"].queues["first-mirrored"]
     assert queue.line.log.backlog.segments
