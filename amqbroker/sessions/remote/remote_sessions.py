@@ -345,7 +345,8 @@ class RemoteSession:
             # The basic.get has since been retried on another leader.
             self._give_back(content)
             return
-        if command.is_outdated():
+        # A no-ack message cannot be given back, and may come from the leader's new term.
+        if command.is_outdated() and content.line_id != NO_LINE:
             self._give_back(content)
             _retry_get(channel, command)
             return
