@@ -22,7 +22,6 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.claims import Claims
 from amqbroker.cluster.clients.forwarding import Forwarding
-from amqbroker.cluster.clients.in_transit import InTransit
 from amqbroker.cluster.definitions.log import Version
 from amqbroker.cluster.early_claims import EarlyClaims
 from amqbroker.cluster.membership.nodes import Nodes
@@ -67,7 +66,6 @@ class Failover:
         forwarding: Forwarding,
         new_leader: NewLeader,
         claims: Claims,
-        in_transit: InTransit,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
@@ -77,7 +75,6 @@ class Failover:
         self._forwarding = forwarding
         self._new_leader = new_leader
         self._claims = claims
-        self._in_transit = in_transit
         # The claims that precede the handshakes in progress, by node.
         self._early_claims: dict[str, EarlyClaims] = {}
         # The queues that have started a new leader term since the last batch of definitions was
@@ -398,7 +395,6 @@ class Failover:
     def stop_serving(self, queue: Queue) -> None:
         """Stop serving a queue's clients, but keep replicating the queue to its mirrors."""
         assert queue.placement is not None, queue.name
-        self._in_transit.settle_queue(queue)
         end_serving(self._broker, queue)
         self._new_leader.handover_states.send(self._queue_leaders.queues[queue.id])
         queue.touch()

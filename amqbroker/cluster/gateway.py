@@ -125,10 +125,15 @@ class ClusterGateway(ClusterApi):
             self.forwarding,
             self.new_leader,
             self.claims,
-            self.sessions.in_transit,
         )
         self.handovers = Handovers(
-            broker, nodes, led, self.placements, self.node_loads, self.failover
+            broker,
+            nodes,
+            led,
+            self.placements,
+            self.node_loads,
+            self.failover,
+            self.sessions.in_transit,
         )
         self.rebalancer = Rebalancer(broker, nodes, self.placements, self.handovers)
         self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)

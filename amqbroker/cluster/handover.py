@@ -7,7 +7,7 @@
 
 The leader first drains the queue's dead letters (queues/dead_letters/backlog.py). The next leader
 would otherwise deliver rejected messages again, and duplicate dead letters. A move likewise
-finishes its current batch.
+finishes its current batch, and no-ack deliveries must reach their clients' nodes.
 
 The leader also waits until its last deliveries have reached the consumers' nodes, which could not
 claim them otherwise. handover_state.py passes on the state that is not replicated.
@@ -22,6 +22,7 @@ from typing import Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.cluster.clients.in_transit import InTransit
 from amqbroker.cluster.definitions.log import Change
 from amqbroker.cluster.failover import Failover
 from amqbroker.cluster.membership.nodes import Nodes
@@ -87,7 +88,7 @@ class Resignation:
 
 @final
 class DeadLetterWait:
-    """A resignation that waits for the queue's dead letters and moved messages in flight."""
+    """A resignation that waits for the dead letters, moves and no-ack deliveries in flight."""
 
     def __init__(self, broker: Broker, queue: Queue, version: int) -> None:
         self._broker = broker
@@ -130,6 +131,7 @@ class Handovers:
         placements: Placements,
         loads: NodeLoads,
         failover: Failover,
+        in_transit: InTransit,
     ) -> None:
         self._broker = broker
         self._nodes = nodes
@@ -137,6 +139,7 @@ class Handovers:
         self._placements = placements
         self._node_loads = loads
         self._failover = failover
+        self._in_transit = in_transit
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
         self._resignations: dict[int, Resignation] = {}
@@ -370,17 +373,21 @@ class Handovers:
 
     def resign_all(self) -> bool:
         """Stop serving all queues without asking for successors, because this node is stopping.
-        Return False if some must first be taken over, or wait for a later turn's budget.
+        Return False if some must first be taken over, have no-ack deliveries in flight, or wait for
+        a later turn's budget.
         """
-        leaders, pace = self._queue_leaders.queues.values(), self._nodes.pace
-        for led in leaders:
-            if led.queue.role != REMOTE_LEADER:
+        pace = self._nodes.pace
+        delivering = {each.line.queue for each in self._in_transit.held_entries()}
+        for led in self._queue_leaders.queues.values():
+            if led.queue in delivering:
+                led.queue.ensure_dead_letters().is_draining = True
+            elif led.queue.role != REMOTE_LEADER:
                 if pace.is_used_up():
                     return False
                 pace.spend(1)
                 self._failover.stop_serving(led.queue)
                 led.flush_for_handover()
-        return not any(led.is_awaiting_claims for led in leaders)
+        return not self.has_active_leader()
 
     def has_active_leader(self) -> bool:
         """Return whether this node serves a replicated queue, or is taking one over."""

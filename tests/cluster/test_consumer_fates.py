@@ -92,6 +92,41 @@ def test_a_handover_repeats_no_auto_ack_delivery(cluster):
     assert [item.body for _, item in ch.peer.waiting()] == [b"once"]
 
 
+@pytest.mark.parametrize("is_cut", [False, True], ids=["late", "lost"])
+def test_a_handover_waits_for_its_auto_ack_deliveries(cluster, is_cut):
+    publisher, ch = mirrored_queue(cluster)
+    ch.consume("q", no_ack=True)
+    publisher.publish(b"first", key="q")
+    cluster.late = {("b", "c")}
+    publisher.publish(b"in transit", key="q")
+    cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
+    cluster.advance(0.3)
+    if is_cut:
+        cluster.cuts = {frozenset("bc")}
+        cluster.advance(5.0)
+    cluster.late, cluster.cuts = set(), set()
+    cluster.advance(2.0)
+    assert queue(cluster, "c").leader == "a"
+    assert [item.body for _, item in ch.peer.waiting()] == [b"first", b"in transit"]
+
+
+def test_a_stopping_leader_resigns_once_its_auto_ack_deliveries_have_arrived(cluster):
+    publisher, ch = mirrored_queue(cluster)
+    ch.consume("q", no_ack=True)
+    publisher.publish(b"first", key="q")
+    cluster.late = {("b", "c")}
+    publisher.publish(b"in transit", key="q")
+    assert not cluster.nodes["b"].node.broker.cluster.handovers.resign_all()
+    publisher.publish(b"held back", key="q")
+    cluster.late = set()
+    cluster.advance(0.1)
+    assert [ch.expect_delivery().body for _ in range(2)] == [b"first", b"in transit"]
+    assert not ch.peer.waiting()
+    cluster.stop_cleanly("b")
+    cluster.advance(2.0)
+    assert [item.body for _, item in ch.peer.waiting()] == [b"held back"]
+
+
 def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
     publisher, ch = mirrored_queue(cluster)
     ch.consume("q", no_ack=True)

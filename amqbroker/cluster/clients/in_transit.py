@@ -72,18 +72,12 @@ class InTransit(ExternalHolder):
     def _settle_up_to(self, key: tuple[str, int], position: int) -> None:
         batches = self._batches[key]
         while batches and _UNSENT < batches[0].position <= position:
-            self._settle(_release(batches.popleft().entries))
+            entries = _release(batches.popleft().entries)
+            self._broker.budget.charge(len(entries))
+            for entry in entries:
+                entry.line.settle(entry, reasons.ACKNOWLEDGED)
         if not batches:
             del self._batches[key]
-
-    def settle_queue(self, queue: Queue) -> None:
-        """Settle a queue's deliveries before a handover, which itself waits for their packets."""
-        self._settle(self.surrender(queue))
-
-    def _settle(self, entries: list[QueueEntry]) -> None:
-        self._broker.budget.charge(len(entries))
-        for entry in entries:
-            entry.line.settle(entry, reasons.ACKNOWLEDGED)
 
     def client_dismissed(self, node: str, client_id: int, position: int) -> None:
         """Requeue the deliveries after `position`, at which `node` has closed the client."""
@@ -111,6 +105,11 @@ class InTransit(ExternalHolder):
 
     def release_entries(self) -> None:
         self._batches = {}
+
+    def count_in_flight(self, queue: Queue) -> int:
+        if queue.unacked_count == 0:
+            return 0
+        return len([each for each in self.held_entries() if each.line.queue is queue])
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
         found: list[QueueEntry] = []
