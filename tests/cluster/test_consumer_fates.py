@@ -140,6 +140,8 @@ def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
     cluster.late = set()
     cluster.advance(1.0)
     assert [ch.expect_delivery().body for _ in range(2)] == [b"acknowledged", b"received"]
+    (requeued,) = queue(cluster, "b").line.ready.entries()
+    assert not requeued.outstanding
     assert publisher.get_bodies("q") == [b"in transit"]
 
 

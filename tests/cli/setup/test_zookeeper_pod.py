@@ -4,7 +4,13 @@ import pytest
 import trustme
 
 from amqbroker.cli.setup.files import SetupError
-from amqbroker.cli.setup.zookeeper_pod import OUTAGE_MAX_S, TURN_S, may_restart, read_credentials
+from amqbroker.cli.setup.zookeeper_pod import (
+    OUTAGE_MAX_S,
+    TURN_S,
+    ZooKeeperPod,
+    may_restart,
+    read_credentials,
+)
 
 
 def restarts(*serving):
@@ -26,12 +32,31 @@ def test_a_server_restarts_after_a_long_outage():
     assert may_restart(2, {1: False, 2: False, 3: False}, 0, OUTAGE_MAX_S + 1)
 
 
-def test_an_ordinary_tls_secret_is_converted_and_must_name_the_host(tmp_path):
+@pytest.fixture
+def secret(tmp_path):
     authority = trustme.CA()
     issued = authority.issue_cert("*.zookeeper.apps")
     authority.cert_pem.write_to_path(tmp_path / "ca.crt")
     issued.cert_chain_pems[0].write_to_path(tmp_path / "tls.crt")
     issued.private_key_pem.write_to_path(tmp_path / "tls.key")
-    assert "BEGIN PRIVATE KEY" in read_credentials(tmp_path, "a.zookeeper.apps").stores[0]
+    return tmp_path
+
+
+def test_a_pod_finds_its_server_by_its_host_name(secret, monkeypatch):
+    config = secret / "zoo.cfg"
+    config.write_text(
+        "secureClientPort=2281\ndataDir=data\n"
+        "ssl.keyStore.location=key.pem\nssl.trustStore.location=trust.pem\n"
+        "server.1=a.zookeeper.apps:2888:3888\nserver.2=b.zookeeper.apps:2888:3888\n"
+    )
+    monkeypatch.setattr("socket.gethostname", lambda: "b")
+    assert ZooKeeperPod(config, secret).id == 2
+    monkeypatch.setattr("socket.gethostname", lambda: "c")
+    with pytest.raises(SetupError, match="has no server with the host name c"):
+        ZooKeeperPod(config, secret)
+
+
+def test_an_ordinary_tls_secret_is_converted_and_must_name_the_host(secret):
+    assert "BEGIN PRIVATE KEY" in read_credentials(secret, "a.zookeeper.apps").stores[0]
     with pytest.raises(SetupError, match="is not valid for"):
-        read_credentials(tmp_path, "a.zookeeper.other")
+        read_credentials(secret, "a.zookeeper.other")

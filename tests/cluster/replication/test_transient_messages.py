@@ -107,6 +107,25 @@ def test_messages_from_before_the_policy_survive(name, seed):
         assert not any(line.log.backlog.segments for line in queue(cluster, node.name).lines())
 
 
+@pytest.mark.parametrize("limit_memory", [small_memory, without_memory])
+def test_a_schedule_from_before_the_policy_survives_a_failover(limit_memory):
+    cluster = MemoryCluster()
+    limit_memory(cluster)
+    ch = channel(cluster, "b")
+    ch.declare_queue("q", durable=True, arguments=OPTIONS["schedule"])
+    at = datetime.fromtimestamp(WALL_AT_ZERO + cluster.now + 3600, UTC).isoformat()
+    for _ in range(40):
+        ch.publish(bytes(2000), key="q", headers={"at": at})
+    cluster.advance(0.5)
+    set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
+    cluster.advance(1.5)
+    kill_leader(cluster)
+    cluster.advance(2.0)
+    ch = channel(cluster, "a")
+    assert ch.declare_queue("q", passive=True).message_count == 0
+    assert ch.get("q") is None
+
+
 def test_no_mirror_is_in_sync_before_a_long_backlog_is_stored():
     cluster = MemoryCluster()
     without_memory(cluster)
