@@ -51,7 +51,7 @@ def test_the_keys_of_a_released_cluster_can_be_replaced(is_lost, monkeypatch):
     if is_lost:
         shutil.rmtree("east")
     run("replace-keys east" + " --from etc/installed.json" * is_lost)
-    run("replace-keys east", "unfinished")
+    assert "--new-keys" in run("replace-keys east", "unfinished")
     new, trusted = changes(), Path("east/clients/ca.pem")
     assert (new.has_new_keys, new.conflicts) == (True, [])
     assert not list(lineage_problems(new.bundle, old.bundle))

@@ -39,3 +39,10 @@ def test_only_an_installed_machine_accepts_a_restored_directory(
     options = dict.fromkeys(install.Options._fields, False) | {"from_backup": from_backup}
     problems = install.Installation(new, install.Options(**options))._cluster_problems()
     assert any(problems) != (is_installed and from_backup)
+
+
+def test_only_a_node_that_joins_a_cluster_must_reach_its_peers():
+    run("init east --existing a")
+    run("add east b c")
+    run("add east d")
+    assert [name for name in "abcd" if bundle(name).node.is_added] == ["d"]

@@ -171,7 +171,9 @@ def test_a_queue_can_be_deleted_while_a_peer_connection_is_down():
     cluster, first, second, _ = workers(QUORUM | GROUPS)
     cluster.cuts = {frozenset("bc")}
     cluster.run()
+    deleted = queue(cluster, "b")
     channel(cluster, "a").delete_queue("q")
+    assert not deleted.consumers.all
     reset_connection(cluster)
     assert first.expect(Basic.Cancel)
     assert second.expect(Basic.Cancel)

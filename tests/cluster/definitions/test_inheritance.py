@@ -55,6 +55,14 @@ def test_the_nodes_that_left_last_keep_only_the_queues_that_nobody_has_served_si
     assert not channel(cluster, "a").queue_exists("abc")
 
 
+def test_an_offer_omits_the_unreplicated_queues_of_the_heir_and_of_unseen_nodes():
+    cluster = MemoryCluster()
+    for name in "abc":
+        channel(cluster, name).declare_queue(f"on-{name}")
+    offer = broker(cluster, "b").cluster.cluster.commits.log.offer("a", ["c"])
+    assert [change.key[-4:] for change in offer] == [b"on-b"]
+
+
 def test_peers_of_an_earlier_release_are_not_asked():
     cluster = MemoryCluster("ab", front="b")
     run_version(cluster, "b", f"{release_name(OFFERS_RELEASE - 1)}.0")

@@ -17,6 +17,7 @@ from amqbroker.cluster.transport.messages.claim import RemoteClaim
 from amqbroker.cluster.transport.messages.settle import Settlement
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.discard import DiscardBatch
+from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.sessions.remote.leader_changes import Claim
 from amqbroker.sessions.remote.remote_sessions import RemoteCommand
@@ -82,6 +83,17 @@ def messages_of(broker, queue_id, has_counts=False):
     return indexes, messages
 
 
+def _as_scheduled(queue, place, content, expires_at, deliveries):
+    """Apply a leader's schedule to a mirror's deadline. Only the stored deadline is replicated."""
+    priority, index = place
+    (line,) = [each for each in queue.lines() if each.id == queue.id + priority]
+    entry = QueueEntry(line.log.observer.entries[index].message, line, index)
+    entry.expires_at = expires_at
+    if queue.schedule is not None:
+        queue.schedule.correct_deadline(entry)
+    return content, entry.expires_at, deliveries
+
+
 def check_copies(cluster, *, has_counts=False):
     """Check that all in-sync replicas have the same messages and publish numbers.
 
@@ -102,7 +114,10 @@ def check_copies(cluster, *, has_counts=False):
                 here, there = copied.get(priority, []), indexes.get(priority, [])
                 assert here == there or None in (here, there), f"{name}: {here}, not {there}"
             for place in found.keys() & messages.keys():
-                assert found[place] == messages[place], f"{name}, {place}: {found[place]}"
+                here, there = found[place], messages[place]
+                if here != there:
+                    here = _as_scheduled(leader.queues_by_id[queue_id], place, *here)
+                assert here == there, f"{name}, {place}: {here}, not {there}"
             assert brokers[node].cluster.publish_numbers.last_numbers_of(queue_id) == numbers, name
             if queue.stream is not None:
                 here, there = (
