@@ -9,6 +9,7 @@ from pamqp.commands import Basic
 from amqbroker.management.policies import set_policy
 from amqbroker.message import WRITTEN, Entry, Message
 from amqbroker.queues.replication.transient_messages import SYNC_BYTES
+from amqbroker.queues.waiting.due_times import PAGE_INDEXES
 from amqbroker.store.format.segment_file import SegmentWriter
 from amqbroker.store.journal.journal import Journal
 from tests.support.cluster import at_rest
@@ -114,7 +115,8 @@ def test_a_schedule_from_before_the_policy_survives_a_failover(limit_memory):
     ch = channel(cluster, "b")
     ch.declare_queue("q", durable=True, arguments=OPTIONS["schedule"])
     at = datetime.fromtimestamp(WALL_AT_ZERO + cluster.now + 3600, UTC).isoformat()
-    for _ in range(40):
+    ch.publish(b"ready", key="q")
+    for _ in range(3 * PAGE_INDEXES):
         ch.publish(bytes(2000), key="q", headers={"at": at})
     cluster.advance(0.5)
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
@@ -122,8 +124,8 @@ def test_a_schedule_from_before_the_policy_survives_a_failover(limit_memory):
     kill_leader(cluster)
     cluster.advance(2.0)
     ch = channel(cluster, "a")
-    assert ch.declare_queue("q", passive=True).message_count == 0
-    assert ch.get("q") is None
+    assert ch.declare_queue("q", passive=True).message_count == 1
+    assert ch.get_bodies("q") == [b"ready"]
 
 
 def test_no_mirror_is_in_sync_before_a_long_backlog_is_stored():
