@@ -98,6 +98,7 @@ class Node:
     def restart(self, *, clean):
         """Restart one second later. A clean stop requires that all connections are closed."""
         if clean:
+            self.node.wind_down(self.now)
             self.node.stop(self.now)
             self._write_last_batch_slowly()
         self.memory_node.restart(clean=False)
