@@ -101,7 +101,7 @@ class ClusterGateway(ClusterApi):
         self.mirrored_queues = MirroredQueues(
             broker, nodes, self.repairs, self.publish_numbers, led
         )
-        self.sessions = RemoteSessions(broker, nodes)
+        sessions = self.sessions = RemoteSessions(broker, nodes)
         self.forwarding = Forwarding(broker, nodes, led, self.publish_numbers, self.sessions)
         led.replica_count_listener = self.forwarding
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
@@ -127,13 +127,7 @@ class ClusterGateway(ClusterApi):
             self.claims,
         )
         self.handovers = Handovers(
-            broker,
-            nodes,
-            led,
-            self.placements,
-            self.node_loads,
-            self.failover,
-            self.sessions.in_transit,
+            broker, nodes, led, self.placements, self.node_loads, self.failover, sessions.in_transit
         )
         self.rebalancer = Rebalancer(broker, nodes, self.placements, self.handovers)
         self.departure = Departure(broker, nodes, self.forwarding, self.claims, self.handovers)

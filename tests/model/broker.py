@@ -12,6 +12,7 @@ allows several:
 - the time at which a refused dead letter is retried, within a second
 - the dead-letter reason of a paged-out message that is both expired and over a limit
 - whether a paged-out message of a lower priority still takes space after it has expired
+- whether a recovered, paged-out retry expires during its delay or at the head, under a schedule
 - whether a deleted queue first expires or drops messages that are paged out
 - when in a step a dead-lettered message frees its group's slot, and hence whether a new message of
   that group with a TTL of 0 is delivered or expires
@@ -203,7 +204,7 @@ class Broker:
                     # The node may know only that some message of the same segment has expired.
                     self.doubtful_ids += message.held_ids
                 message.is_exempt &= queue.has_limit()
-                message.durable = True
+                message.durable = message.is_recovered = True
                 message.was_witnessed |= message.state == DEAD_LETTERING
                 message.redelivered |= clean and message.state == DEAD_LETTERING
                 message.offered = True

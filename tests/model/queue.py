@@ -88,6 +88,7 @@ class Message:
     held_ids: list = field(default_factory=list)  # the ids that it holds until it is finished
     former_ids: list = field(default_factory=list)  # the ids that it held earlier
     was_witnessed: bool = False  # the witness queue got its dead letter before a restart
+    is_recovered: bool = False  # it has been through a restart
 
 
 @dataclass(eq=False)
@@ -598,7 +599,12 @@ class Queue:
     def expire_delayed(self):
         """Expire delayed messages, wherever they are in the queue."""
         for message in filter(self.has_expired, self.having(DELAYED)):
-            self.die(message, "expired")
+            may_be_unread = self.broker.pages and self.rules.has_schedule and message.is_recovered
+            if may_be_unread and self.broker.order.deviates():
+                # Its header could extend its deadline, so the node reads it at the head.
+                self.put_back([message])
+            else:
+                self.die(message, "expired")
 
     def is_exempt_from_ttl(self, message):
         has_ttl = min(self.rules.ttl, message.content.ttl) < UNLIMITED
