@@ -41,6 +41,7 @@ RECORD_NAME: Final = "file"
 RECORD_RELEASE: Final = 7
 RETRY_S: Final = 2.0
 CONTROLLER_TIMEOUT_S: Final = 15.0
+RECORD_TIMEOUT_S: Final = 5.0
 CACHED_HASHES_MAX: Final = 4096
 
 logger = logging.getLogger("amqbroker.cluster")
@@ -62,6 +63,7 @@ class FileDefinitions:
         self._has_joined = self._must_retry = False
         # The outcome of the last attempt, if that must be repeated.
         self._unfinished: dict[str, list[str]] = {}
+        self._record_position = 0
         self.first_attempt = anyio.Event()
         if _last_release(election) < RECORD_RELEASE and self._last_read():
             # After a rollback, the record misses what the older release has read.
@@ -77,8 +79,15 @@ class FileDefinitions:
                 self._broker.events.record(
                     Event("reload", BROKER, ADMINISTRATOR, {"applied": applied})
                 )
+            await self._wait_for_record()
             self.first_attempt.set()
             await anyio.sleep(RETRY_S)
+
+    async def _wait_for_record(self) -> None:
+        """Wait for the local disk. After a crash without a record, an edit would go unnoticed."""
+        with anyio.move_on_after(RECORD_TIMEOUT_S):
+            while self._broker.journal.synced_position < self._record_position:
+                await self._runner.wait_turn()
 
     async def synchronize(self) -> dict[str, list[str]]:
         """Apply the edits. Return and log the lines `applied`, `differences` and `warnings`."""
@@ -190,7 +199,7 @@ class FileDefinitions:
         if self._last_read() != (fields, positions):
             text = json.dumps([list(fields.items()), positions])
             value = encoding.encode({"cluster": self._election.cluster_id, "json": text})
-            self._runner.administer(
+            self._record_position = self._runner.administer(
                 lambda broker: write_local_record(broker.journal, RECORD_NAME, value)
             )
 

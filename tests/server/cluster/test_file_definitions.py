@@ -6,6 +6,7 @@ FILE_MODEL_SEEDS sets the number of runs.
 import json
 import os
 import signal
+import time
 from collections import defaultdict
 from copy import deepcopy
 from functools import cache
@@ -17,7 +18,8 @@ import pytest
 from amqbroker.auth.passwords import rabbit_hash, verify
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.server.cluster.file_definitions import _last_release
-from tests.support.cluster.processes import run
+from amqbroker.testing import broker
+from tests.support.cluster.processes import SECRET, run
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.polling import wait_until
 
@@ -210,6 +212,21 @@ def test_an_edit_before_a_restart_takes_effect(cluster):
     a = cluster.start("a", sections={"users": section(FIRST)[:1]})
     a.expect_log("deleted user 'bob'")
     assert list(users_on(a)) == ["ann"]
+
+
+def test_a_node_records_its_file_before_it_is_ready(cluster, tmp_path, monkeypatch):
+    write_now = os.writev
+
+    def write_slowly(descriptor, chunks):
+        time.sleep(0.2)
+        return write_now(descriptor, chunks)
+
+    monkeypatch.setattr(os, "writev", write_slowly)
+    settings = {"name": cluster.name, "node": "a", "bind": "127.0.0.1:0", "secret": SECRET}
+    settings["zookeeper"] = {"hosts": cluster.hosts}
+    with broker(data_dir=tmp_path / "a", cluster=settings, users=section(FIRST)):
+        journal = b"".join(path.read_bytes() for path in (tmp_path / "a").glob("journal-*"))
+    assert b'["user", "bob"]' in journal
 
 
 @pytest.mark.parametrize(
