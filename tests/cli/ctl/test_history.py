@@ -8,6 +8,7 @@ from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke
 from tests.support.history import MANAGEMENT
+from tests.support.polling import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -30,9 +31,14 @@ def test_list_events_names_who_deleted_a_queue(running):
 
 
 def test_list_history_is_empty_before_the_first_start(running):
-    points = json.loads(invoke(running, "list_history", "--since", "10m", "--json").stdout)
-    assert (points[0]["messages_ready"], len(points) in (10, 11)) == (None, True)
-    assert 0 in [point["messages_ready"] for point in points]
+    def counts():
+        points = json.loads(invoke(running, "list_history", "--since", "10m", "--json").stdout)
+        return [point["messages_ready"] for point in points]
+
+    # In the first second of a minute, the range ends before that minute.
+    wait_until(lambda: 0 in counts(), "the current minute is listed")
+    found = counts()
+    assert (found[0], len(found) in (10, 11)) == (None, True)
 
 
 @pytest.mark.parametrize(
