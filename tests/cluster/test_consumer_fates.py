@@ -92,13 +92,19 @@ def test_a_handover_repeats_no_auto_ack_delivery(cluster):
     assert [item.body for _, item in ch.peer.waiting()] == [b"once"]
 
 
-@pytest.mark.parametrize("is_cut", [False, True], ids=["late", "lost"])
-def test_a_handover_waits_for_its_auto_ack_deliveries(cluster, is_cut):
+def with_delivery_in_transit(cluster):
+    """Deliver one message to an auto-ack consumer on c, and delay the packet of a second."""
     publisher, ch = mirrored_queue(cluster)
     ch.consume("q", no_ack=True)
     publisher.publish(b"first", key="q")
     cluster.late = {("b", "c")}
     publisher.publish(b"in transit", key="q")
+    return publisher, ch
+
+
+@pytest.mark.parametrize("is_cut", [False, True], ids=["late", "lost"])
+def test_a_handover_waits_for_its_auto_ack_deliveries(cluster, is_cut):
+    _, ch = with_delivery_in_transit(cluster)
     cluster.administered.cluster.handovers.move(queue(cluster, "a"), "a")
     cluster.advance(0.3)
     if is_cut:
@@ -111,11 +117,7 @@ def test_a_handover_waits_for_its_auto_ack_deliveries(cluster, is_cut):
 
 
 def test_a_stopping_leader_resigns_once_its_auto_ack_deliveries_have_arrived(cluster):
-    publisher, ch = mirrored_queue(cluster)
-    ch.consume("q", no_ack=True)
-    publisher.publish(b"first", key="q")
-    cluster.late = {("b", "c")}
-    publisher.publish(b"in transit", key="q")
+    publisher, ch = with_delivery_in_transit(cluster)
     assert not cluster.nodes["b"].node.broker.cluster.handovers.resign_all()
     publisher.publish(b"held back", key="q")
     cluster.late = set()

@@ -218,6 +218,7 @@ def test_a_node_records_its_file_before_it_is_ready(cluster, tmp_path, monkeypat
     write_now = os.writev
 
     def write_slowly(descriptor, chunks):
+        # This simulates a slow disk. The test does not wait for it.
         time.sleep(0.2)
         return write_now(descriptor, chunks)
 
