@@ -176,7 +176,7 @@ def measure(port: int, way: Way, count: int) -> float:
     ]
     worker.send(b"".join(consume))
     worker.work(count * way.attempts, way.decide)
-    # Without the handshake, RabbitMQ can discard the last acks and requeue their messages.
+    # The closing handshake ensures that the broker has processed the last acks.
     worker.close()
     while any(observer.queue_depth(name) for name in way.queues):
         # Pause, so that polling does not distort the measurement.

@@ -45,9 +45,9 @@ RESEND_INTERVAL_S: Final = 0.5
 HANDOVER_WINDOW_TURNS: Final = 4
 # Planning visits the queues at most this often. One leader's move can make room for another's.
 PLANNING_PASSES_MAX: Final = 3
-# Draining dead letters times out after this long without progress. The timeout allows for
+# The wait for messages in flight times out after this long without progress. The timeout allows for
 # concurrent handovers of the target queues.
-DEAD_LETTER_WAIT_S: Final = 10.0
+IN_FLIGHT_WAIT_S: Final = 10.0
 # The interval between searches for the queues that a slow node still leads.
 DRAIN_INTERVAL_S: Final = 10.0
 
@@ -87,7 +87,7 @@ class Resignation:
 
 
 @final
-class DeadLetterWait:
+class InFlightWait:
     """A resignation that waits for the dead letters, moves and no-ack deliveries in flight."""
 
     def __init__(self, broker: Broker, queue: Queue, version: int) -> None:
@@ -95,7 +95,7 @@ class DeadLetterWait:
         self._queue = queue
         self.version = version
         self._fewest_unsettled = self._count_unsettled()
-        self._deadline = broker.now + DEAD_LETTER_WAIT_S
+        self._deadline = broker.now + IN_FLIGHT_WAIT_S
 
     def _count_in_flight(self) -> int:
         broker, queue = self._broker, self._queue
@@ -113,7 +113,7 @@ class DeadLetterWait:
             return True
         if unsettled < self._fewest_unsettled:
             self._fewest_unsettled = unsettled
-            self._deadline = now + DEAD_LETTER_WAIT_S
+            self._deadline = now + IN_FLIGHT_WAIT_S
         return self._count_in_flight() == 0
 
 
@@ -143,7 +143,7 @@ class Handovers:
         # The handovers that this controller has started, by queue id.
         self._handovers: dict[int, Handover] = {}
         self._resignations: dict[int, Resignation] = {}
-        self._dead_letter_waits: dict[int, DeadLetterWait] = {}
+        self._in_flight_waits: dict[int, InFlightWait] = {}
         # The backlogs, by queue id: the new leaders that the last rebalance has chosen, the
         # placement versions in RESIGN requests, and the senders and versions of RESIGNED replies.
         self._planned_leaders: dict[int, str] = {}
@@ -155,7 +155,7 @@ class Handovers:
         """Continue with the backlogs."""
         if self._resigned_leaders:
             self._appoint_next_leaders()
-        for queue_id, wait in self._dead_letter_waits.items():
+        for queue_id, wait in self._in_flight_waits.items():
             if wait.is_over():
                 self._resign_requests.setdefault(queue_id, wait.version)
         if self._resign_requests:
@@ -347,7 +347,7 @@ class Handovers:
             pace.postpone()
 
     def _resign(self, queue_id: i64, version: i64) -> None:
-        wait = self._dead_letter_waits.pop(queue_id, None)
+        wait = self._in_flight_waits.pop(queue_id, None)
         queue = self._broker.queues_by_id.get(queue_id)
         placement = None if queue is None else queue.placement
         if queue is None or queue.role == REMOTE_LEADER:
@@ -356,11 +356,11 @@ class Handovers:
             if queue.dead_letters is not None:
                 queue.dead_letters.stop_draining()
             return
-        wait = wait or DeadLetterWait(self._broker, queue, version)
+        wait = wait or InFlightWait(self._broker, queue, version)
         if not wait.is_over():
             queue.ensure_dead_letters().is_draining = True
             wait.version = version
-            self._dead_letter_waits[queue_id] = wait
+            self._in_flight_waits[queue_id] = wait
             return
         self._broker.dead_letters.route_refused(queue)
         receivers = self._receivers_of(queue)
@@ -377,9 +377,8 @@ class Handovers:
         a later turn's budget.
         """
         pace = self._nodes.pace
-        delivering = {each.line.queue for each in self._in_transit.held_entries()}
         for led in self._queue_leaders.queues.values():
-            if led.queue in delivering:
+            if self._in_transit.count_in_flight(led.queue) > 0:
                 led.queue.ensure_dead_letters().is_draining = True
             elif led.queue.role != REMOTE_LEADER:
                 if pace.is_used_up():

@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic, Channel, Queue
 
 from amqbroker.management.policies import set_policy
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared
 
@@ -114,6 +115,23 @@ def test_a_handover_waits_for_its_auto_ack_deliveries(cluster, is_cut):
     cluster.advance(2.0)
     assert queue(cluster, "c").leader == "a"
     assert [item.body for _, item in ch.peer.waiting()] == [b"first", b"in transit"]
+
+
+def test_auto_ack_deliveries_in_transit_delay_only_their_own_queue(cluster):
+    publisher, ch = mirrored_queue(cluster)
+    publisher.declare_queue("idle", durable=True)
+    cluster.advance(1.0)
+    ch.consume("q", no_ack=True)
+    ch.consume("idle", no_ack=True)
+    publisher.publish(b"received", key="idle")
+    publisher.publish(b"received", key="q")
+    cluster.advance(0.1)
+    cluster.late = {("b", "c")}
+    publisher.publish(b"in transit", key="q")
+    leader = cluster.nodes["b"].node.broker
+    assert not leader.cluster.handovers.resign_all()
+    roles = {name: leader.vhosts["/"].queues[name].role for name in ("q", "idle")}
+    assert roles["idle"] == REMOTE_LEADER != roles["q"]
 
 
 def test_a_stopping_leader_resigns_once_its_auto_ack_deliveries_have_arrived(cluster):

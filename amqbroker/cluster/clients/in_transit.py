@@ -40,6 +40,8 @@ class InTransit(ExternalHolder):
         self._broker = broker
         self._nodes = nodes
         self._batches: dict[tuple[str, int], deque[_Batch]] = {}
+        # The number of entries in the batches, for each queue that has any.
+        self._counts: dict[Queue, int] = {}
         broker.context.holders.add(self)
 
     def add(self, node: str, client_id: int, entry: QueueEntry) -> None:
@@ -51,7 +53,9 @@ class InTransit(ExternalHolder):
             batches.append(_Batch())
         batches[-1].entries.append(entry)
         entry.outstanding = True
-        entry.line.queue.add_unacked(entry)
+        queue = entry.line.queue
+        queue.add_unacked(entry)
+        self._counts[queue] = self._counts.get(queue, 0) + 1
 
     def mark_sent(self) -> None:
         """Note that the proxies' output has been passed to the peer connections."""
@@ -72,7 +76,7 @@ class InTransit(ExternalHolder):
     def _settle_up_to(self, key: tuple[str, int], position: int) -> None:
         batches = self._batches[key]
         while batches and _UNSENT < batches[0].position <= position:
-            entries = _release(batches.popleft().entries)
+            entries = self._release(batches.popleft().entries)
             self._broker.budget.charge(len(entries))
             for entry in entries:
                 entry.line.settle(entry, reasons.ACKNOWLEDGED)
@@ -94,7 +98,7 @@ class InTransit(ExternalHolder):
         by_queue: dict[int, list[QueueEntry]] = {}
         for key in keys:
             for batch in self._batches.pop(key, deque()):
-                for entry in _release(batch.entries):
+                for entry in self._release(batch.entries):
                     by_queue.setdefault(int(entry.line.queue.id), []).append(entry)
         for entries in by_queue.values():
             entries[0].line.queue.requeue(entries, failed=False, is_attempt=False)
@@ -105,25 +109,27 @@ class InTransit(ExternalHolder):
 
     def release_entries(self) -> None:
         self._batches = {}
+        self._counts = {}
 
     def count_in_flight(self, queue: Queue) -> int:
-        if queue.unacked_count == 0:
-            return 0
-        return len([each for each in self.held_entries() if each.line.queue is queue])
+        return self._counts.get(queue, 0)
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
         found: list[QueueEntry] = []
-        if queue.unacked_count == 0:
+        if queue not in self._counts:
             return found
         for batches in self._batches.values():
             for batch in batches:
                 found += [each for each in batch.entries if each.line.queue is queue]
                 batch.entries = [each for each in batch.entries if each.line.queue is not queue]
-        return _release(found)
+        return self._release(found)
 
-
-def _release(entries: list[QueueEntry]) -> list[QueueEntry]:
-    for entry in entries:
-        entry.outstanding = False
-        entry.line.queue.remove_unacked(entry)
-    return entries
+    def _release(self, entries: list[QueueEntry]) -> list[QueueEntry]:
+        for entry in entries:
+            entry.outstanding = False
+            queue = entry.line.queue
+            queue.remove_unacked(entry)
+            self._counts[queue] -= 1
+            if self._counts[queue] == 0:
+                del self._counts[queue]
+        return entries

@@ -67,6 +67,7 @@ class DeadLetterBacklog:
         self.restored: DeadLetterCheckpoint | None = None
         # Whether some ready messages may be dead letters according to that checkpoint.
         self.is_resuming = False
+        # Whether the queue has paused before a handover or stop, until nothing is in flight.
         self.is_draining = False
         # The number of unrouted dead letters that are left to the next leader.
         self.postponed_count: i64 = 0

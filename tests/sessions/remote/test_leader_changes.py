@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from pamqp.commands import Basic, Channel
 
-from amqbroker.cluster.handover import DEAD_LETTER_WAIT_S
+from amqbroker.cluster.handover import IN_FLIGHT_WAIT_S
 from amqbroker.management.policies import set_policy
 from amqbroker.management.session import Session
 from amqbroker.queues.queue import is_head_known
@@ -137,7 +137,7 @@ def test_a_handover_loses_no_dead_letter_that_is_being_paged_in() -> None:
     leader._read = lambda request: None  # reads never complete
     ch.nack(tags[-1], multiple=True, requeue=False)
     cluster.advance(0.2)
-    move(cluster, "q", "b", DEAD_LETTER_WAIT_S)
+    move(cluster, "q", "b", IN_FLIGHT_WAIT_S)
     cluster.advance(1.0)
     found = [*ch.get_bodies("dead"), *ch.get_bodies("q")]
     assert sorted(found) == bodies
