@@ -207,7 +207,9 @@ def _store(queue: Queue, line: Line, message: Message, expires_at: i64) -> i64:
         return queue.stream.append(message)
     position = line.append(message, expires_at)
     if queue.schedule is not None and (entry := line.ready.last_appended()) is not None:
-        queue.schedule.arrived(entry)
+        is_scheduled = queue.schedule.arrived(entry)
+        if is_scheduled and queue.watermark is not None:
+            queue.watermark.adjust_count(entry, -1)
     return position
 
 

@@ -144,6 +144,7 @@ class Watermark:
         self._last_run: CommitRun | None = None
         self._waiters: deque[tuple[int, WaitingGet]] = deque()
         self._is_scheduled = False
+        # The uncommitted messages that are ready, which length limits must ignore.
         self.count: i64 = 0
         self.body_bytes: i64 = 0
 
@@ -172,6 +173,19 @@ class Watermark:
         run.body_bytes += body_bytes
         self.count += count
         self.body_bytes += body_bytes
+
+    def adjust_count(self, entry: QueueEntry, change: i64) -> None:
+        """Stop (-1) or resume (1) counting a message that is not ready while it is scheduled.
+
+        The change is undone when the last run is committed.
+        """
+        run = self._last_run
+        if run is not None and entry.index >= entry.line.first_uncommitted_index:
+            body_bytes = change * entry.message.body_bytes()
+            run.count += change
+            run.body_bytes += body_bytes
+            self.count += change
+            self.body_bytes += body_bytes
 
     def hold_all(self, position: i64) -> None:
         """Withhold every ready message until `position` is committed. A new leader must do this,

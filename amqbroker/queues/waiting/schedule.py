@@ -153,13 +153,15 @@ class Schedule(WaitingMessages):
 
     # Arrivals.
 
-    def arrived(self, entry: QueueEntry) -> None:
-        """Add a stub for a message that has just been enqueued, if its time is in the future."""
+    def arrived(self, entry: QueueEntry) -> bool:
+        """Add a stub for a new message if its time is in the future, and return whether it is."""
         due_ms = self.time_of(entry.message)
         if due_ms == UNREADABLE:
             self._count_unreadable()
         elif due_ms != NO_TIME and due_ms > self._queue.context.system_ms():
             self.add_stub(entry, self._begin_wait(entry, due_ms))
+            return True
+        return False
 
     def time_of(self, message: Message) -> i64:
         """Return the time in a message's header, NO_TIME or UNREADABLE."""
@@ -596,6 +598,8 @@ class Schedule(WaitingMessages):
         else:
             self.stubs.remove(entry)
             self.stub_bytes -= entry.message.body_bytes()
+            if self._queue.watermark is not None:
+                self._queue.watermark.adjust_count(entry, 1)
         return None if self._preloader is None else self._preloader.take(entry)
 
     def _store(self, entry: QueueEntry) -> None:

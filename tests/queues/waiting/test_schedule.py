@@ -279,6 +279,36 @@ def test_a_length_limit_applies_only_when_a_message_is_due(node):
     assert ch.get_bodies("q") == [b"11"]
 
 
+LIMITS_OF_ONE = [{"x-max-length": 1}, {"x-max-length-bytes": 10}]
+
+
+@pytest.mark.parametrize("limit", LIMITS_OF_ONE)
+def test_uncommitted_scheduled_messages_do_not_raise_a_length_limit(node, limit):
+    ch, worker = declare(node, limit | {"x-message-deduplication": True}), consumer(node)
+    schedule(node, ch, 0, size=10, headers=NO_TASK)
+    delivery = worker.expect_delivery()
+    worker.cancel(delivery.method.consumer_tag)
+    schedule(node, ch, -1, size=10, headers=NO_TASK)
+    node.disk_is_slow = True
+    schedule(node, ch, 60, size=10, headers=NO_TASK)
+    worker.reject(delivery.tag, requeue=True)
+    node.run()
+    assert counts(node.queue("q")) == (1, 1)
+
+
+@pytest.mark.parametrize("limit", LIMITS_OF_ONE)
+def test_a_message_that_is_due_before_its_commit_pushes_out_no_other(node, limit):
+    ch = declare(node, limit | {"x-message-deduplication": True})
+    schedule(node, ch, 0, size=10, headers=NO_TASK)
+    node.disk_is_slow = True
+    schedule(node, ch, 1, size=10, headers=NO_TASK)
+    node.advance(2.0)
+    assert counts(node.queue("q")) == (2, 0)
+    node.disk_is_slow = False
+    node.run()
+    assert counts(node.queue("q")) == (1, 0)
+
+
 def test_a_message_is_deduplicated_on_arrival_and_joins_its_group_when_due(node):
     ch = declare(node, GROUPS | {"x-message-deduplication": True})
     worker = consumer(node)
