@@ -77,11 +77,20 @@ class ClusterBroker(Broker):
         expires_late = (queue.awaits_commit() or self.pages) and self.order.deviates()
         if expires_late and queue.refuses(content) and not queue.is_duplicate(content, held):
             is_taken = queue.refuse(content)
+        elif self._counts_on_consumers(queue, content) and not queue.is_duplicate(content, held):
+            queue.append(content)
+            is_taken = True
         else:
             is_taken = queue.publish(content, held)
         if not is_taken and queue.leader != channel.node:
             self._refusals.append((channel, queue))
         return is_taken
+
+    def _counts_on_consumers(self, queue, content):
+        """Return whether a full queue accepts a message, because its consumers have room for the
+        uncommitted messages that fill it. A higher priority can then overtake those.
+        """
+        return queue.refuses(content) and not queue.must_refuse(content) and self.order.deviates()
 
     def cross_urgent_error(self, channel):
         """Make the deliveries that other nodes have in flight when a channel fails."""
