@@ -95,7 +95,9 @@ class Run(runs.Run):
     def finish(self):
         cluster = self.cluster
         self.streams.close()
-        self.rest(3.0 + (RECOVERY_S if cluster.register.demoted else 0.0))
+        self.rest(3.0)
+        if cluster.register.demoted:
+            self.rest(RECOVERY_S)
         cluster.is_busy, cluster.is_well = False, True
         self.streams.healed()
         at_rest.check_placements(cluster)
