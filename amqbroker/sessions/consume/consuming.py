@@ -58,10 +58,13 @@ if TYPE_CHECKING:
 
 
 def consume(channel: Channel, frame: Frame) -> None:
-    """Handle basic.consume."""
+    """Handle basic.consume, unless the client has disconnected since it sent the command."""
     method = cast("m.BasicConsume", frame)
     if method.queue == REPLY_QUEUE:
+        # Buffered RPC requests need this consumer even after a disconnect.
         _consume_replies(channel, method)
+        return
+    if channel.client.is_draining():
         return
     _check_tag_is_free(channel, method.consumer_tag)
     name = channel.resolve_queue_name(method.queue)
@@ -227,7 +230,9 @@ def cancel(channel: Channel, frame: Frame) -> None:
 
 
 def get(channel: Channel, frame: Frame) -> None:
-    """Handle basic.get."""
+    """Handle basic.get, unless the client has disconnected since it sent the command."""
+    if channel.client.is_draining():
+        return
     method = cast("m.BasicGet", frame)
     name = channel.resolve_queue_name(method.queue)
     vhost = channel.vhost
@@ -277,7 +282,8 @@ class PendingGet(WaitingGet):
 
     def complete(self) -> None:
         """Reply with get-ok or get-empty, then run the channel's deferred commands."""
-        _reply_to_get(self.channel, self.queue, self.no_ack)
+        if not self.channel.client.is_draining():
+            _reply_to_get(self.channel, self.queue, self.no_ack)
         self.channel.resume(self.wait)
 
     def abandon(self) -> None:

@@ -377,7 +377,8 @@ class InputDrain:
     def _should_execute(self, method: Method) -> bool:
         """Return whether a method should still be executed after the client has disconnected.
 
-        Methods that would take messages or use the client's exclusive queues are dropped.
+        Methods that would take messages or use the client's exclusive queues are dropped. A get or
+        consume that was already waiting is not in the input, so its handler checks again.
         """
         frame = method.frame
         if isinstance(frame, m.BasicConsume):

@@ -12,9 +12,12 @@ from amqbroker.management.actions import close_connections
 from amqbroker.sessions.flow.read_ahead import CATCH_UP_S, CHECK_INTERVAL_S, PARSE_BYTES, flush_all
 from tests.semantics.conftest import Bench
 from tests.support import wire
+from tests.support.cluster.access import channel
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
+from tests.support.queues.paging import PagingNode, fill, press
 from tests.support.transports import NodeBroker
 
 HEARTBEAT = wire.frame(wire.HEARTBEAT, 0, b"")
@@ -157,6 +160,39 @@ def test_buffered_gets_and_consumes_are_skipped_after_a_disconnect(bench):
     limit(bench, -1)
     bench.advance(0.2)
     assert (ready(bench, "in"), ready(bench, "out")) == (2, 1)
+
+
+@pytest.mark.parametrize("method", [Basic.Get, Basic.Consume])
+def test_a_command_that_waits_for_a_leader_takes_nothing_after_a_disconnect(method):
+    cluster = MemoryCluster()
+    declared(cluster, "b").fill("q", b"first", b"second")
+    ch = channel(cluster, "c")
+    ch.declare_queue("out", durable=True)
+    cluster.hung = {"b"}
+    cluster.until(lambda: "b" not in cluster.nodes["c"].node.cluster.connections)
+    ch.send(method(queue="q", no_ack=True))
+    bodies = burst(ch, 1)
+    ch.peer.drop()
+    cluster.advance(10.0)
+    assert channel(cluster, "c").get_bodies("q") == [b"first", b"second"]
+    assert channel(cluster, "c").get_bodies("out") == bodies
+
+
+def test_a_get_that_waits_for_the_disk_takes_nothing_after_a_disconnect():
+    node = PagingNode()
+    ch, bodies = node.channel(), [b"%d" % number for number in range(20)]
+    ch.declare_queue("out")
+    fill(ch, *bodies)
+    press(node)
+    node.paused = True
+    ch.send(Basic.Get(queue="q", no_ack=True))
+    burst(ch, 1)
+    node.hand_over()
+    assert node.core_channel(ch).wait is not None
+    ch.peer.drop()
+    node.hand_over()
+    node.paused = False
+    assert node.channel().get_bodies("q") == bodies
 
 
 def test_an_exclusive_queue_is_deleted_on_disconnect_even_if_publishes_are_still_buffered(bench):
