@@ -79,8 +79,9 @@ def _set_smallest_horizons(run):
             horizon.review()
         if queue.groups is None:
             marks_max[queue.name] = sum(horizon._growth + 1 for horizon in horizons)
-    broker.budget.size = size
+    # A delivery pass with the normal budget would withdraw these horizons.
     run.node.memory_node.run()
+    broker.budget.size = size
     return marks_max
 
 

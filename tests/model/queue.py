@@ -647,7 +647,10 @@ class Queue:
             self.drop_head()
         self.expire(also_new=True)
         while self.drop_head(at_most=1):
-            self.expire(also_new=True)
+            # The limit sets aside the exempt tasks that it passes.
+            passed = [m for m in self.tasks() if m.is_exempt and not self.has_expired(m)]
+            is_passed = passed and self.broker.order.deviates()
+            self.expire(also_new=True, behind=passed if is_passed else ())
         for message in self.messages:
             message.offered = True
 
