@@ -23,6 +23,7 @@ from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.new_leader import NewLeader, send_settlements_ignored
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.messages.claim import RemoteClaim
+from amqbroker.cluster.transport.messages.session import Revocation
 from amqbroker.cluster.transport.messages.settle import ConsumerLeft, Settlement, SettlementsIgnored
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.cluster.transport.peer_link import PeerLink
@@ -32,7 +33,7 @@ from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.streams.subscription import name_of
-from amqbroker.sessions.remote import remote_sessions
+from amqbroker.sessions.remote import remote_sessions, revoked
 from amqbroker.sessions.remote.leader_changes import Claim, detach
 from amqbroker.sessions.remote.remote_sessions import supports_claims, term_of
 
@@ -197,6 +198,41 @@ class Claims:
             self._send_settlement(settlement)
         else:
             self._unacked_settlements.setdefault(queue.leader, deque()).append(settlement)
+
+    def on_revoked(self, node: str, unpacker: Unpacker) -> None:
+        """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
+        is malformed.
+        """
+        message = Revocation.read(unpacker)
+        queue = self._broker.queues_by_id.get(message.queue_id)
+        if queue is not None and (queue.leader != node or term_of(queue) > message.term):
+            # The revocation comes from a former leader. The deliveries have been reported to the
+            # new leader, and only that leader can revoke them.
+            return
+        self._drop_revoked_settlements(node, message)
+        client, number = self._broker.clients.get(message.client_id), message.channel
+        if client is None:
+            return
+        session, channel = client.remote_sessions.get(node), client.channels.get(number)
+        if session is not None and channel is not None and number not in session.closing_channels:
+            revoked.on_revoked(channel, node, message.deliveries)
+
+    def _drop_revoked_settlements(self, node: str, message: Revocation) -> None:
+        """Drop the settlements that have crossed a revocation. The leader has ignored them, so a
+        resend must not apply them either.
+        """
+        keys = {(line_id, index) for tag, line_id, index in message.deliveries if tag != 0}
+        settlements = self._unacked_settlements.get(node)
+        if settlements and keys:
+            self._unacked_settlements[node] = deque(
+                [
+                    each
+                    for each in settlements
+                    if each.client_id != message.client_id
+                    or each.channel_number != message.channel
+                    or each.message_key() not in keys
+                ]
+            )
 
     def stop_accepting_settlements(self, queue: Queue) -> None:
         """Notify all peers that this node is resigning as the queue's leader and ignores further

@@ -187,7 +187,7 @@ class ClusterGateway(ClusterApi):
             protocol.SESSION_DISMISSED: self.sessions.on_session_dismissed,
             protocol.SESSION_WORKER: self.sessions.on_session_worker,
             protocol.SESSION_RECEIPT: self.sessions.receipts.on_receipt,
-            protocol.REVOKED: self.sessions.on_revoked,
+            protocol.REVOKED: self.claims.on_revoked,
             protocol.CHECK_COMMIT: self.commit_checks.on_check_request,
             protocol.COMMIT_CHECKED: self.commit_checks.on_check_reply,
             protocol.REPLY: self.sessions.on_reply,

@@ -34,7 +34,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.sessions.client import Client
 from amqbroker.sessions.consume.ack_timeouts import note_uncommitted
 from amqbroker.sessions.consume.reply_to import deliver_reply
-from amqbroker.sessions.remote import proxies, remote_sessions, revoked
+from amqbroker.sessions.remote import proxies, remote_sessions
 from amqbroker.wire import methods as m
 
 # Further deliveries start a new packet, because the peer holds a packet twice while decoding it.
@@ -266,23 +266,6 @@ class RemoteSessions:
             while unpacker.has_more():
                 tags.append(unpacker.number())
             note_uncommitted(channel, tags)
-
-    def on_revoked(self, node: str, unpacker: Unpacker) -> None:
-        """Discard deliveries that the queue's leader has revoked. Raises PacketError if the packet
-        is malformed.
-        """
-        message = Revocation.read(unpacker)
-        client, number = self._broker.clients.get(message.client_id), message.channel
-        queue, term = self._broker.queues_by_id.get(message.queue_id), message.term
-        if client is None:
-            return
-        if queue is not None and (queue.leader != node or remote_sessions.term_of(queue) > term):
-            # The revocation comes from a former leader. The deliveries have been reported to the
-            # new leader, and only that leader can revoke them.
-            return
-        session, channel = client.remote_sessions.get(node), client.channels.get(number)
-        if session is not None and channel is not None and number not in session.closing_channels:
-            revoked.on_revoked(channel, node, message.deliveries)
 
     def on_session_end(self, node: str, unpacker: Unpacker) -> None:
         """Close a proxy, or the remote session of a local client."""

@@ -9,6 +9,7 @@ from pamqp.commands import Basic, Tx
 from amqbroker.sessions.remote.proxies import WINDOW_BYTES, grant_credit
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.commit_errors import TIMED_OUT
 
@@ -220,3 +221,31 @@ def test_a_delivery_that_times_out_in_transit_does_not_reach_the_client(method):
     else:
         ch.expect(Basic.ConsumeOk)
         ch.expect(Basic.Cancel)
+
+
+@pytest.mark.parametrize("home", "bc")
+def test_an_ack_that_crosses_a_timeout_does_not_settle_the_next_delivery(home):
+    unique = {"x-message-deduplication": True, "x-deduplication-mode": "until-finished"}
+    job = Basic.Properties(delivery_mode=2, headers={"x-deduplication-header": "job"})
+    cluster = MemoryCluster()
+    declared(cluster, "a", "in", **unique, **TIMEOUT).fill("in", b"first", properties=job)
+    other = declared(cluster, "a", "out")
+    ch, tag = take(cluster, home)
+    publisher = channel(cluster, home)
+    cluster.advance(7.9)
+    cluster.late = {(home, "a")}
+    # The leader acknowledges the settlement only once it has stored this earlier publish.
+    publisher.publish(b"unrelated", key="out", properties=IN_GROUP)
+    ch.ack(tag)
+    cluster.until(lambda: queue(cluster, "a", "in").unacked_count == 0)
+    other.publish(b"duplicate", key="in", properties=job)
+    assert queue(cluster, "a", "in").deduplication.dropped_count == 1
+    cluster.slow_disks, cluster.late = {"a"}, set()
+    again = ch.must_get("in")
+    cluster.late = {(home, "a")}
+    ch.reject(again.tag, requeue=True)
+    cluster.cuts = {frozenset((home, "a"))}
+    cluster.advance(0.1)
+    cluster.cuts, cluster.late, cluster.slow_disks = set(), set(), set()
+    cluster.advance(6.0)
+    assert other.get_bodies("in") == [b"first"]
