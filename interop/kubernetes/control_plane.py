@@ -37,7 +37,8 @@ _OPTIONS: Final = {
     "kube-controller-manager": f"""{_CLIENT} --pvclaimbinder-sync-period=2s
         --controllers=statefulset,disruption,serviceaccount,persistentvolume-binder
         --controllers=pvc-protection,garbagecollector,namespace""",
-    "kube-scheduler": _CLIENT,
+    # By default, the scheduler can take as long to retry a pod as Helm waits for it.
+    "kube-scheduler": f"{_CLIENT} --pod-max-in-unschedulable-pods-duration=10s",
 }
 
 
