@@ -128,9 +128,12 @@ def test_zookeeper_is_read_after_a_single_handshake(network, uses_tls):
 
 def test_zookeeper_is_reported_as_serving(network):
     async def serve(reader, writer):
-        with closing(writer):
+        try:
             await reader.read(4)
             writer.write(b"Mode: leader\n")
+        finally:
+            # A TLS shutdown waits for the client, so it could outlast the event loop.
+            writer.transport.abort()
 
     async def test():
         with closing(
