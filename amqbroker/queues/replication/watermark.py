@@ -175,9 +175,9 @@ class Watermark:
         self.body_bytes += body_bytes
 
     def adjust_count(self, entry: QueueEntry, change: i64) -> None:
-        """Stop (-1) or resume (1) counting a message that is not ready while it is scheduled.
+        """Remove a scheduled message from the uncommitted totals (-1), or add it back (1).
 
-        The change is undone when the last run is committed.
+        The change is recorded in the last run, so it ends when that run is committed.
         """
         run = self._last_run
         if run is not None and entry.index >= entry.line.first_uncommitted_index:

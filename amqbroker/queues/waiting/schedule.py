@@ -154,7 +154,7 @@ class Schedule(WaitingMessages):
     # Arrivals.
 
     def arrived(self, entry: QueueEntry) -> bool:
-        """Add a stub for a new message if its time is in the future, and return whether it is."""
+        """Schedule a new message if it is not due yet. Return True if it was scheduled."""
         due_ms = self.time_of(entry.message)
         if due_ms == UNREADABLE:
             self._count_unreadable()
