@@ -177,7 +177,7 @@ class Watermark:
     def adjust_count(self, entry: QueueEntry, change: i64) -> None:
         """Remove a scheduled message from the uncommitted totals (-1), or add it back (1).
 
-        The change is recorded in the last run, so it ends when that run is committed.
+        The adjustment applies to the last run, and is discarded when that run is committed.
         """
         run = self._last_run
         if run is not None and entry.index >= entry.line.first_uncommitted_index:
