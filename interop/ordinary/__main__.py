@@ -12,6 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from interop.ordinary.accepted import EXPECTED_FAILURES, INTENDED
+from interop.ordinary.catalog import find_applications
 from interop.ordinary.comparison import Verdict, judge, upgrade_notes
 from interop.ordinary.deployment import LAYOUTS, prepare
 from interop.ordinary.failovers import OverloadedError
@@ -93,8 +94,10 @@ def main():
             builds = [prepare(getattr(options, side), Path(directory, side)) for side in SIDES]
         except MissingHistory as error:
             return str(error)
-        names = [name for name in APPLICATIONS if name in (options.only or APPLICATIONS)]
         for layout in [options.layout] if options.layout else LAYOUTS:
+            names = [name for name in find_applications(layout) if name in (options.only or [name])]
+            if not names:
+                continue
             logs = options.logs.absolute() / layout
             try:
                 observations = observe_both(builds, layout, names, logs)

@@ -1,6 +1,5 @@
 """Runs the applications together on one deployment, and collects their observations."""
 
-import inspect
 import pprint
 import sys
 import threading
@@ -8,18 +7,13 @@ import time
 import traceback
 from contextlib import ExitStack
 
-from interop.ordinary.applications import publishers, scripts, services, tasks, workers
+from interop.ordinary.catalog import find_applications
 from interop.ordinary.deployment import TIMEOUT_S, deployed
 from interop.ordinary.phases import Phase, Schedule
 from interop.ordinary.tenant import Tenant
 from tests.support.polling import FailedError
 
-APPLICATIONS = {
-    name: function
-    for module in (workers, services, tasks, scripts, publishers)
-    for name, function in inspect.getmembers(module, inspect.isfunction)
-    if function.__module__ == module.__name__ and not name.startswith("_")
-}
+APPLICATIONS = find_applications()
 PHASE_TIMEOUT_S = 2 * TIMEOUT_S
 _OPERATOR = "the operator"
 
