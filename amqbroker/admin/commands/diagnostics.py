@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import Annotated, Final, final
+from typing import Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.findings import current_conditions, current_findings
-from amqbroker.admin.registry import Commands, On, Rows, Since
+from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
@@ -43,7 +43,7 @@ class DiagnosticCommands:
         self._runner = runner
         self._commands = commands
         commands.add(On.ALL_NODES, self.list_findings)
-        commands.add(On.ALL_NODES, self.list_client_problems, since=8)
+        commands.add(On.ALL_NODES, self.list_client_problems)
         commands.add(On.LEADER, self.list_unacknowledged)
         commands.add(On.LEADER, self.list_blocked_groups)
 
@@ -51,8 +51,8 @@ class DiagnosticCommands:
         self,
         vhost: str = "",
         disk: bool = False,
-        vhosts: Annotated[Sequence[str], Since(8)] = (),
-        name: Annotated[str | None, Since(8)] = None,
+        vhosts: Sequence[str] = (),
+        name: str | None = None,
     ) -> Rows:
         """List the queues of this node that need attention.
 

@@ -22,10 +22,8 @@ async def attention(api: Api, request: Request) -> Response:
     if "name" in request.query:
         return await _object_attention(api, request)
     with recording_omissions() as omissions:
-        visible, cluster = api.visible_vhosts(request), api.broker.cluster
-        # An older node would ignore `vhosts`, and report on all of them.
-        has_older_node = cluster is not None and cluster.why_too_old(8, include_stopped=True)
-        if SCANS_MAX < len(visible) < len(api.broker.vhosts) and not has_older_node:
+        visible = api.visible_vhosts(request)
+        if SCANS_MAX < len(visible) < len(api.broker.vhosts):
             listing = await api.iter_rows("list_findings", disk=True, vhosts=visible)
         else:
             listing = await api.iter_visible_rows("list_findings", request, disk=True)
@@ -36,7 +34,9 @@ async def attention(api: Api, request: Request) -> Response:
         user = "" if has_tag(request.user, MONITORING) else request.user.name
         # An empty list selects all virtual hosts.
         vhosts = [] if len(visible) == len(api.broker.vhosts) else visible or [""]
-        findings, counts = summarize(rows, await _client_rows(api, vhosts=vhosts, user=user))
+        findings, counts = summarize(
+            rows, await api.rows("list_client_problems", vhosts=vhosts, user=user)
+        )
     return _response(
         request, findings, counts, _silent(omissions.nodes) + _hidden_parts(api, request)
     )
@@ -48,19 +48,10 @@ async def _object_attention(api: Api, request: Request) -> Response:
     check_vhost(request.user, vhost, changes=False)
     with recording_omissions() as omissions:
         rows = await api.rows("list_findings", vhost=vhost, name=name, disk=True)
-        client_rows = await _client_rows(api, vhost=vhost, name=name)
-    # An older node ignores `name`.
-    rows = [row for row in rows if (row["vhost"], row["name"]) in ((vhost, name), ("", ""))]
+        client_rows = await api.rows("list_client_problems", vhost=vhost, name=name)
     findings, _ = summarize(rows, client_rows)
     counts = dict(Counter(each["kind"] for each in findings))
     return _response(request, findings, counts, _silent(omissions.nodes))
-
-
-async def _client_rows(api: Api, **arguments: object) -> list[Item]:
-    cluster = api.broker.cluster
-    if cluster is not None and cluster.why_too_old(8):
-        return []
-    return await api.rows("list_client_problems", **arguments)
 
 
 def _silent(nodes: Iterable[str]) -> list[str]:

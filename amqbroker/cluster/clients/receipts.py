@@ -14,11 +14,8 @@ from mypy_extensions import i64
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Unpacker, pack_integers
-from amqbroker.core.resources.output_budget import PEER_DIVISOR, OutputBudgets
-from amqbroker.sessions.client import Client
+from amqbroker.core.resources.output_budget import OutputBudgets
 
-# Earlier releases send no receipts, and have no spool.
-RECEIPTS_RELEASE: Final = 8
 # A receipt covers at least this multiple of the budget's `free_bytes`.
 RECEIPT_FACTOR: Final = 16
 
@@ -34,16 +31,7 @@ class Receipts:
         self._received: dict[str, int] = {}
         self._is_due = False
 
-    def count_sent(self, proxy: Client, size: i64) -> None:
-        """Count the bytes that a proxy has sent. After a grant of credit, `size` is 0."""
-        node = proxy.proxy_for
-        if node in self._sent or self._nodes.release_of(node) >= RECEIPTS_RELEASE:
-            self._add(node, size)
-        else:
-            # That node's clients may leave as much unread as local ones.
-            proxy.set_unsent(proxy.bytes_in_flight // PEER_DIVISOR)
-
-    def _add(self, node: str, size: i64) -> None:
+    def count_sent(self, node: str, size: i64) -> None:
         self._sent[node] = self._sent.get(node, 0) + size
         self._budgets.of_peer(node).add(size)
 
@@ -60,7 +48,7 @@ class Receipts:
     def on_receipt(self, node: str, unpacker: Unpacker) -> None:
         # The other node also counts the commands for a proxy that it has closed.
         if node in self._sent:
-            self._add(node, -min(unpacker.number(), self._sent[node]))
+            self.count_sent(node, -min(unpacker.number(), self._sent[node]))
 
     def connection_lost(self, node: str) -> None:
         self._received.pop(node, 0)

@@ -10,7 +10,7 @@ since. An earlier node's placements may be older than another node's, so it offe
 
 from __future__ import annotations
 
-from typing import Final, final
+from typing import final
 
 from amqbroker.cluster.definitions.log import (
     NONE,
@@ -25,9 +25,6 @@ from amqbroker.cluster.membership.register import Register
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer, Unpacker, pack_integers
 from amqbroker.cluster.transport.peer_link import PeerLink
-
-# Earlier releases make no offers.
-OFFERS_RELEASE: Final = 8
 
 
 @final
@@ -52,7 +49,7 @@ class Inheritance:
             self._log.inherited_changes = []
         is_missing = False
         for node, connection in nodes.connections.items():
-            if count > 0 and nodes.is_up(node) and nodes.release_of(node) >= OFFERS_RELEASE:
+            if count > 0 and nodes.is_up(node):
                 if connection not in self._answers and election.is_vacant():
                     self._answers[connection] = False
                     epoch, number = election.witnesses.own_version

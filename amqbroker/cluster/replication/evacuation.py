@@ -16,8 +16,6 @@ from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import Placement
 
-# The controllers of earlier releases move nothing.
-EVACUATION_RELEASE: Final = 8
 # Moves begin this long after the latest drain, because the other nodes may be about to drain too.
 EVACUATION_DELAY_S: Final = 5.0
 
@@ -67,6 +65,5 @@ class Evacuation:
         nodes, placement = self._nodes, queue.placement
         if placement is None or nodes.own_id not in placement.current():
             return False
-        is_supported = nodes.release_of(nodes.election.controller()) >= EVACUATION_RELEASE
         running = [node for node in placement.current() if nodes.is_up(node)]
-        return is_supported and self.count_moves(queue, placement, running) > 0
+        return self.count_moves(queue, placement, running) > 0

@@ -5,7 +5,6 @@ import pytest
 from amqbroker.core.resources.output_budget import FREE_BYTES, PEER_DIVISOR, OutputShare
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 from tests.support.node import items
 
 LARGE = bytes(300_000)
@@ -55,14 +54,3 @@ def test_a_node_without_memory_holds_back_only_its_own_deliveries(remote, ends):
     assert not broker(remote, "a").output_budgets.holds_back_deliveries()
     if ends == "shortage":
         assert sum(len(items(each)) for each in remote.consumers) == 3
-
-
-def test_deliveries_to_a_node_without_a_spool_count_until_its_clients_read_them():
-    cluster = MemoryCluster()
-    run_version(cluster, "b", "0.7.0")
-    add_consumers(cluster, LIMIT)
-    cluster.nodes["b"].sockets_are_full = True
-    assert undelivered_of_five(cluster) == 3
-    cluster.nodes["b"].sockets_are_full = False
-    cluster.advance(1.0)
-    assert [each.expect_delivery().body for each in cluster.consumers] == [LARGE] * 5

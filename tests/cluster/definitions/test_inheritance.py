@@ -2,12 +2,9 @@
 
 import pytest
 
-from amqbroker.cluster.definitions.inheritance import OFFERS_RELEASE
 from amqbroker.management.policies import set_policy
-from amqbroker.releases import release_name
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
-from tests.support.cluster.versions import run_version
 
 
 def elect_restarted(cluster):
@@ -61,11 +58,3 @@ def test_an_offer_omits_the_unreplicated_queues_of_the_heir_and_of_unseen_nodes(
         channel(cluster, name).declare_queue(f"on-{name}")
     offer = broker(cluster, "b").cluster.cluster.commits.log.offer("a", ["c"])
     assert [change.key[-4:] for change in offer] == [b"on-b"]
-
-
-def test_peers_of_an_earlier_release_are_not_asked():
-    cluster = MemoryCluster("ab", front="b")
-    run_version(cluster, "b", f"{release_name(OFFERS_RELEASE - 1)}.0")
-    channel(cluster, "b").declare_queue("q")
-    elect_restarted(cluster)
-    assert not channel(cluster, "a").queue_exists("q")
