@@ -5,6 +5,8 @@ from pamqp.commands import Basic
 
 from amqbroker.queues.statistics import reasons
 
+ID = "0b0e7a52-6c0f-4f0e-9d3b-5a1c2e4f6a78"
+
 
 def counted(node, name=""):
     traffic = node.vhost().exchanges[name].traffic
@@ -59,3 +61,27 @@ def test_an_unroutable_delayed_message_is_counted_when_its_delay_ends(node, ch):
     assert counted(node, "later") == (1, 0)
     assert node.broker.context.ledger.totals.count(reasons.UNROUTABLE) == 1
     assert node.broker.context.ledger.totals.count(reasons.MOVED) == 0
+
+
+@pytest.mark.parametrize(
+    ("exchange", "key", "delivery_mode", "is_reported"),
+    [
+        ("events", f"orders.{ID}.paid", 2, True),
+        ("events", f"orders.{ID}.paid", 1, True),
+        ("events", ID, 2, True),
+        ("rpc", "orders", 1, True),
+        ("", ID, 2, False),
+        ("", f"reply_{ID.replace('-', '')}", 2, False),
+        ("nameko-rpc", ID, 2, False),
+        ("easy_net_q_rpc", f"easynetq.response.{ID}", 1, False),
+        ("calls", "amq.gen-abc", 1, False),
+        ("calls", ID, 1, False),
+    ],
+)
+def test_an_event_with_ids_is_not_a_late_reply(node, ch, exchange, key, delivery_mode, is_reported):
+    if exchange:
+        ch.declare_exchange(exchange, "topic")
+    properties = Basic.Properties(correlation_id="1", delivery_mode=delivery_mode)
+    ch.publish(b"m", exchange=exchange, key=key, properties=properties)
+    ledger = node.broker.context.ledger
+    assert ledger.totals.count(reasons.UNROUTABLE) == len(ledger.drops.current()) == is_reported

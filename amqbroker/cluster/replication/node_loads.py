@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import final
 
 from amqbroker.core.broker import Broker
-from amqbroker.queues.celery import CELERY_DELAY_PREFIX
+from amqbroker.queues.frameworks import CELERY_DELAY_PREFIX
 from amqbroker.queues.queue import Queue
 
 

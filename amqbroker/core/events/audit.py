@@ -5,9 +5,9 @@ The I/O layer adds the time and the node, and stores the events (history/event_l
 
 from __future__ import annotations
 
-import re
 from typing import TYPE_CHECKING, Final, final
 
+from amqbroker.queues.frameworks import GENERATED_NAME
 from amqbroker.queues.rules.effective import NO_LIMIT
 
 if TYPE_CHECKING:
@@ -21,11 +21,6 @@ MONITORING: Final = "monitoring"
 DELETE_QUEUE: Final = "delete_queue"
 PURGE_QUEUE: Final = "purge_queue"
 LEADER_CHANGED: Final = "leader_changed"
-
-# The queue names that the broker, Celery and most RPC libraries generate.
-GENERATED_NAME: Final = re.compile(
-    r"^amq\.gen-|\.pidbox$|[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE
-)
 
 
 @final

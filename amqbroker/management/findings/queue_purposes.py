@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from amqbroker.core.events.audit import GENERATED_NAME
 from amqbroker.queues.dead_letters.headers import (
     MARKER_HEADER,
     MOVED_FIELD,
@@ -18,6 +17,7 @@ from amqbroker.queues.dead_letters.headers import (
     has_dead_letter_marker,
 )
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import ERROR_QUEUE_ENDINGS, GENERATED_NAME
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.wire.properties import headers_of
@@ -29,10 +29,9 @@ REPLIES: Final = "replies"
 # Messages that are meant to expire into another queue, as in Celery's native delayed delivery.
 DELAYS: Final = "delays"
 
-# The last alternative covers MassTransit, Dramatiq and Symfony Messenger.
 _DEAD_LETTER_NAME: Final = re.compile(
     r"(?<![a-z])(dl[qx]|dead[-_.]?letters?|parking[-_.]?lot|parked|poison)(?![a-z])"
-    r"|(_error|_skipped|\.xq|^failed|(?<![a-z])(dead|expired))$",
+    rf"|({ERROR_QUEUE_ENDINGS}|(?<![a-z])(dead|expired))$",
     re.IGNORECASE,
 )
 _DELAY_NAME: Final = re.compile(

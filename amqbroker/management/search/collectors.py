@@ -10,10 +10,10 @@ from typing import Final, NamedTuple, final
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.values import to_json
 from amqbroker.message import Message
-from amqbroker.queues.celery import TASK_ID_HEADER, eta_of
 from amqbroker.queues.dead_letters.headers import origin_of
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import TASK_ID_HEADER, eta_of
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state

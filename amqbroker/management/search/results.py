@@ -12,8 +12,8 @@ from amqbroker.management.findings.idle_consumers import (
 from amqbroker.management.findings.queue_purposes import is_for_delays
 from amqbroker.management.listings.listing import channel_name, describe_client
 from amqbroker.management.search.collectors import Match
-from amqbroker.queues.celery import ETA_HEADER
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
+from amqbroker.queues.frameworks import ETA_HEADER
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import BLOCKED, DEAD_LETTERING, DELAYED, SCHEDULED, UNACKNOWLEDGED
 from amqbroker.queues.states import reported_state

@@ -24,7 +24,7 @@ from librt.strings import BytesWriter
 from mypy_extensions import i64
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, Entry, Message, evicted_message
-from amqbroker.queues.celery import eta_of, eta_placeholder
+from amqbroker.queues.frameworks import eta_of, eta_placeholder
 from amqbroker.queues.streams.buffers import ReadBuffers
 from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.store.format.segment_file import SegmentWriter

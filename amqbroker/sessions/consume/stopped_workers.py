@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from amqbroker.queues.celery import eta_of, is_task
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import eta_of, is_task
 from amqbroker.queues.waiting.header_times import NO_TIME
 
 if TYPE_CHECKING:

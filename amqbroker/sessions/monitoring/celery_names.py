@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from amqbroker.queues.celery import worker_name_in
+from amqbroker.queues.frameworks import worker_name_in
 
 if TYPE_CHECKING:
     from amqbroker.sessions.client import Client

@@ -11,8 +11,8 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.message import IN_STREAM, ON_REMOTE_NODE
-from amqbroker.queues.celery import eta_of
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import eta_of, is_dramatiq_delay_queue
 from amqbroker.queues.statistics.holds import Hold, Holds
 from amqbroker.queues.waiting.header_times import NO_TIME
 from amqbroker.queues.waiting.retries import until_eta_ms
@@ -72,6 +72,8 @@ def _can_be_judged(channel: Channel, entry: QueueEntry) -> bool:
     # A link that cannot deliver has a finding of its own.
     is_for_link = entry.consumer is not None and entry.consumer.link_name != ""
     if is_for_link or entry.file in (ON_REMOTE_NODE, IN_STREAM):
+        return False
+    if is_dramatiq_delay_queue(entry.line.queue.name):
         return False
     # After a failover, the `eta` of a paged-out task may be unknown. Celery, unlike most clients,
     # limits the prefetch per channel.

@@ -12,12 +12,12 @@ from amqbroker import errors
 from amqbroker.auth.permissions import EXCHANGE, QUEUE
 from amqbroker.core import client_problems
 from amqbroker.core.client_problems import ClientProblem
-from amqbroker.core.events.audit import GENERATED_NAME
 from amqbroker.core.names import exchange_resource
 from amqbroker.core.unroutable import is_reply, is_routine
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
+from amqbroker.queues.frameworks import GENERATED_NAME
 from amqbroker.runtime import log
 from amqbroker.sessions.error_source import cause_suffix
 from amqbroker.text.redaction import text_without_secrets

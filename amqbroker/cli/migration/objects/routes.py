@@ -14,7 +14,7 @@ from typing import NamedTuple, final
 from amqbroker.cli.migration.objects.link_values import local_source, value_of
 from amqbroker.cli.migration.objects.queues import Item, QueueKey, Queues
 from amqbroker.core.unroutable import needs_no_listener
-from amqbroker.queues.celery import CELERY_CONTROL_SUFFIX, CELERY_EVENT_EXCHANGE
+from amqbroker.queues.frameworks import CELERY_CONTROL_SUFFIX, CELERY_EVENT_EXCHANGE
 
 
 class Route(NamedTuple):

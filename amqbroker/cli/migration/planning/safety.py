@@ -41,7 +41,7 @@ from amqbroker.cli.migration.planning.plan import Plan
 from amqbroker.management.access.vhosts import MAX_CONNECTIONS
 from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
 from amqbroker.management.parameters import VHOST_LIMITS
-from amqbroker.queues.celery import CELERY_DELAY_PREFIX
+from amqbroker.queues.frameworks import CELERY_DELAY_PREFIX
 from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
