@@ -11,13 +11,15 @@ import os
 import shutil
 import signal
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from amqbroker.cli.client import ControlClient, result_or_raise
+from interop.beside import brokers
 from interop.cluster import NAMES, three_nodes
 from tests.support.polling import FailedError, wait_until
 from tests.support.ports import free_port
@@ -38,6 +40,7 @@ POLICY: Final = '{"ha-mode": "all", "ha-sync-mode": "automatic"}'
 WAIT_S: Final = 90.0
 # An application has resumed once this many new messages have been sent and handled.
 RESUMED_COUNT: Final = 10
+HANG_S: Final = 12
 
 
 @contextmanager
@@ -137,33 +140,73 @@ def save_log(name: str, node: BrokerProcess) -> None:
         file.write("\n".join(node.lines))
 
 
+def starter(
+    stack: ExitStack, frameworks: Path, nodes: list[str], address: str, **variables: str
+) -> Callable[[str, str, str], Program]:
+    """Return a function that starts one of an application's programs."""
+    environment = variables | {
+        "NODES": ",".join(nodes),
+        "BALANCER": address,
+        "PATH": f"{frameworks}/bin:{os.environ['PATH']}",
+        "PYTHONPATH": str(PROGRAMS),
+        "NODE_PATH": str(frameworks / "node_modules"),
+    }
+
+    def start(name: str, command: str, log: str) -> Program:
+        words = [word.format(PROGRAMS) for word in command.split()]
+        return stack.enter_context(running(words, OUTPUT / name / log, environment))
+
+    return start
+
+
+def finish(names: list[str], producers: list[Program]) -> None:
+    for name in names:
+        (OUTPUT / name / "stop").touch()
+    for producer in producers:
+        producer.wait(WAIT_S)
+    wait_until(lambda: not any(map(missing, names)), "every sent message is handled")
+
+
+def run_with_timeout(frameworks: Path, names: list[str], on_rabbitmq: bool) -> None:
+    """Let a task of each application, and a delay of Dramatiq's, outlast a consumer timeout."""
+    with brokers.rabbitmq() if on_rabbitmq else brokers.ours() as broker, ExitStack() as stack:
+        controls = broker.controls
+        if on_rabbitmq:
+            # By default, RabbitMQ looks for timeouts once a minute.
+            controls.control("eval", "application:set_env(rabbit, channel_tick_interval, 500).")
+        controls.set_policy("timeout", ".*", {"consumer-timeout": HANG_S * 1000 // 2})
+        address = f"127.0.0.1:{broker.address.port}"
+        start = starter(stack, frameworks, [address], address, HANG_S=str(HANG_S))
+        for name in names:
+            start(name, COMMANDS[name][0], "worker.log")
+
+        def are_consumed() -> bool:
+            return set(names) <= set(controls.control("list_consumers").split())
+
+        wait_until(are_consumed, "all queues have their consumers", WAIT_S, 3)
+        producers = [start(name, COMMANDS[name][1], "producer.log") for name in names]
+        wait_until(lambda: all(records(name, "hung") for name in names), "tasks hang", WAIT_S)
+        time.sleep(2.5 * HANG_S)
+        await_traffic(names)
+        finish(names, producers)
+        if [number for number, _ in records("dramatiq", "done")].count(12) > 1:
+            raise FailedError("Dramatiq repeated its delayed task")
+        if not on_rabbitmq and "unroutable" in (findings := controls.control("list_findings")):
+            raise FailedError(f"replies count as lost messages: {findings}")
+
+
 def run(frameworks: Path, names: list[str]) -> None:
     with three_nodes() as nodes, balancer(nodes) as address, ExitStack() as stack:
         for name, node in zip(NAMES, nodes, strict=True):
             stack.callback(save_log, name, node)
         nodes[0].control("set_policy", "ha", ".*", POLICY)
-        environment = {
-            "NODES": ",".join(node.address for node in nodes),
-            "BALANCER": address,
-            "PATH": f"{frameworks}/bin:{os.environ['PATH']}",
-            "PYTHONPATH": str(PROGRAMS),
-            "NODE_PATH": str(frameworks / "node_modules"),
-        }
-
-        def start(name: str, command: str, log: str) -> Program:
-            words = [word.format(PROGRAMS) for word in command.split()]
-            return stack.enter_context(running(words, OUTPUT / name / log, environment))
-
+        start = starter(stack, frameworks, [node.address for node in nodes], address)
         for name in names:
             start(name, COMMANDS[name][0], "worker.log")
         await_queues(nodes[0], names)
         producers = [start(name, COMMANDS[name][1], "producer.log") for name in names]
         disturb(nodes, names)
-        for name in names:
-            (OUTPUT / name / "stop").touch()
-        for producer in producers:
-            producer.wait(WAIT_S)
-        wait_until(lambda: not any(map(missing, names)), "every sent message is handled")
+        finish(names, producers)
         check_no_problems(nodes[0])
 
 
@@ -182,11 +225,20 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("frameworks", type=Path, help="the environment that has the frameworks")
     parser.add_argument("--only", nargs="+", choices=COMMANDS, default=list(COMMANDS))
+    parser.add_argument(
+        "--timeout",
+        choices=("amqbroker", "rabbitmq"),
+        help="instead of restarts, exceed a consumer timeout on a single node of this broker",
+    )
     options = parser.parse_args()
     shutil.rmtree(OUTPUT, ignore_errors=True)
     OUTPUT.mkdir(parents=True)
     try:
-        run(options.frameworks.absolute(), options.only)
+        frameworks = options.frameworks.absolute()
+        if options.timeout:
+            run_with_timeout(frameworks, options.only, options.timeout == "rabbitmq")
+        else:
+            run(frameworks, options.only)
     except FailedError as error:
         sys.exit(f"FAILED: {error}; the logs are in {OUTPUT}")
     finally:

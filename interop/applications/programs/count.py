@@ -14,11 +14,20 @@ NODES = os.environ["NODES"].split(",")
 BALANCER_URL = f"amqp://guest:guest@{os.environ['BALANCER']}/"
 INTERVAL_S = 0.05
 TIMEOUT_S = 5
+HANG_S = int(os.environ.get("HANG_S", "0"))
 
 
 def record(kind, number):
     with open(kind, "a") as file:
         file.write(f"{number} {time.time()}\n")
+
+
+def duration_s(number):
+    """Return how long a task takes. With HANG_S, the first attempt at number 11 is slow."""
+    if number != 11 or os.path.exists("hung"):
+        return 0
+    record("hung", number)
+    return HANG_S
 
 
 def numbers():

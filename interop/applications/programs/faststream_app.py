@@ -3,7 +3,7 @@
 import asyncio
 import sys
 
-from count import BALANCER_URL, INTERVAL_S, numbers, record, sending
+from count import BALANCER_URL, INTERVAL_S, duration_s, numbers, record, sending
 from faststream import FastStream
 from faststream.rabbit import RabbitBroker
 
@@ -12,6 +12,7 @@ broker = RabbitBroker(BALANCER_URL)
 
 @broker.subscriber("faststream")
 async def handle(number: int):
+    await asyncio.sleep(duration_s(number))
     record("done", number)
 
 

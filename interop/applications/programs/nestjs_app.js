@@ -15,13 +15,17 @@ const options = {
 };
 
 class Handlers {
-  event({ number }, context) {
+  async event({ number }, context) {
+    if (number === 11 && !existsSync("hung")) {
+      record("hung", number);
+      await sleep(1000 * (process.env.HANG_S ?? 0));
+    }
     record("done", number);
     context.getChannelRef().ack(context.getMessage());
   }
 
-  request(data, context) {
-    this.event(data, context);
+  async request(data, context) {
+    await this.event(data, context);
     return data;
   }
 }

@@ -5,12 +5,13 @@ import sys
 import time
 
 import oslo_messaging
-from count import INTERVAL_S, NODES, TIMEOUT_S, numbers, record, sending
+from count import INTERVAL_S, NODES, TIMEOUT_S, duration_s, numbers, record, sending
 from oslo_config import cfg
 
 
 class Endpoint:
     def handle(self, context, number):
+        time.sleep(duration_s(number))
         record("done", number)
         return number
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from count import BALANCER_URL, INTERVAL_S, numbers, record, sending
+from count import BALANCER_URL, INTERVAL_S, duration_s, numbers, record, sending
 from taskiq_aio_pika import AioPikaBroker
 
 broker = AioPikaBroker(BALANCER_URL)
@@ -10,6 +10,7 @@ broker = AioPikaBroker(BALANCER_URL)
 
 @broker.task(task_name="handle")
 async def handle(number: int):
+    await asyncio.sleep(duration_s(number))
     record("done", number)
 
 

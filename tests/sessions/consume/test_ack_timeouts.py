@@ -10,8 +10,10 @@ from amqbroker.config import Config, Limits
 from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.sessions.channel import REVOKED_TAGS_MAX
+from tests.support.cluster.access import channel
+from tests.support.cluster.memory import MemoryCluster
 from tests.support.node import MemoryNode
-from tests.support.peer import Channel
+from tests.support.peer import Channel, Peer
 
 TIMEOUT_MS = 8_000
 # A timeout fires at most an eighth of its length late.
@@ -220,6 +222,37 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
         "channel closed. Raise the consumer timeout if it needs more time"
     )
     assert not any("PRECONDITION_FAILED" in line for line in node.log_lines)
+
+
+@pytest.mark.parametrize("via", ["a", "b"])
+@pytest.mark.parametrize(
+    ("queue", "product", "body", "closes"),
+    [
+        ("jobs.DQ", "pika", b"{}", True),
+        ("jobs", "amqplib", b'{"pattern":"job"}', True),
+        ("jobs", "amqplib", b"{}", False),
+        ("jobs", "pika", b'{"pattern":"job"}', False),
+    ],
+)
+def test_a_timeout_closes_the_channels_of_dramatiq_and_nestjs(via, queue, product, body, closes):
+    cluster = MemoryCluster()
+    publisher = channel(cluster, "a")
+    publisher.declare_queue(queue, durable=True, arguments={"x-consumer-timeout": 500})
+    publisher.fill(queue, body)
+    peer = Peer(cluster.nodes[via].transport())
+    peer.greet()
+    peer.log_in("guest", "guest", properties={"product": product})
+    peer.tune_ok()
+    peer.open()
+    worker = peer.open_channel()
+    worker.consume(queue, "c")
+    worker.expect_delivery(body)
+    cluster.advance(0.7)
+    if closes:
+        worker.expect_channel_close(406)
+    else:
+        worker.expect(Basic.Cancel)
+    assert publisher.get_bodies(queue) == [body]
 
 
 def test_messages_from_basic_get_are_requeued_on_a_timeout(node: MemoryNode, ch: Channel) -> None:
