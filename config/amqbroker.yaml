@@ -222,7 +222,7 @@ limits:
   # of a consumer or queue, and by the consumer-timeout policy key.
   consumer_timeout_ms: 0
   # Action on a consumer timeout. cancel: requeue the overdue messages and cancel the consumer. close: close the channel with
-  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does.
+  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. NestJS and Dramatiq's .DQ queues always get close.
   consumer_timeout_action: cancel
   # Size of each connection's send buffer. While it is full, the connection's consumers receive no more messages.
   outbox_bytes_max: 256KiB
@@ -303,6 +303,7 @@ server_properties:
 # Definitions (users, virtual hosts, permissions, policies, queues and so on) to import at every start, in the JSON format of
 # `rabbitmqctl export_definitions` and `amqbroker ctl export_definitions`. The import overwrites later changes to its entries,
 # except that existing queues and exchanges are left unchanged. A cluster imports the file only when it is created.
+# On a single broker, the password, tags, permissions and limits that `users` states take precedence over the file.
 definitions:
   # Path of the file. If empty, nothing is imported.
   file: ""

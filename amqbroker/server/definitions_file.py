@@ -8,9 +8,10 @@ from typing import Final
 
 from amqbroker.config import Config
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions.apply_config import warn_if_no_users
+from amqbroker.core.definitions.apply_config import override_imported_users, warn_if_no_users
 from amqbroker.management.definitions.export import format_counts, read_document
 from amqbroker.management.definitions.importer import DefinitionsImport
+from amqbroker.management.definitions.topology import SKIPPED_WITH_BINDINGS
 from amqbroker.node import Node
 from amqbroker.runtime import log
 from amqbroker.store.journal.journal import Journal
@@ -32,6 +33,8 @@ def import_file(broker: Broker, file: str) -> None:
     errors = importer.problems + importer.failures
     if errors:
         raise DefinitionsError("\n".join(f"{file}: {line}" for line in truncate_lines(errors)))
+    if broker.cluster is None:
+        override_imported_users(broker)
     log_import(broker, importer, event="import_definitions")
     warn_if_no_users(broker)
 
@@ -57,9 +60,18 @@ def check_file(config: Config) -> tuple[list[str], list[str]]:
     )
 
 
+def find_omissions(config: Config) -> list[str]:
+    """Return the unsupported parts of the file that affect messages. Raises DefinitionsError."""
+    file = config.definitions.file
+    node = Node(config, Journal(), None, Random(0), 0.0)
+    importer = _checked_import(node.broker, read_definitions(file))
+    skipped = [note for note in importer.notes if note.endswith(SKIPPED_WITH_BINDINGS)]
+    return [f"{file}: {line}" for line in truncate_lines(skipped + importer.losses)]
+
+
 def _checked_import(broker: Broker, document: dict[str, object]) -> DefinitionsImport:
     skip_links = not broker.config.definitions.import_links
-    importer = DefinitionsImport(broker, document, skip_links=skip_links)
+    importer = DefinitionsImport(broker, document, skip_links=skip_links, at_start=True)
     for _ in importer.check():
         pass
     return importer

@@ -58,6 +58,27 @@ def apply_config(broker: Broker) -> None:
         warn_if_no_users(broker)
 
 
+def override_imported_users(broker: Broker) -> None:
+    """Restore what the configuration states about its users, after a definitions file's import.
+
+    The file supplies the rest, such as the permissions in other virtual hosts.
+    """
+    for configured in broker.config.users:
+        user = broker.users.get(configured.name)
+        assert user is not None, configured.name
+        stated = _build_user(broker, configured)
+        if stated.password_hash is not None:
+            user.set_password_hash(stated.password_hash)
+        user.tags = stated.tags or user.tags
+        user.permissions.update(stated.permissions)
+        for vhost, topics in stated.topic_permissions.items():
+            user.topic_permissions.setdefault(vhost, {}).update(topics)
+        user.max_connections = configured.max_connections or user.max_connections
+        user.max_channels = configured.max_channels or user.max_channels
+        if configured.max_publish_rate or configured.max_publish_byte_rate:
+            user.publish_limit = stated.publish_limit
+
+
 def warn_if_no_users(broker: Broker) -> None:
     """Log a warning if no user exists."""
     if not broker.users.users and broker.config.auth.internal_users:

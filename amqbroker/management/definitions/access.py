@@ -53,7 +53,8 @@ SALT_SIZE: Final = 4
 class AccessChecker:
     """Validates and plans the import of all sections except exchanges, queues and bindings."""
 
-    def __init__(self, plan: ImportPlan) -> None:
+    def __init__(self, plan: ImportPlan, at_start: bool) -> None:
+        self._is_at_start = at_start
         self._plan = plan
         self._broker = plan.broker
         # The virtual hosts for which the document sets limits.
@@ -80,6 +81,8 @@ class AccessChecker:
         _run_validator(reader, "limits", checked_limits, "limits", limits, vhosts.LIMITS)
         _run_validator(reader, "limits", check_limits_supported, self._broker, limits)
         note = vhosts.config_warning(self._broker, name)
+        if note and self._is_at_start:
+            note = f"vhost '{name}' is also in the configuration; this file takes precedence"
         if note:
             plan.add_note(reader, note)
         planned = plan.vhost(name) or plan.add_vhost(name)
@@ -106,6 +109,8 @@ class AccessChecker:
         _run_validator(reader, "limits", check_limits_supported, self._broker, limits)
         self._plan.users[name] = True
         note = users.config_warning(self._broker, name)
+        if note and self._is_at_start:
+            note = f"user '{name}' is also in the configuration, whose values take precedence"
         if note:
             self._plan.add_note(reader, note)
         self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))

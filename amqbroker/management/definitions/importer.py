@@ -98,9 +98,11 @@ class DefinitionsImport:
         vhost: str = "",
         pause_links: bool = False,
         skip_links: bool = False,
+        at_start: bool = False,
     ) -> None:
         """`vhost` is the default for entries that do not name a virtual host. With `pause_links`,
         the links of new and changed parameters do not start. `skip_links` leaves them out.
+        `at_start` means that the document is `definitions.file`.
         """
         plan = self._plan = ImportPlan(broker, vhost)
         plan.pauses_links = pause_links
@@ -113,7 +115,7 @@ class DefinitionsImport:
         self._document = document
         # The path and content of each entry seen so far, by section and identifying keys.
         self._seen_entries: dict[tuple[str, ...], tuple[str, Item]] = {}
-        self._access = access = AccessChecker(plan)
+        self._access = access = AccessChecker(plan, at_start)
         self._topology = topology = TopologyChecker(plan)
         self._checks: dict[str, Callable[[EntryReader], None]] = {
             "vhosts": access.check_vhost,

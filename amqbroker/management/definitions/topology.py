@@ -6,7 +6,7 @@ Source: RabbitMQ's `rabbit_definitions`, `add_exchange`, `add_queue` and `add_bi
 from __future__ import annotations
 
 from functools import partial
-from typing import final
+from typing import Final, final
 
 from amqbroker.auth.users import NO_LIMIT
 from amqbroker.core.broker import Broker
@@ -47,6 +47,8 @@ from amqbroker.queues.rules.settings import Settings
 from amqbroker.queues.types import is_registered, type_of
 from amqbroker.text.spelling import did_you_mean
 
+SKIPPED_WITH_BINDINGS: Final = "skipped with its bindings"
+
 
 @final
 class TopologyChecker:
@@ -71,7 +73,7 @@ class TopologyChecker:
         if kind not in EXCHANGE_TYPES:
             plan.skipped_objects[(EXCHANGE, vhost, name)] = True
             text = f"{resource} has the unsupported type '{kind}'"
-            plan.add_note(reader, f"{text}; skipped with its bindings")
+            plan.add_note(reader, f"{text}; {SKIPPED_WITH_BINDINGS}")
             return
         if not isinstance(arguments.get("alternate-exchange", ""), str):
             reader.add_error("arguments.alternate-exchange", "must be a string")
@@ -127,7 +129,7 @@ class TopologyChecker:
         if not is_registered(kind):
             plan.skipped_objects[(QUEUE, vhost, name)] = True
             text = f"{resource} has the unsupported type '{kind}'"
-            plan.add_note(reader, f"{text}; skipped with its bindings")
+            plan.add_note(reader, f"{text}; {SKIPPED_WITH_BINDINGS}")
             plan.losses.add(resource, f"skipped because its type '{kind}' is unsupported")
             return
         self._check_arguments(reader, resource, durable, auto_delete, arguments)
