@@ -7,6 +7,7 @@ checks of compose_files.py. The image must have CA certificates of its own.
 
 from __future__ import annotations
 
+import copy
 import ctypes
 import json
 import os
@@ -33,6 +34,18 @@ BUILD_CERTIFICATES = "/etc/build-certificates.crt"
 CERTIFICATES_CHECK = "import ssl; assert ssl.create_default_context().get_ca_certs(), 'no CAs'"
 # Prefixes of the host's environment variables that apply inside the chroots.
 VARIABLES = ("PIP_", "AMQBROKER_COMPILE_ONLY", "AMQBROKER_OPT_LEVEL")
+# Debian's RabbitMQ, which takes over its volume at every start as the official image does.
+ORIGINAL = r"""
+FROM debian AS original
+RUN printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d \
+    && apt-get update && apt-get install -y --no-install-recommends rabbitmq-server \
+    && echo '[rabbitmq_management].' >/etc/rabbitmq/enabled_plugins \
+    && cd /usr/local/bin && printf '%s\n' '#!/bin/sh' 'chown -R rabbitmq /var/lib/rabbitmq' \
+        'exec setpriv --reuid rabbitmq "$@"' >docker-entrypoint.sh && chmod +x docker-entrypoint.sh
+ENV PATH=/usr/lib/rabbitmq/bin:$PATH HOME=/var/lib/rabbitmq LANG=C.UTF-8 RABBITMQ_LOGS=-
+ENV RABBITMQ_NODENAME=rabbit@localhost RUNNING_UNDER_SYSTEMD=true "ERL_FLAGS=+S 1 +sbwt none"
+CMD ["docker-entrypoint.sh", "rabbitmq-server"]
+"""
 # The unshare(2) flag for a new network namespace.
 CLONE_NEWNET = 0x40000000
 
@@ -62,7 +75,7 @@ class Stage:
         run("mount", "--bind", "/dev", root / "dev")
         for directory in pip_directories():
             inside = root / directory.relative_to("/")
-            inside.mkdir(parents=True)
+            inside.mkdir(parents=True, exist_ok=True)
             run("mount", "--bind", directory, inside)
         self.root = root
         self.environment = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
@@ -71,6 +84,16 @@ class Stage:
         self.entrypoint: list[str] = []
         self.arguments: list[str] = []
         self.health_check: list[str] = []
+        self.volumes: list[str] = []
+
+    def derive(self, root: Path) -> Stage:
+        """Return a new stage that starts from this one."""
+        # A bind mount shows the files without the mounts among them.
+        files = Path(tempfile.mkdtemp(dir=root.parent))
+        run("mount", "--bind", self.root, files)
+        stage = copy.deepcopy(self)
+        stage.root = Stage(files, root).root
+        return stage
 
     def inside(self, command: list[str], user: str = "root") -> list[str]:
         """Return the host command that runs `command` in this stage's chroot."""
@@ -116,15 +139,16 @@ def steps(text: str) -> list[tuple[str, str]]:
     return [(instruction, rest.strip()) for instruction, _, rest in found]
 
 
-def build(base: Path, directory: Path) -> Stage:
-    """Run all instructions and return the last stage, which is the image."""
+def build(base: Path, directory: Path) -> dict[str, Stage]:
+    """Run all instructions and return the stages by name. The unnamed one is `image`."""
     stages: dict[str, Stage] = {}
     stage: Stage | None = None
-    for instruction, rest in steps(FILE.read_text()):
+    for instruction, rest in steps(FILE.read_text() + ORIGINAL):
         print(f"--- {instruction} {rest}", flush=True)
         if instruction == "FROM":
             name = rest.partition(" AS ")[2] or "image"
-            stage = stages[name] = Stage(base, directory / name)
+            parent, root = stages.get(rest.split()[0]), directory / name
+            stage = stages[name] = parent.derive(root) if parent else Stage(base, root)
             continue
         assert stage is not None, instruction
         words = shlex.split(rest)
@@ -150,16 +174,18 @@ def build(base: Path, directory: Path) -> Stage:
             stage.entrypoint = json.loads(rest)
         elif instruction == "CMD":
             stage.arguments = json.loads(rest)
-        elif instruction not in {"VOLUME", "EXPOSE", "LABEL"}:
+        elif instruction == "VOLUME":
+            stage.volumes += words
+        elif instruction not in {"EXPOSE", "LABEL"}:
             raise SystemExit(f"{FILE}: unsupported instruction {instruction}")
-    assert stage is not None
-    return stage
+    return stages
 
 
-def smoke_test(image: Stage) -> None:
+def smoke_test(stages: dict[str, Stage]) -> None:
     """Check the image's certificates, and run its command in a new network namespace."""
+    image = stages["image"]
     client = image.root.parent / "client"
-    run(sys.executable, "-m", "pip", "install", "-q", "--target", client, "pika")
+    run(sys.executable, "-m", "pip", "install", "-q", "--target", client, "pika", "PyYAML")
     sys.path += [str(client), str(ROOT)]
     from compose_files import replay
 
@@ -167,7 +193,7 @@ def smoke_test(image: Stage) -> None:
         raise SystemExit("cannot create a network namespace")
     run("ip", "link", "set", "lo", "up")
     run(*image.inside(["python3", "-c", CERTIFICATES_CHECK], image.user))
-    replay(image)
+    replay(image, stages["rabbitmq"], stages["original"])
 
 
 def main() -> None:

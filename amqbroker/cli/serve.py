@@ -38,6 +38,10 @@ from amqbroker.cli.output import printable
 if TYPE_CHECKING:
     from amqbroker.config import Config
 
+# Builds the configuration from the options of `serve`, in place of a file. A container image passes
+# one as the context's object. It raises ConfigError.
+SettingsReader = Callable[[dict[str, object]], "Config"]
+
 _EXAMPLES: Final = """
 \b
 Examples:
@@ -238,6 +242,8 @@ def serve(
         "log": {key: value for key, value in log.items() if value} or None,
     }
     overrides = {key: value for key, value in options.items() if value}
+    if reader := click.get_current_context().obj:
+        _serve_with(reader, overrides)
     config = load_config(config_file, overrides)
     if not config.data_dir:
         from amqbroker.config import with_data_dir
@@ -248,6 +254,16 @@ def serve(
     is_file = config_file is not None and Path(config_file).is_file()
     reread = (lambda: read_config(config_file, overrides)) if is_file else None
     _serve(config, reread, Path(config_file).parent if config_file else None)
+
+
+def _serve_with(reader: SettingsReader, overrides: dict[str, object]) -> NoReturn:
+    from amqbroker.config import ConfigError
+
+    try:
+        config = reader(overrides)
+    except ConfigError as error:
+        fail(EXIT_USAGE, *map(str, error.problems))
+    _serve(config, lambda: reader(overrides), None)
 
 
 @main.command("sample-config")

@@ -21,3 +21,12 @@ PLUGINS: Final = (
     "rabbitmq_shovel_management",
     "rabbitmq_web_dispatch",
 )
+# These extend the plugins above. RabbitMQ's files may name them, but listings omit them.
+UNLISTED_PLUGINS: Final = (
+    "rabbitmq_auth_backend_cache",
+    "rabbitmq_exchange_federation",
+    "rabbitmq_federation_common",
+    "rabbitmq_federation_prometheus",
+    "rabbitmq_queue_federation",
+    "rabbitmq_shovel_prometheus",
+)

@@ -23,8 +23,8 @@ from interop.kubernetes.network import DOMAIN, PREFIX, resolver
 from interop.production.site import shell
 from tests.support.documents import ROOT
 
-_STAGES: Final = (ROOT / "config/Containerfile").read_text().split("\nFROM ")
-_IMAGES: Final = {"amqbroker-zookeeper": _STAGES[-2], "amqbroker": _STAGES[-1]}
+*_, _ZOOKEEPER, _COMMON, _, _LAST = (ROOT / "config/Containerfile").read_text().split("\nFROM ")
+_IMAGES: Final = {"amqbroker-zookeeper": _ZOOKEEPER, "amqbroker": _COMMON + _LAST}
 # The user of a pod that names none, as OpenShift would assign it.
 _ASSIGNED_ID: Final = 1_000_730_000
 _numbers = cycle(range(2, 255))

@@ -2,11 +2,13 @@
 
 The supported plugins are built in and always active. The names that were explicitly enabled are
 recorded in the data directory, so that configuration management tools see their changes persist.
-Any other plugin is reported as not found.
+Any other plugin is reported as not found. In the image that replaces RabbitMQ's, the record is
+RabbitMQ's own file, which the next start obeys.
 """
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 from typing import Final
@@ -15,19 +17,25 @@ import click
 
 from amqbroker import __version__
 from amqbroker.cli.client import EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
+from amqbroker.cli.image.container import Container
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document
-from amqbroker.management.plugins import PLUGINS
+from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
 
 FILE_NAME: Final = "enabled_plugins"
 NAME: Final = re.compile(r"\w+")
 
 
+def _plugins_file() -> Path:
+    container = Container(Path("/"), dict(os.environ))
+    return container.plugins_file if container.replaces_rabbitmq else data_dir() / FILE_NAME
+
+
 def enabled_plugins() -> tuple[list[str], Path]:
     """Return the explicitly enabled plugins and the file that records them."""
-    file = data_dir() / FILE_NAME
+    file = _plugins_file()
     try:
-        return NAME.findall(file.read_text(encoding="utf-8")), file
+        return NAME.findall(re.sub("%.*", "", file.read_text(encoding="utf-8"))), file
     except OSError:
         return [], file
 
@@ -37,7 +45,7 @@ def _save_enabled_plugins(names: list[str]) -> None:
 
     Skipping the record is harmless, because built-in plugins are always active.
     """
-    file = data_dir() / FILE_NAME
+    file = _plugins_file()
     try:
         if file.parent.is_dir():
             file.write_text(f"[{','.join(names)}].\n", encoding="utf-8")
@@ -47,10 +55,15 @@ def _save_enabled_plugins(names: list[str]) -> None:
 
 
 def _require_known(plugins: tuple[str, ...]) -> list[str]:
-    unknown = [name for name in plugins if name not in PLUGINS]
+    is_image = Container(Path("/"), {}).replaces_rabbitmq
+    known = PLUGINS + UNLISTED_PLUGINS if is_image else PLUGINS
+    unknown = [name for name in plugins if name not in known]
     if unknown:
         names = ", ".join(f":{name}" for name in unknown)
-        raise ToolError(EXIT_SOFTWARE, f"{{:plugins_not_found, [{names}]}}")
+        text = f"{{:plugins_not_found, [{names}]}}"
+        if is_image:
+            text += "\namqbroker lacks these plugins: omit them, or keep RabbitMQ if you use them"
+        raise ToolError(EXIT_SOFTWARE, text)
     return list(plugins)
 
 

@@ -24,9 +24,10 @@ def translate_cluster(translation: Translation, zookeeper: tuple[str, ...]) -> N
     if zookeeper:
         _set_cluster(translation, zookeeper, evidence)
     elif evidence:
+        advice = "see docs/CLUSTER.md" if translation.replaces_rabbitmq else "use --zookeeper"
         reason = (
             "RabbitMQ is clustered, but a single broker keeps only one copy of each message: "
-            "use --zookeeper"
+            f"{advice}"
         )
         translation.report(Verdict.UNSAFE, reason, evidence[0])
     reason = "ZooKeeper keeps track of a cluster's members"
@@ -48,7 +49,10 @@ def _evidence(translation: Translation) -> list[Entry]:
     if translation.integer(size, 0) == 1:
         return []
     discovery = translation.find("cluster_formation.peer_discovery_backend")
-    partitions = translation.find("cluster_partition_handling")
+    # Files for single containers often have this key too.
+    partitions = (
+        [] if translation.replaces_rabbitmq else translation.find("cluster_partition_handling")
+    )
     return [
         *(entry for entry in discovery if "classic" not in entry.value),
         *(nodes if len(nodes) > 1 else ()),

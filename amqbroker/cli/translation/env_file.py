@@ -10,7 +10,7 @@ from amqbroker.cli.translation.state import Entry, Translation, Verdict
 
 _ASSIGNMENT: Final = re.compile(r"\s*(?:export\s+)?(RABBITMQ_)?([A-Z][A-Z0-9_]*)=(.*)")
 # These variables override a key of rabbitmq.conf.
-_KEYS: Final = {
+VARIABLE_KEYS: Final = {
     "DEFAULT_USER": "default_user",
     "DEFAULT_PASS": "default_pass",
     "DEFAULT_VHOST": "default_vhost",
@@ -41,13 +41,17 @@ def add_variables(translation: Translation, file: str, text: str) -> None:
             translation.report(Verdict.UNSAFE, reason, Entry("rabbitmq-env.conf", "", where))
             continue
         name = match[2]
-        entry = Entry(_KEYS.get(name, f"RABBITMQ_{name}"), value, where)
-        if name in _KEYS and re.search("[$`]", value) and not match[3].startswith("'"):
+        entry = Entry(VARIABLE_KEYS.get(name, f"RABBITMQ_{name}"), value, where)
+        if name in VARIABLE_KEYS and re.search("[$`]", value) and not match[3].startswith("'"):
             translation.report(Verdict.INVALID, "the value depends on the shell", entry)
         elif name in _FILE_VARIABLES:
             reason = f"check that RabbitMQ uses no other files than {', '.join(translation.files)}"
             translation.report(Verdict.UNSAFE, reason, entry)
-        elif name.endswith("_ARGS") and _SIGNIFICANT_FLAG.search(value):
+        elif (
+            not translation.replaces_rabbitmq
+            and name.endswith("_ARGS")
+            and _SIGNIFICANT_FLAG.search(value)
+        ):
             reason = "Erlang flags can change any setting, and are not translated"
             translation.report(Verdict.UNSAFE, reason, entry)
         elif value and match[1]:

@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, final
+from typing import Final, NamedTuple, final
 
 from amqbroker.cli.translation.advanced import add_terms
 from amqbroker.cli.translation.conf_syntax import Assignment, BadLine, parse_conf
@@ -26,6 +26,16 @@ CHARACTERS_MAX: Final = 2 * FILE_BYTES_MAX
 
 # An unclosed variable matches too, so that the rest of the value is scanned only once.
 _VARIABLE: Final = re.compile(r"\$\(([^)]+)(\))?")
+
+
+class Files(NamedTuple):
+    """RabbitMQ's configuration files. `script` is rabbitmq-env.conf."""
+
+    main: Path | None
+    additional: list[Path]
+    advanced: Path | None
+    plugins: Path | None
+    script: Path | None
 
 
 class _LimitError(Exception):
@@ -58,14 +68,31 @@ def read_configuration(path: Path, plugins: Path | None, environ: Mapping[str, s
     translation = Translation()
     directory = path if os.path.isdir(path) else path.parent
     main = _main_file(translation, path) if os.path.isdir(path) else path
-    advanced = (
-        main if main and main.suffix == ".config" else _existing(directory, "advanced.config")
+    files = Files(
+        main,
+        additional_files(translation, directory / "conf.d"),
+        _existing(directory, "advanced.config"),
+        plugins or _existing(directory, "enabled_plugins"),
+        _existing(directory, "rabbitmq-env.conf"),
     )
+    translation = read_files(translation, files, environ)
+    if not translation.files and not translation.findings:
+        _reject(translation, str(path), "the directory has no rabbitmq.conf")
+    if directory.resolve().name == "conf.d":
+        reason = "this is only a part of the configuration: name the directory that contains conf.d"
+        translation.report(Verdict.UNSAFE, reason, Entry("conf.d", "", str(path)))
+    return translation
+
+
+def read_files(translation: Translation, files: Files, environ: Mapping[str, str]) -> Translation:
+    """Return `translation` with the files' entries, or a refusal if they expand too far."""
+    main = files.main
+    advanced = main if main and main.suffix == ".config" else files.advanced
     budget = _Budget()
     try:
         if main is not None and main != advanced:
             _read_conf(translation, budget, main, ())
-        for file in _additional_files(translation, directory / "conf.d"):
+        for file in files.additional:
             _read_conf(translation, budget, file, ())
         _expand_variables(translation, budget, environ)
     except _LimitError as error:
@@ -75,15 +102,10 @@ def read_configuration(path: Path, plugins: Path | None, environ: Mapping[str, s
         return refused
     if advanced is not None:
         _read_advanced(translation, advanced)
-    if plugins := plugins or _existing(directory, "enabled_plugins"):
-        _read_plugins(translation, plugins)
-    if script := _existing(directory, "rabbitmq-env.conf"):
-        add_variables(translation, str(script), _read(translation, script))
-    if not translation.files and not translation.findings:
-        _reject(translation, str(path), "the directory has no rabbitmq.conf")
-    if directory.resolve().name == "conf.d":
-        reason = "this is only a part of the configuration: name the directory that contains conf.d"
-        translation.report(Verdict.UNSAFE, reason, Entry("conf.d", "", str(path)))
+    if files.plugins is not None:
+        _read_plugins(translation, files.plugins)
+    if files.script is not None:
+        add_variables(translation, str(files.script), _read(translation, files.script))
     return translation
 
 
@@ -99,7 +121,8 @@ def _main_file(translation: Translation, directory: Path) -> Path | None:
     return old or new
 
 
-def _additional_files(translation: Translation, directory: Path) -> list[Path]:
+def additional_files(translation: Translation, directory: Path) -> list[Path]:
+    """Return the files that RabbitMQ reads from conf.d."""
     try:
         files = sorted(directory.iterdir()) if os.path.lexists(directory) else []
     except OSError as error:

@@ -103,7 +103,9 @@ def _share(translation: Translation, entry: Entry, share_max: int) -> float:
 
 def translate_log(translation: Translation) -> None:
     """Translate the level and the format of the console's log, or else those of the file."""
-    for output in ("default", "file", "console"):
+    # A container's log is its console, whatever the file gets.
+    outputs = ("default",) if translation.replaces_rabbitmq else ("default", "file")
+    for output in (*outputs, "console"):
         if entry := translation.get(f"log.{output}.level"):
             level = _LOG_LEVELS[translation.choice(entry, _LOG_LEVELS, "info")]
             _replace_log_setting(translation, "log.level", level, entry)

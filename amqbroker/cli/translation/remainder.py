@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from amqbroker.cli.translation.state import Translation, Verdict, key_pattern
-from amqbroker.management.plugins import PLUGINS
+from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
 
 NO_EFFECT: Final = Verdict.NO_EFFECT
 UNSUPPORTED: Final = Verdict.UNSUPPORTED
@@ -60,6 +60,7 @@ _KEY_RULES: Final = (
         "this feature cannot be switched off",
         "deprecated_features.permit.* queue_types.*.enabled",
     ),
+    (UNSUPPORTED, "consumers must set their own prefetch", "rabbit.default_consumer_prefetch"),
     (UNSUPPORTED, "new passwords are not checked against rules", "credential_validator.**"),
     (UNSUPPORTED, "clients always need credentials", "anonymous_login_(user|pass)"),
     (UNSUPPORTED, "there is no LDAP back end", "auth_ldap.** rabbitmq_auth_backend_ldap.**"),
@@ -129,6 +130,9 @@ _KEY_RULES: Final = (
         " (cluster|node)_tags.* (rabbit\\W)?(background_gc_\\w+|delegate_count) hipe_compile"
         " default_worker_pool_size memory_monitor_interval vm_memory_calculation_strategy motd_file"
         " rabbit.(credit_flow_default_credit|config_entry_decoder) exchange_types.**"
+        " rabbit.(channel_(tick_interval|operation_timeout)|\\w+_gc_\\w+|fhc_\\w+)"
+        " rabbit.(vm_memory_calculation_strategy|quorum_commands_soft_limit|disk_monitor_\\w+)"
+        " rabbit.(classic_queue_\\w+|cluster_keepalive_interval) (os_mon|sasl).**"
         " (federation|shovel).** event_exchange.protocol",
     ),
     (NO_EFFECT, "new passwords are hashed with argon2id", "(rabbit\\W)?password_hashing_module"),
@@ -144,13 +148,7 @@ _KEY_RULES: Final = (
 )
 
 _PLUGIN_RULES: Final = (
-    (NO_EFFECT, "built in", " ".join(PLUGINS)),
-    (
-        NO_EFFECT,
-        "built in",
-        "rabbitmq_(auth_backend_cache|federation_common|(exchange|queue)_federation)"
-        " rabbitmq_(federation|shovel)_prometheus",
-    ),
+    (NO_EFFECT, "built in", " ".join(PLUGINS + UNLISTED_PLUGINS)),
     (
         NO_EFFECT,
         "ZooKeeper keeps track of a cluster's members",

@@ -22,7 +22,8 @@ from amqbroker.cli.translation.remainder import judge_remainder
 from amqbroker.cli.translation.state import Entry, Translation, Verdict
 from amqbroker.cli.translation.tls import translate_protocols
 from amqbroker.cli.translation.users import translate_users
-from amqbroker.config import ConfigError, load
+from amqbroker.config import ConfigError, Problem, load
+from amqbroker.config.environment import PREFIX
 
 
 def run_translation(
@@ -35,7 +36,7 @@ def run_translation(
     """Carry out `translate-config` with its arguments, and exit if the result is refused."""
     translation = read_configuration(path, plugins, os.environ)
     if translation.files:
-        _translate(translation, zookeeper)
+        translate(translation, zookeeper)
     document = format_document(translation)
     if not any(finding.verdict is Verdict.INVALID for finding in translation.findings):
         _check_loads(translation, document)
@@ -46,7 +47,8 @@ def run_translation(
         _create(output, document)
 
 
-def _translate(translation: Translation, zookeeper: tuple[str, ...]) -> None:
+def translate(translation: Translation, zookeeper: tuple[str, ...]) -> None:
+    """Derive the settings and findings from the entries."""
     if translation.plugins is None:
         translation.warn(
             "enabled_plugins was not found, so a plugin counts as enabled only if the "
@@ -66,20 +68,26 @@ def _translate(translation: Translation, zookeeper: tuple[str, ...]) -> None:
 
 
 def _check_loads(translation: Translation, document: str) -> None:
-    """Report the loader's objections to the result at the lines that caused them."""
     try:
         load(document, environ={"HOME": "~"})
     except ConfigError as error:
-        for problem in error.problems:
-            path = re.split(r"[:\[]", problem.text)[0]
-            sources = [
-                entry
-                for name, setting in translation.settings.items()
-                if f"{path}.".startswith(f"{name}.")
-                for entry in setting.sources
-            ]
-            source = sources[0] if sources else Entry("", "", "")
-            translation.report(Verdict.INVALID, f"the result is refused: {problem.text}", source)
+        report_problems(translation, error.problems)
+
+
+def report_problems(translation: Translation, problems: list[Problem]) -> None:
+    """Report the loader's objections to the result at the lines that caused them."""
+    for problem in problems:
+        path = re.split(r"[:\[]", problem.text)[0]
+        sources = [
+            entry
+            for name, setting in translation.settings.items()
+            if f"{path}.".startswith(f"{name}.")
+            for entry in setting.sources
+        ]
+        source = sources[0] if sources else Entry("", "", "")
+        if problem.where.startswith(PREFIX):
+            source = Entry("", "", problem.where)
+        translation.report(Verdict.INVALID, f"the result is refused: {problem.text}", source)
 
 
 def _report(translation: Translation, accepted: tuple[str, ...]) -> None:

@@ -1,0 +1,6 @@
+"""The commands of the two container images, which config/image-command.sh passes to __main__.py.
+
+The *standard* image has amqbroker's defaults, and reports RabbitMQ's files as ignored (ignored.py).
+The *replacement* image has the defaults of RabbitMQ's, and obeys those files or refuses to start
+(settings.py). container.py finds the data directory for every command, and start.py prepares it.
+"""

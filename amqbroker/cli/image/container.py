@@ -1,0 +1,96 @@
+"""The files, volumes and variables of a container, and the data directory that they select."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, final
+
+import click
+
+from amqbroker.cli.output import printable
+
+DATA_DIR: Final = "AMQBROKER_DATA_DIR"
+DEFAULT_DATA_DIR: Final = "AMQBROKER_DEFAULT_DATA_DIR"
+# The variables that override a refusal of the replacement image.
+ACCEPT: Final = "AMQBROKER_ACCEPT"
+START_EMPTY: Final = "AMQBROKER_START_EMPTY"
+
+
+def say(text: str) -> None:
+    """Print a note in the container's log."""
+    click.echo(f"amqbroker: {printable(text)}", err=True)
+
+
+def has_data(directory: Path) -> bool:
+    """Return whether a broker has stored data in a directory that this user can read."""
+    try:
+        names = os.listdir(directory)
+    except OSError:
+        return False
+    return any(name == "definitions" or name.startswith(("journal-", "journal.")) for name in names)
+
+
+@final
+class Container:
+    """A container whose file system starts at `root`."""
+
+    def __init__(self, root: Path, environ: dict[str, str]) -> None:
+        self.root = root
+        self.environ = environ
+        self.replaces_rabbitmq = os.path.exists(root / "opt/amqbroker/replaces-rabbitmq")
+        self.etc = root / "etc/rabbitmq"
+        self.own_dir = root / "var/lib/amqbroker"
+        self.rabbitmq_dir = root / "var/lib/rabbitmq"
+        self.mnesia_base = self.path("RABBITMQ_MNESIA_BASE", self.rabbitmq_dir / "mnesia")
+        self.plugins_file = self.path("RABBITMQ_ENABLED_PLUGINS_FILE", self.etc / "enabled_plugins")
+
+    def path(self, variable: str, default: Path) -> Path:
+        """Return the path that a variable names."""
+        return Path(os.path.expanduser(self.environ.get(variable) or default))
+
+    def mounts(self) -> list[Path]:
+        """Return the mount points."""
+        with suppress(OSError):
+            lines = (self.root / "proc/self/mountinfo").read_bytes().splitlines()
+            return [Path(os.fsdecode(line.split()[4])) for line in lines]
+        return []
+
+    def data_dir(self) -> Path:
+        """Return the directory that a variable names, that has data, or that is on a volume."""
+        chosen = self.path(DATA_DIR, self.path(DEFAULT_DATA_DIR, self.own_dir))
+        if chosen != self.own_dir or has_data(chosen):
+            return chosen
+        mounts = self.mounts()
+        places = [self.rabbitmq_dir / "mnesia", self.rabbitmq_dir]
+        volumes = [each for each in places if each in mounts]
+        if self.replaces_rabbitmq and self.mnesia_base not in places:
+            volumes.insert(0, self.mnesia_base)
+        for place in volumes + places:
+            # A directory that this user cannot read may have data.
+            data = place / "amqbroker"
+            if has_data(data) or (os.path.isdir(data) and not os.access(data, os.R_OK)):
+                return data
+        # Each image has an anonymous volume at its usual path, so one at the other path is meant.
+        if self.replaces_rabbitmq:
+            volumes = [] if self.own_dir in mounts else [*volumes, self.rabbitmq_dir]
+        return volumes[0] / "amqbroker" if volumes else self.own_dir
+
+    def link(self) -> Path:
+        """Return the link that leads other commands to the running broker's data directory.
+
+        /dev/shm is writable under a read-only root, but containers can share it, so the name
+        includes the mount namespace.
+        """
+        namespace = 0
+        with suppress(OSError):
+            namespace = os.stat("/proc/self/ns/mnt").st_ino
+        return self.root / f"dev/shm/amqbroker-{namespace}"
+
+    def running_data_dir(self) -> Path:
+        """Return the data directory for a command other than `serve`."""
+        if not self.environ.get(DATA_DIR):
+            with suppress(OSError):
+                return self.link().readlink()
+        return self.data_dir()

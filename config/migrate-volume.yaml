@@ -1,0 +1,54 @@
+# Moves RabbitMQ's users, queues and messages to amqbroker, on the volume that both use.
+# See "A container's volume" in docs/MOVING.md. No other container may use the volume meanwhile.
+name: migrate-volume
+services:
+  rabbitmq:
+    # If you mount RabbitMQ's configuration or plugins, add those mounts here.
+    image: ${OLD_IMAGE:?your version of RabbitMQ, such as rabbitmq:3.13-management}
+    hostname: ${OLD_HOST:?the HOST of the directory mnesia/rabbit@HOST on the volume}
+    # Under another name, RabbitMQ would start empty.
+    command:
+      - sh
+      - -ec
+      - |
+        ls -d /var/lib/rabbitmq/mnesia/rabbit@${OLD_HOST}
+        exec docker-entrypoint.sh rabbitmq-server
+    volumes: ["data:/var/lib/rabbitmq"]
+    healthcheck:
+      test: bash -c '</dev/tcp/127.0.0.1/5672 && </dev/tcp/127.0.0.1/15672'
+      interval: 5s
+      retries: 120
+
+  migrate:
+    image: amqbroker-rabbitmq
+    depends_on: {rabbitmq: {condition: service_healthy}}
+    network_mode: service:rabbitmq
+    environment:
+      # This user takes the place of `guest`, whom RabbitMQ may no longer have.
+      RABBITMQ_DEFAULT_USER: ${ADMIN_USER:?an administrator of RabbitMQ}
+      RABBITMQ_DEFAULT_PASS: ${ADMIN_PASSWORD:?the password of that administrator}
+      RABBITMQ_PASSWORD: ${ADMIN_PASSWORD}
+      AMQBROKER_START_EMPTY: "true"
+      # RabbitMQ has the usual ports.
+      AMQBROKER_LISTENERS: 127.0.0.1:5673
+      AMQBROKER_MANAGEMENT_LISTENERS: "[]"
+      AMQBROKER_MANAGEMENT_METRICS_LISTENERS: "[]"
+    command:
+      - sh
+      - -ec
+      - |
+        cd /var/lib/rabbitmq
+        # Until the first migration has succeeded, the image must find no data of its own.
+        [ -n "$$(ls amqbroker 2>/dev/null)" ] || export AMQBROKER_DATA_DIR=$$PWD/amqbroker.partial
+        rabbitmq-server &
+        amqbroker ctl await_startup
+        amqbroker ctl migrate http://${ADMIN_USER}@127.0.0.1:15672 --clients-stopped --move-links ${OPTIONS:-} || code=$$?
+        kill $$!; wait
+        [ -z "$$code" ] || exit $$code
+        [ -z "$$AMQBROKER_DATA_DIR" ] || mv -T amqbroker.partial amqbroker
+    volumes: ["data:/var/lib/rabbitmq"]
+
+volumes:
+  data:
+    external: true
+    name: ${VOLUME:?the name that `docker volume ls` shows}

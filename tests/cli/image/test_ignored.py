@@ -1,0 +1,44 @@
+"""An ignored password never leaves a remote administrator with the default one."""
+
+import pytest
+
+from amqbroker.cli.image.ignored import check_first_password
+
+APP = {"RABBITMQ_DEFAULT_USER": "app"}
+
+
+@pytest.mark.parametrize(
+    ("line", "variables"),
+    [
+        ("default_pass = secret", APP),
+        ("default_pass = $(MISSING)", APP),
+        ("load_definitions = /users.json", {"RABBITMQ_DEFAULT_USER": "guest"}),
+        ("", APP | {"RABBITMQ_DEFAULT_PASS_FILE": "/run/password"}),
+        ("", APP | {"RABBITMQ_SERVER_START_ARGS": '-rabbit default_pass <<"secret">>'}),
+    ],
+)
+def test_a_first_start_is_refused_and_a_later_one_warns(container, capsys, line, variables):
+    made = container({"rabbitmq.conf": line}, replaces=False, **variables)
+    with pytest.raises(SystemExit, match="2"):
+        check_first_password(made, None, made.root)
+    (made.root / "definitions").touch()
+    check_first_password(made, None, made.root)
+    refusal, note = capsys.readouterr().err.splitlines()
+    assert "set RABBITMQ_DEFAULT_PASS" in refusal
+    assert "change_password" in note
+    assert "secret" not in refusal + note
+
+
+@pytest.mark.parametrize(
+    ("line", "variables"),
+    [
+        ("default_pass = secret", {}),
+        ("default_pass = secret", APP | {"RABBITMQ_DEFAULT_PASS": "guest"}),
+        ("default_pass = guest\nunknown = 1\nno assignment", APP),
+        ("load_definitions = /users.json", APP | {"AMQBROKER_DEFINITIONS_FILE": "/users.json"}),
+    ],
+)
+def test_other_ignored_settings_stop_nothing(container, capsys, line, variables):
+    made = container({"rabbitmq.conf": line}, replaces=False, **variables)
+    check_first_password(made, None, made.root)
+    assert capsys.readouterr().err == ""

@@ -1,0 +1,52 @@
+"""The replacement image leaves no data behind unnoticed."""
+
+import os
+
+import pytest
+
+from amqbroker.cli.image.start import check_data_settings, check_rabbitmq_data
+
+HOME = "/var/lib/rabbitmq"
+SERIAL = f"{HOME}/mnesia/rabbit@mq/rabbit_serial"
+
+
+@pytest.mark.parametrize(
+    ("file", "variables"),
+    [
+        (SERIAL, {}),
+        (SERIAL, {"AMQBROKER_START_EMPTY": "false"}),
+        ("/data/rabbit@mq/schema.DAT", {"RABBITMQ_MNESIA_BASE": "~/data"}),
+        (f"{HOME}/node/rabbit_serial", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
+    ],
+)
+def test_an_empty_start_beside_rabbitmqs_data_needs_consent(container, capsys, file, variables):
+    made = container({file: ""}, **variables)
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "AMQBROKER_START_EMPTY=true" in capsys.readouterr().err
+    made.environ["AMQBROKER_START_EMPTY"] = "true"
+    check_rabbitmq_data(made, made.data_dir())
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_newer_data_of_rabbitmq_causes_a_warning(container, capsys, is_newer):
+    ours = f"{HOME}/amqbroker/definitions"
+    made = container({SERIAL: "", ours: ""})
+    os.utime(made.root / (ours if is_newer else SERIAL)[1:], (0, 0))
+    check_rabbitmq_data(made, made.data_dir())
+    assert ("RabbitMQ has run since" in capsys.readouterr().err) == is_newer
+
+
+@pytest.mark.parametrize(
+    ("mount", "script", "named"),
+    [
+        ("/bitnami/rabbitmq", "", "/bitnami/rabbitmq is not used"),
+        (f"{HOME}/mnesia/rabbit@mq", "", "rabbit@mq is not used"),
+        ("/data", "MNESIA_DIR=~/data/node", "rabbitmq-env.conf:1"),
+    ],
+)
+def test_an_unused_data_volume_is_refused(container, capsys, mount, script, named):
+    made = container({"rabbitmq-env.conf": script}, [HOME, mount])
+    with pytest.raises(SystemExit, match="2"):
+        check_data_settings(made, made.data_dir())
+    assert named in capsys.readouterr().err
