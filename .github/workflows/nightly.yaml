@@ -33,9 +33,9 @@ jobs:
       - if: failure()
         run: kubectl describe pods && kubectl logs --prefix --tail 100 -l app.kubernetes.io/instance=mq
 
-  new-seeds:
+  compiled:
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -46,10 +46,31 @@ jobs:
           python-version: "3.13"
       - run: make compile
       - run: make test
-      - name: Compare the broker with its model
+
+  # Each search is a job of its own, so that a finding of one does not skip the others.
+  new-seeds:
+    name: ${{ matrix.search }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {search: model, command: tests.model --minutes 10, stride: 100000}
+          - {search: cluster model, command: tests.model --minutes 10 --cluster, stride: 100000}
+          - {search: maintenance model, command: tests.model --minutes 10 --maintenance, stride: 100000}
+          - {search: simulation, command: 'tests.sim --seeds 100 --jobs "$(nproc)"', stride: 100}
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: make compile
+      - name: Search, and print the CPU time
+        env:
+          STRIDE: ${{ matrix.stride }}
+          TIMEFORMAT: "CPU time: %0U s user, %0S s system"
         run: |
-          model=(.venv/bin/python -m tests.model --minutes 10 --first "$((GITHUB_RUN_NUMBER * 100000))")
-          "${model[@]}"
-          "${model[@]}" --cluster
-          "${model[@]}" --maintenance
-      - run: .venv/bin/python -m tests.sim --seeds 100 --first "$((GITHUB_RUN_NUMBER * 100))" --jobs "$(nproc)"
+          # Otherwise the shell would exit at a finding, before it has printed the time.
+          set +e
+          time .venv/bin/python -m ${{ matrix.command }} --first "$((GITHUB_RUN_NUMBER * STRIDE))"
