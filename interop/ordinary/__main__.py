@@ -14,7 +14,8 @@ from tempfile import TemporaryDirectory
 from interop.ordinary.accepted import EXPECTED_FAILURES, INTENDED
 from interop.ordinary.catalog import find_applications
 from interop.ordinary.comparison import Verdict, judge, upgrade_notes
-from interop.ordinary.deployment import LAYOUTS, prepare
+from interop.ordinary.container import command_prefix
+from interop.ordinary.deployment import CLUSTER, LAYOUTS, NODE, prepare
 from interop.ordinary.failovers import OverloadedError
 from interop.ordinary.run import APPLICATIONS, observe
 from tests.promises.releases import LATEST_RELEASE, RELEASE_COMMITS, ROOT, MissingHistory
@@ -39,7 +40,7 @@ def parse_arguments():
     parser.add_argument(
         "--only", nargs="+", choices=APPLICATIONS, metavar="APP", help="any of: %(choices)s"
     )
-    parser.add_argument("--layout", choices=LAYOUTS, help="default: both")
+    parser.add_argument("--layout", choices=LAYOUTS, help="default: node, then cluster")
     logs = ROOT / "build" / "ordinary"
     parser.add_argument("--logs", type=Path, default=logs, help="default: %(default)s")
     return parser.parse_args()
@@ -65,7 +66,7 @@ def observe_both(builds, layout, names, logs):
 
 
 def report(previous, current, options):
-    """Print the observations that are wrong or differ, and return all verdicts."""
+    """Print the amounts and the observations that are wrong or differ, and return all verdicts."""
     notes = upgrade_notes((ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), options.previous)
     failures = EXPECTED_FAILURES
     if options.current:
@@ -76,7 +77,7 @@ def report(previous, current, options):
         pair = previous.get(key), current.get(key)
         verdict, reason = judge(key, *pair, failures, INTENDED, notes)
         verdicts.append(verdict)
-        if verdict != Verdict.SAME:
+        if verdict != Verdict.SAME or current[key].tolerance:
             print(f"{verdict.value}: {key}" + (f" ({reason})" if reason else ""))
             for side, each in zip(SIDES, pair, strict=True):
                 value = "not observed" if each is None else textwrap.shorten(repr(each.value), 300)
@@ -89,12 +90,14 @@ def main():
     # Otherwise every start of a node would compile all modules again.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     print(f"{options.current or 'this checkout'} beside {options.previous}; logs in {options.logs}")
+    if not command_prefix():
+        print("without the right to mount, the nodes see the memory of the whole machine")
     with TemporaryDirectory(prefix="amqbroker-ordinary-") as directory:
         try:
             builds = [prepare(getattr(options, side), Path(directory, side)) for side in SIDES]
         except MissingHistory as error:
             return str(error)
-        for layout in [options.layout] if options.layout else LAYOUTS:
+        for layout in [options.layout] if options.layout else [NODE, CLUSTER]:
             names = [name for name in find_applications(layout) if name in (options.only or [name])]
             if not names:
                 continue

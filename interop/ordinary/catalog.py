@@ -5,10 +5,11 @@ import inspect
 import pkgutil
 
 from interop.ordinary import applications
+from interop.ordinary.deployment import COMBINED, NODE
 
 
 def only_on(layout):
-    """Limit the decorated application to one layout."""
+    """Limit the decorated application to one layout. NODE includes COMBINED."""
 
     def limit(application):
         application.layout = layout
@@ -19,7 +20,7 @@ def only_on(layout):
 
 def find_applications(layout=None):
     """Return the applications of a layout by name, by default those of all layouts."""
-    found = {}
+    found, layout = {}, NODE if layout == COMBINED else layout
     for each in pkgutil.iter_modules(applications.__path__, f"{applications.__name__}."):
         module = importlib.import_module(each.name)
         for name, function in inspect.getmembers(module, inspect.isfunction):

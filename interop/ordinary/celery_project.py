@@ -66,8 +66,13 @@ class Project:
 
     def _stop_worker(self):
         self._worker.kill()
+        self.check_connection()
+
+    def check_connection(self):
+        """Record an interruption of the worker, unless a fault so far explains it."""
+        is_lost = self._worker.find_log("Connection to broker lost")
         is_explained = self._tenant.deployment.was_disturbed(FIRST, self._worker.started_at)
-        if self._worker.find_log("Connection to broker lost") and not is_explained:
+        if is_lost and not is_explained:
             self._tenant.interruptions.add("the worker lost its connection")
 
 

@@ -13,18 +13,19 @@ from pika.exceptions import AMQPError, NackError, UnroutableError
 
 from interop.clients.python.address import Address
 from interop.links.proxy import Proxy
-from interop.ordinary.deployment import FIRST, TIMEOUT_S
+from interop.ordinary.deployment import FIRST, SHORT_HEARTBEAT_S, TIMEOUT_S
 from interop.ordinary.phases import Phase
 from interop.ordinary.tenant import POLL_S
 
 KIB, MIB = 1 << 10, 1 << 20
+LONG_HEARTBEAT_S = 600
 ERRORS = (AMQPError, OSError)
 
 
-def connect(uri):
+def connect(uri, heartbeat_s=LONG_HEARTBEAT_S):
     timeouts = ("socket_timeout", "stack_timeout", "blocked_connection_timeout")
     query = "&".join(f"{name}={TIMEOUT_S}" for name in timeouts)
-    return pika.BlockingConnection(pika.URLParameters(f"{uri}?heartbeat=600&{query}"))
+    return pika.BlockingConnection(pika.URLParameters(f"{uri}?heartbeat={heartbeat_s}&{query}"))
 
 
 @contextmanager
@@ -66,12 +67,17 @@ def await_ready_count(tenant, queue, condition):
 
 
 @contextmanager
-def _session(tenant, node, uri=None):
-    """Yield a function that connects. Suppress the error that ends the connection."""
+def _session(tenant, node, uri=None, blocks=False):
+    """Yield a function that connects. Suppress the error that ends the connection.
+
+    A client that `blocks` sends no heartbeats for a long time, so it never asks for short ones.
+    """
     since, connections = time.monotonic(), []
 
     def new_channel():
-        connections.append(connect(uri or tenant.uri(node)))
+        is_short = tenant.deployment.uses_tls and not blocks
+        heartbeat_s = SHORT_HEARTBEAT_S if is_short else LONG_HEARTBEAT_S
+        connections.append(connect(uri or tenant.uri(node), heartbeat_s))
         return connections[-1].channel()
 
     try:
@@ -89,7 +95,7 @@ def _session(tenant, node, uri=None):
 
 def publish_throughout(tenant, queue, *, node=FIRST, persistent=True):
     """Publish until the last phase, each message once. Return the ids of the confirmed ones."""
-    confirmed, traffic = [], tenant.traffic()
+    confirmed, traffic = [], tenant.traffic(tenant.last_phase(persistent))
     for index in itertools.count(node):
         with _session(tenant, index) as new_channel:
             channel = new_channel()
@@ -123,7 +129,7 @@ class Consumer:
         auto_ack=False,
         acks=True,
         declare=lambda channel: None,
-        load=lambda: None,
+        load=None,
         work=lambda channel, properties: None,
     ):
         #: The ids of the intact deliveries, and of those among them without `redelivered`.
@@ -143,7 +149,7 @@ class Consumer:
 
     def _run(self, node, uri):
         while not self._is_stopping:
-            with _session(self._tenant, node, uri) as new_channel:
+            with _session(self._tenant, node, uri, blocks=bool(self._load)) as new_channel:
                 self._consume(new_channel())
             node += 1
 
@@ -152,7 +158,8 @@ class Consumer:
         channel.basic_qos(prefetch_count=self._prefetch)
         channel.basic_consume(self._queue, self._handle, auto_ack=self._auto_ack)
         self._has_subscribed = True
-        self._load()
+        if self._load:
+            self._load()
         while not self._is_stopping:
             channel.connection.process_data_events(POLL_S)
             if channel.is_closed or not channel.consumer_tags:
@@ -170,7 +177,7 @@ class Consumer:
             channel.basic_ack(method.delivery_tag)
 
 
-def check_fates(tenant, confirmed, *consumers, wait=None):
+def check_fates(tenant, confirmed, *consumers, wait=None, may_repeat=()):
     """Check that each confirmed message arrives intact, and that repetitions are marked."""
 
     def missing():
@@ -180,7 +187,8 @@ def check_fates(tenant, confirmed, *consumers, wait=None):
     (wait or tenant.eventually)(lambda: not missing())
     tenant.check("lost messages", missing(), [])
     counts = Counter(each for consumer in consumers for each in consumer.first_deliveries)
-    tenant.check("unmarked duplicates", [each for each in counts if counts[each] > 1], [])
+    repeated = [each for each in counts if counts[each] > 1 and each not in may_repeat]
+    tenant.check("unmarked duplicates", repeated, [])
 
 
 class SlowNetwork:
@@ -189,10 +197,11 @@ class SlowNetwork:
     def __init__(self, tenant, node, is_fast):
         self.downloaded_bytes = 0
         self._is_fast = is_fast
-        proxy = Proxy(Address.parse(tenant.uri(node)))
+        scheme, rest = tenant.uri(node).split(":", 1)
+        proxy = Proxy(Address.parse(f"amqp:{rest}"))
         proxy.on_reply = self._delay
         tenant.resources.callback(proxy.close)
-        self.uri = proxy.uri
+        self.uri = scheme + proxy.uri.removeprefix("amqp")
 
     def _delay(self, data):
         self.downloaded_bytes += len(data)

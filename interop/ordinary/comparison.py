@@ -7,10 +7,14 @@ from typing import NamedTuple
 
 
 class Observation(NamedTuple):
-    """An outcome that a user notices. `is_correct` is None if only a comparison can judge it."""
+    """An outcome that a user notices. `is_correct` is None if only a comparison can judge it.
+
+    With a `tolerance`, the value is an amount of which less is better.
+    """
 
     value: object
     is_correct: bool | None = None
+    tolerance: int | None = None
 
 
 class ExpectedFailure(NamedTuple):
@@ -80,6 +84,10 @@ def _compare(previous, current):
     if current.is_correct is None:
         if previous is None:
             return Verdict.NOT_COMPARED
+        if current.tolerance is not None:
+            if abs(current.value - previous.value) <= current.tolerance:
+                return Verdict.SAME
+            return Verdict.BETTER if current.value < previous.value else Verdict.WORSE
         return Verdict.SAME if previous.value == current.value else Verdict.CHANGED
     was_correct = previous is not None and previous.is_correct
     if current.is_correct:

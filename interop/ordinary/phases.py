@@ -5,21 +5,44 @@ from enum import IntEnum, auto
 
 
 class Phase(IntEnum):
-    """Each source of memory pressure has its own phase, or it would change the others' outcomes."""
+    """Each source of memory pressure has its own phase, or it would change the others' outcomes.
+
+    `conditions.py` has the operator's part.
+    """
 
     START = auto()
+    BEFORE_BACKLOG = auto()
+    BACKLOG = auto()
+    AFTER_BACKLOG = auto()
     EXPORT = auto()
     DOWNLOADS_START = auto()
     SLOW_DOWNLOADS = auto()
     SLOW_WORKERS = auto()
+    LARGE_AUTO_ACK = auto()
     UPLOADS = auto()
+    CONCURRENT_UPLOADS = auto()
+    BEFORE_DISK_ALARM = auto()
+    DISK_FILLS = auto()
+    DISK_ALARM = auto()
+    AFTER_DISK_ALARM = auto()
     # The findings are read before a restart can clear them.
     FINDINGS = auto()
     # On a single node, nothing happens in these three.
     PAUSE = auto()
     AFTER_PAUSE = auto()
     ROLLING_RESTART = auto()
+    # In a cluster, nothing happens from here until END.
+    BEFORE_RESTART = auto()
+    LAST_JOBS = auto()
+    RESTART = auto()
+    BEFORE_TLS = auto()
+    TLS = auto()
+    BEFORE_KILL = auto()
+    KILL = auto()
     END = auto()
+    RESOURCES = auto()
+    # Its peak would hide all others, so it only has to fit the container.
+    LARGE_EXPORT = auto()
     FINISHED = auto()
 
 

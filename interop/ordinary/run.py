@@ -1,5 +1,6 @@
 """Runs the applications together on one deployment, and collects their observations."""
 
+import os
 import pprint
 import sys
 import threading
@@ -8,6 +9,8 @@ import traceback
 from contextlib import ExitStack
 
 from interop.ordinary.catalog import find_applications
+from interop.ordinary.conditions import actions
+from interop.ordinary.container import LIMIT_MIB
 from interop.ordinary.deployment import TIMEOUT_S, deployed
 from interop.ordinary.phases import Phase, Schedule
 from interop.ordinary.tenant import Tenant
@@ -15,6 +18,9 @@ from tests.support.polling import FailedError
 
 APPLICATIONS = find_applications()
 PHASE_TIMEOUT_S = 2 * TIMEOUT_S
+# Runs of one build differ by a few large messages in memory, and by a journal file on disk.
+TOLERANCE_MIB = 96
+SMALL_TOLERANCE_MIB = 24
 _OPERATOR = "the operator"
 
 
@@ -24,6 +30,8 @@ def observe(build, layout, names, directory):
     sys.stdout = sys.stderr = (directory / "clients.log").open("w", buffering=1)
     with ExitStack() as stack:
         deployment = stack.enter_context(deployed(build, layout, directory))
+        # The client libraries trust the certificates that OpenSSL trusts by default.
+        os.environ["SSL_CERT_FILE"] = deployment.authority.file
         schedule = Schedule([_OPERATOR, *names])
         tenants = [Tenant(name, deployment, schedule, directory) for name in names]
         for tenant in tenants:
@@ -31,10 +39,11 @@ def observe(build, layout, names, directory):
             stack.enter_context(tenant.resources)
         for tenant in tenants:
             threading.Thread(target=_run_application, args=(tenant,), daemon=True).start()
-        _operate(deployment, schedule, tenants)
+        resources = Tenant("resources", deployment, schedule, directory)
+        _operate(deployment, schedule, tenants, resources)
         observations = {
             f"{layout}/{tenant.name}/{name}": observation
-            for tenant in tenants
+            for tenant in [*tenants, resources]
             for name, observation in tenant.observations.items()
         }
         pprint.pprint(observations, width=200)
@@ -56,22 +65,33 @@ def _run_application(tenant):
     tenant.await_phase(Phase.FINISHED)
 
 
-def _operate(deployment, schedule, tenants):
+def _measure(deployment, phase, resources):
+    peak_mib = deployment.measure_peak_mib()
+    print(time.strftime("%X"), phase.name, f"(peak so far: {peak_mib} MiB)")
+    if phase == Phase.BEFORE_BACKLOG:
+        resources.note("peak MiB of memory with small messages", peak_mib, SMALL_TOLERANCE_MIB)
+    elif phase == Phase.RESOURCES:
+        resources.note("peak MiB of memory", peak_mib, TOLERANCE_MIB)
+        resources.note("final MiB on disk", resources.steady(deployment.data_mib), TOLERANCE_MIB)
+    elif phase == Phase.FINISHED:
+        resources.check("MiB beyond the container", max(0, peak_mib - LIMIT_MIB), 0)
+
+
+def _operate(deployment, schedule, tenants, resources):
     for phase in Phase:
         has_begun = schedule.advance(_OPERATOR, phase, PHASE_TIMEOUT_S)
         deployment.check_nodes()
         if not has_begun:
             raise FailedError(f"{phase.name} still waits for {schedule.behind(phase)}")
-        print(time.strftime("%X"), phase.name)
+        _measure(deployment, phase, resources)
+        for action in actions(deployment).get(phase, ()):
+            action()
         if phase == Phase.FINDINGS:
-            report = deployment.api("GET", "attention")
+            report, firing = deployment.api("GET", "attention"), deployment.alerts()
             for tenant in tenants:
                 tenant.note("findings", tenant.findings(report))
+                tenant.note("alerts", tenant.alerts(firing))
                 tenant.check("client problems", tenant.client_problems(report), [])
-        elif phase == Phase.PAUSE and deployment.is_cluster:
-            deployment.pause()
-        elif phase == Phase.ROLLING_RESTART and deployment.is_cluster:
-            deployment.restart_in_turn()
         elif phase == Phase.FINISHED:
             report = deployment.api("GET", "attention")
             for tenant in tenants:

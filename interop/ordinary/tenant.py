@@ -11,6 +11,7 @@ from interop.ordinary.phases import Phase
 from tests.support.polling import FailedError, wait_until
 
 PATIENCE_ROUNDS = 60
+STEADY_ROUNDS = 6
 POLL_S = 0.25
 TRAFFIC_INTERVAL_S = 1
 # These findings depend on the speed of the machine.
@@ -55,7 +56,16 @@ class Tenant:
         self.deployment.api("PUT", f"policies/{self.vhost}/{queue or 'all'}", policy)
 
     def uri(self, node=FIRST):
-        return f"amqp://guest:guest@{self.deployment.node(node).address}/{self.vhost}"
+        broker = self.deployment.node(node)
+        scheme, port = (
+            ("amqps", broker.tls_port) if self.deployment.uses_tls else ("amqp", broker.port)
+        )
+        return f"{scheme}://guest:guest@{broker.host}:{port}/{self.vhost}"
+
+    def alerts(self, firing=None):
+        """Return the virtual host's alerts, by default the current ones."""
+        firing = self.deployment.alerts() if firing is None else firing
+        return sorted(alert for vhost, alert in firing if vhost == self.vhost)
 
     def findings(self, report=None):
         """Return the virtual host's warnings and critical findings, by default the current ones."""
@@ -84,19 +94,23 @@ class Tenant:
         """Record an outcome that has one correct value, whatever the previous release does."""
         self.observations[name] = Observation(value, value == correct)
 
-    def note(self, name, value):
+    def note(self, name, value, tolerance=None):
         """Record an outcome that must equal the previous release's, unless it is also checked."""
-        self.observations.setdefault(name, Observation(value))
+        self.observations.setdefault(name, Observation(value, tolerance=tolerance))
 
     # Waiting.
 
     def await_phase(self, phase):
         self.schedule.advance(self.name, phase)
 
-    def traffic(self):
+    def last_phase(self, persistent):
+        """Return the last phase for which messages are certain to last."""
+        return Phase.END if persistent or self.deployment.is_cluster else Phase.BEFORE_RESTART
+
+    def traffic(self, last_phase=Phase.END):
         """Yield message ids at a steady rate until the last phase, and one more in it."""
         for number in itertools.count():
-            is_last = self.schedule.advance(self.name, Phase.END, TRAFFIC_INTERVAL_S)
+            is_last = self.schedule.advance(self.name, last_phase, TRAFFIC_INTERVAL_S)
             yield str(number)
             if is_last:
                 return
@@ -110,6 +124,17 @@ class Tenant:
         with suppress(FailedError):
             self.require(condition, "")
         return bool(condition())
+
+    def steady(self, measure):
+        """Return a figure once it has stayed the same for several replies from every node."""
+        values = []
+
+        def is_steady():
+            values.append(measure())
+            return values[-STEADY_ROUNDS:] == values[-1:] * STEADY_ROUNDS
+
+        self.soon(is_steady)
+        return values[-1]
 
     def soon(self, condition):
         """Wait for a condition that a release may never meet, and return whether it holds.

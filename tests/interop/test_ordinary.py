@@ -3,6 +3,7 @@
 import pytest
 
 from interop.ordinary.accepted import INTENDED
+from interop.ordinary.alerts import firing_alerts
 from interop.ordinary.comparison import (
     ExpectedFailure,
     Intended,
@@ -44,6 +45,10 @@ CHANGELOG = """\
         (Observation(200), Observation(200), Verdict.SAME, False),
         (Observation(200), Observation(204), Verdict.CHANGED, True),
         (None, Observation(200), Verdict.NOT_COMPARED, False),
+        (Observation(["MessagesDropped jobs"]), Observation([]), Verdict.CHANGED, True),
+        (Observation(200, tolerance=50), Observation(250, tolerance=50), Verdict.SAME, False),
+        (Observation(200, tolerance=50), Observation(251, tolerance=50), Verdict.WORSE, True),
+        (Observation(200, tolerance=50), Observation(149, tolerance=50), Verdict.BETTER, False),
     ],
 )
 def test_worse_wrong_and_changed_outcomes_fail(previous, current, verdict, fails):
@@ -105,6 +110,18 @@ def test_an_unplanned_failover_is_blamed_on_the_machine_only_with_evidence(stall
     with pytest.raises(FailedError, match="failover of node a") as raised:
         check_members(log, ["a", "b", "c"])
     assert raised.type is error
+
+
+def test_an_alert_needs_a_series_and_a_rule_without_a_delay():
+    rules = (ROOT / "config" / "alerts.yaml").read_text(encoding="utf-8")
+    metrics = """
+rabbitmq_finding_age_seconds{kind="unroutable",vhost="shop",exchange="events"} 3
+rabbitmq_finding_age_seconds{kind="overflow",vhost="mail",queue="jobs"} 3
+rabbitmq_finding_messages{kind="unconsumed",vhost="mail",queue="jobs"} 10
+"""
+    unroutable, dropped = ("shop", "MessagesUnroutable events"), ("mail", "MessagesDropped jobs")
+    assert firing_alerts(rules, metrics) == {unroutable, dropped}
+    assert firing_alerts(rules.replace("|overflow", ""), metrics) == {unroutable}
 
 
 def test_a_phase_waits_for_every_participant():

@@ -4,15 +4,16 @@ import json
 import subprocess
 import sys
 
+from interop.ordinary.catalog import only_on
 from interop.ordinary.clients import MIB, await_ready_count, fill
-from interop.ordinary.deployment import FIRST, LAST, TIMEOUT_S
+from interop.ordinary.deployment import FIRST, LAST, NODE, TIMEOUT_S
 from interop.ordinary.phases import Phase
 
 
 def queue_export(tenant):
     """A script saves a queue with one request, and leaves the messages in it."""
-    count = len(fill(tenant, "failed", [MIB] * 15, node=LAST))
     tenant.await_phase(Phase.EXPORT)
+    count = len(fill(tenant, "failed", [MIB] * 15, node=LAST))
     request = {"count": count, "ackmode": "reject_requeue_true", "encoding": "base64"}
     rows = tenant.deployment.api("POST", f"queues/{tenant.vhost}/failed/get", request)
     tenant.check("saved messages", len(rows), count)
@@ -20,6 +21,17 @@ def queue_export(tenant):
     request["ackmode"] = "ack_requeue_true"
     status, _ = tenant.deployment.request("POST", f"/api/queues/{tenant.vhost}/failed/get", request)
     tenant.check("status with ack_requeue_true", status, 200)
+    tenant.deployment.api("DELETE", f"queues/{tenant.vhost}/failed")
+
+
+@only_on(NODE)
+def large_export(tenant):
+    """A script takes 50 MiB out of a queue with one request, which its container can hold."""
+    tenant.await_phase(Phase.LARGE_EXPORT)
+    ids = fill(tenant, "failed", [MIB] * 50)
+    request = {"count": 10_000, "ackmode": "ack_requeue_false", "encoding": "auto"}
+    rows = tenant.deployment.api("POST", f"queues/{tenant.vhost}/failed/get", request)
+    tenant.check("saved messages", len(rows), len(ids))
     tenant.deployment.api("DELETE", f"queues/{tenant.vhost}/failed")
 
 

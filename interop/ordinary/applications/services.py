@@ -110,7 +110,7 @@ def late_mirroring(tenant):
 
 
 def _consume_at_the_end(tenant, jobs):
-    tenant.await_phase(Phase.END)
+    tenant.await_phase(tenant.last_phase(persistent=False))
     with open_channel(tenant) as channel:
         publish(channel, "batch", "last")
     worker = Consumer(tenant, "batch")
@@ -132,8 +132,16 @@ def delay_queue(tenant):
     route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
     fill(tenant, "jobs", node=LAST)
     fill(tenant, "jobs.delay", node=PAUSED, arguments={"x-message-ttl": 1000, **route})
-    worker = Consumer(tenant, "jobs")
-    check_fates(tenant, publish_throughout(tenant, "jobs.delay", node=LAST), worker)
+    # The expiry of a job that was delivered just before a kill may not have reached the disk.
+    after_kill = set()
+
+    def work(_channel, properties):
+        if tenant.schedule.phase >= Phase.KILL and not tenant.deployment.is_cluster:
+            after_kill.add(properties.message_id)
+
+    worker = Consumer(tenant, "jobs", work=work)
+    jobs = publish_throughout(tenant, "jobs.delay", node=LAST)
+    check_fates(tenant, jobs, worker, may_repeat=after_kill)
 
 
 def robust_consumer(tenant):

@@ -15,6 +15,7 @@ def celery_throughout(tenant):
     project, sent = Project(tenant), []
     project.start_worker()
     for name in tenant.traffic():
+        project.check_connection()
         try:
             sent += project.send(name, countdown=2 if len(sent) % 2 else None)
         except OperationalError:
@@ -66,6 +67,7 @@ def periodic_tasks(tenant):
     tenant.check("started tasks", project.started()[1:], last)
     tenant.await_phase(Phase.FINDINGS)
     tenant.check("findings", tenant.findings(), [])
+    tenant.check("alerts", tenant.alerts(), [])
 
 
 def stopped_workers(tenant):
@@ -78,3 +80,4 @@ def stopped_workers(tenant):
     await_ready_count(tenant, QUEUE, lambda ready: ready == 0)
     tenant.soon(tenant.findings)
     tenant.check("findings", tenant.findings(), [f"expired {QUEUE}"])
+    tenant.check("alerts", tenant.alerts(), [f"MessagesDropped {QUEUE}"])
