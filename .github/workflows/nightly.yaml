@@ -22,6 +22,7 @@ jobs:
       - run: |
           docker build -f config/Containerfile -t amqbroker:test .
           docker build -f config/Containerfile -t amqbroker-zookeeper:test --target zookeeper .
+          docker build -f config/Containerfile -t amqbroker-rabbitmq:test --target rabbitmq .
           kind create cluster --wait 5m
           kind load docker-image amqbroker:test amqbroker-zookeeper:test
           kubectl label namespace default pod-security.kubernetes.io/enforce=restricted

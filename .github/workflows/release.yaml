@@ -64,7 +64,8 @@ jobs:
           docker build -f config/Containerfile -t "$image" .
           docker run --rm "$image" --version | grep '(compiled)'
           docker build -f config/Containerfile -t "${image/:/-zookeeper:}" --target zookeeper .
-          docker save -o amqbroker-image.tar "$image" "${image/:/-zookeeper:}"
+          docker build -f config/Containerfile -t "${image/:/-rabbitmq:}" --target rabbitmq .
+          docker save -o amqbroker-image.tar "$image" "${image/:/-zookeeper:}" "${image/:/-rabbitmq:}"
       - uses: actions/upload-artifact@v4
         with:
           name: image-${{ matrix.runner }}
