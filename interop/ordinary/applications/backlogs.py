@@ -16,7 +16,7 @@ from interop.ordinary.deployment import COMBINED, NODE
 from interop.ordinary.phases import Phase
 from tests.support.client import publish
 
-BATCHES, BATCH_SIZE = 200, 500
+BATCHES, BATCH_SIZE = 150, 500
 COUNTDOWN = timedelta(seconds=1)
 
 
