@@ -21,6 +21,7 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.cluster.replication.critical_queues import (
     awaits_replica,
+    depends_on_node,
     is_unreplicated,
     queues_deleted_by_stop,
     queues_depending_on_node,
@@ -29,6 +30,7 @@ from amqbroker.cluster.replication.critical_queues import (
 from amqbroker.cluster.transport import protocol
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import paced
 from amqbroker.server.sockets.listeners import Listeners, StartError
 from amqbroker.sessions.flow.read_ahead import flush_all
 
@@ -96,7 +98,7 @@ class MaintenanceCommands:
         await _announce_drain(self._runner)
         await self._wait_for_replicas()
         # A drain that begins after this point waits for the queues that it would halt.
-        halts = _halt_warnings(self._runner)
+        halts = await _halt_warnings(self._runner)
         self._check_not_revived()
         await _hand_over_leadership(self._runner, self._admin, HANDOVER_TIMEOUT_S)
         self._check_not_revived()
@@ -159,13 +161,13 @@ class MaintenanceCommands:
 
     async def _wait_for_replicas(self) -> None:
         """Wait for lagging replicas on other nodes to catch up, so that they can take over."""
-        if not self._count_queues_catching_up():
+        if not await self._count_queues_catching_up():
             return
         logger.info("the drain is waiting for replicas on other nodes to catch up")
         with anyio.move_on_after(CATCH_UP_TIMEOUT_S):
             while self._admin.under_maintenance:
                 await anyio.sleep(CATCH_UP_POLL_S)
-                if not self._count_queues_catching_up():
+                if not await self._count_queues_catching_up():
                     break
             return
         logger.warning(
@@ -173,10 +175,10 @@ class MaintenanceCommands:
             "`amqbroker ctl check_if_node_is_quorum_critical` and "
             "check_if_node_is_mirror_sync_critical list them",
             CATCH_UP_TIMEOUT_S,
-            self._count_queues_catching_up(),
+            await self._count_queues_catching_up(),
         )
 
-    def _count_queues_catching_up(self) -> int:
+    async def _count_queues_catching_up(self) -> int:
         """Count the queues that depend on this node while another running node is catching up, or
         will replace an absent or draining one.
         """
@@ -184,10 +186,13 @@ class MaintenanceCommands:
         if not isinstance(broker.cluster, ClusterGateway):
             return 0
         nodes, may_assign = broker.cluster.nodes, _has_staying_peer(broker.cluster)
-        moving = filter(broker.cluster.placements.evacuation().is_pending, broker.all_queues())
-        needy = queues_depending_on_node(broker, nodes, can_change=True)
-        lacking = [q for q in needy if awaits_replica(broker, nodes, q, may_assign=may_assign)]
-        return len({*moving, *lacking})
+        evacuation, count = broker.cluster.placements.evacuation(), 0
+        async for queue in paced(broker.all_queues()):
+            count += evacuation.is_pending(queue) or (
+                depends_on_node(broker, nodes, queue, can_change=True)
+                and awaits_replica(broker, nodes, queue, may_assign=may_assign)
+            )
+        return count
 
     async def revive(self) -> Result:
         """End maintenance mode and accept connections again."""
@@ -238,14 +243,16 @@ def _deletion_warnings(runner: Runner, gateway: ClusterGateway) -> list[str]:
     return [text] if queues else []
 
 
-def _halt_warnings(runner: Runner) -> list[str]:
+async def _halt_warnings(runner: Runner) -> list[str]:
     gateway = runner.node.broker.cluster
     if not isinstance(gateway, ClusterGateway):
         return []
     evacuation = gateway.placements.evacuation()
+    if not evacuation.staying or len(evacuation.draining) < 2:
+        return []
     queues = [
         queue
-        for queue in runner.node.broker.all_queues()
+        async for queue in paced(runner.node.broker.all_queues())
         if queue.placement is not None
         and gateway.node_id in queue.placement.in_sync
         and evacuation.shortfall(queue, queue.placement, queue.placement.current()) > 0
@@ -254,7 +261,7 @@ def _halt_warnings(runner: Runner) -> list[str]:
         f"{len(queues)} queues accept no publishes once all draining nodes have stopped: "
         f"{format_queue_names(queues)}"
     )
-    return [text] if queues and evacuation.staying and len(evacuation.draining) > 1 else []
+    return [text] if queues else []
 
 
 async def _announce_drain(runner: Runner) -> None:

@@ -28,21 +28,22 @@ def queues_depending_on_node(broker: Broker, nodes: Nodes, *, can_change: bool) 
     `can_change` is whether new leaders can be elected. If it is false, every queue with an in-sync
     replica on this node is included.
     """
-    found: list[Queue] = []
-    for queue in broker.queues_by_id.values():
-        placement = queue.placement
-        if queue.deleted:
-            continue
-        if placement is None:
-            if queue.leader == nodes.own_id and is_unreplicated(queue):
-                found.append(queue)
-        elif nodes.own_id in placement.in_sync and (queue.durable or _wants_mirrors(broker, queue)):
-            remaining = [
-                each for each in placement.current() if each != nodes.own_id and nodes.is_up(each)
-            ]
-            if not can_change or len(remaining) < required_in_sync(queue):
-                found.append(queue)
-    return found
+    queues = broker.queues_by_id.values()
+    return [each for each in queues if depends_on_node(broker, nodes, each, can_change=can_change)]
+
+
+def depends_on_node(broker: Broker, nodes: Nodes, queue: Queue, *, can_change: bool) -> bool:
+    placement = queue.placement
+    if queue.deleted:
+        return False
+    if placement is None:
+        return queue.leader == nodes.own_id and is_unreplicated(queue)
+    if nodes.own_id not in placement.in_sync or not (
+        queue.durable or _wants_mirrors(broker, queue)
+    ):
+        return False
+    remaining = [each for each in placement.current() if each != nodes.own_id and nodes.is_up(each)]
+    return not can_change or len(remaining) < required_in_sync(queue)
 
 
 def queues_with_last_replica_here(broker: Broker, nodes: Nodes) -> list[Queue]:
