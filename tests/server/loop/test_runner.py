@@ -71,6 +71,29 @@ def test_only_the_correct_password_is_accepted(amqp_broker: Broker) -> None:
     pika.BlockingConnection(pika.URLParameters(amqp_broker.url)).close()
 
 
+@needs_interpreted
+def test_a_failing_timer_is_logged_and_stops_no_later_one(caplog) -> None:
+    node = MemoryNode()
+
+    async def test() -> None:
+        fired = anyio.Event()
+
+        class Target(TimerTarget):
+            def on_timer(self, kind: int, now: float) -> None:
+                assert kind > 0, "a bug"
+                fired.set()
+
+        made = runner.Runner(node.node, lambda *_: None, read_nothing, lambda *_: None)
+        for kind in range(2):
+            node.broker.timers.set(made.now + 0.01 * (1 + kind), Target(), kind)
+        made.end_turn()
+        await fired.wait()
+        made.abort()
+
+    anyio.run(test)
+    assert "an internal error occurred in a timer" in caplog.text
+
+
 def test_a_batch_that_completes_after_the_runner_aborts_is_ignored() -> None:
     node = MemoryNode()
     written: list[runner.WriteCallback] = []
