@@ -230,6 +230,8 @@ class JournalWriter:
                 task.loop.call_soon_threadsafe(task.on_done, failure)
             except RuntimeError:
                 pass  # The event loop has been closed in the meantime.
+            # An idle thread must not keep its last batch, which may hold a large body.
+            task = None
 
     def _next_task(self) -> WriteTask | None:
         """Wait for the thread's next batch, and update the mark file when that is due."""

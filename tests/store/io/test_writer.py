@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 
 import anyio
@@ -18,6 +19,7 @@ from amqbroker.store.io.writer import (
 from amqbroker.store.journal.batch import SMALL_BATCH_BYTES, Batch
 from amqbroker.store.segments.outbox import SegmentWrite
 from amqbroker.store.segments.segment import Segment
+from tests.support.polling import wait_until
 from tests.support.store.journal import write
 
 pytestmark = pytest.mark.anyio
@@ -227,4 +229,12 @@ async def test_a_batch_that_may_block_bypasses_the_thread_while_the_disk_is_fast
     await write(writer, blocking(1))
     await write(writer, blocking(1))
     assert disk.threads[-2:] == ["MainThread", "journal"]
+    writer.close()
+
+
+async def test_an_idle_writer_does_not_keep_its_last_batch() -> None:
+    writer, body = JournalWriter(Disk()), bytes(2 * BLOCKING_BATCH_BYTES_MAX)
+    references = sys.getrefcount(body)
+    await write(writer, Batch(1, [body], False, None, []))
+    wait_until(lambda: sys.getrefcount(body) == references, "the batch is freed")
     writer.close()
