@@ -43,8 +43,8 @@ def test_an_idle_client_is_not_waited_for_and_can_still_read_the_reason():
 
 def test_a_client_is_waited_for_until_it_has_received_its_output(monkeypatch):
     checks = []
-    is_quiet = shutdown.is_quiet
-    monkeypatch.setattr(shutdown, "is_quiet", lambda *given: checks.append(0) or is_quiet(*given))
+    is_idle = shutdown._is_idle
+    monkeypatch.setattr(shutdown, "_is_idle", lambda *given: checks.append(0) or is_idle(*given))
     with broker() as running:
         slow = connect(running).open_channel()
         slow.declare_queue("q")

@@ -11,10 +11,12 @@ import socket
 import struct
 from typing import TYPE_CHECKING, Final, final
 
+from amqbroker.server.sockets.tcp_info import bytes_acknowledged
+
 if TYPE_CHECKING:
     from amqbroker.server.sockets.connection import Connection
 
-# The maximum lingering time for a client that keeps sending.
+# The maximum lingering time for a client that keeps sending or receiving.
 LINGER_S_MAX: Final = 30.0
 # The socket is closed once the client has been idle for this long.
 IDLE_TIMEOUT_S: Final = 5.0
@@ -47,6 +49,7 @@ class Linger(asyncio.BufferedProtocol):
         self._buffer = buffer
         self._loop = loop
         self._is_client_active = False
+        self._acknowledged_bytes, self._progress_at = 0, loop.time()
         self._deadline = loop.time() + LINGER_S_MAX
         self._timer = self._schedule_check(transport)
         transport.set_protocol(self)
@@ -58,7 +61,8 @@ class Linger(asyncio.BufferedProtocol):
         return self._loop.call_later(quiet_s, self._close_if_idle, transport)
 
     def _close_if_idle(self, transport: asyncio.Transport) -> None:
-        if self._is_client_active and self._loop.time() < self._deadline:
+        is_active = self._is_receiving(transport) or self._is_client_active
+        if is_active and self._loop.time() < self._deadline:
             self._is_client_active = False
             self._timer = self._schedule_check(transport)
             return
@@ -67,8 +71,14 @@ class Linger(asyncio.BufferedProtocol):
             transport.close()
         self._timer = self._loop.call_later(CLOSE_TIMEOUT_S, transport.abort)
 
-    def note_activity(self) -> None:
-        self._is_client_active = True
+    def _is_receiving(self, transport: asyncio.Transport) -> bool:
+        """Return whether output remains, and the client has accepted some of it recently."""
+        if transport.is_closing() or not self._connection.is_sending():
+            return False
+        now, acknowledged = self._loop.time(), bytes_acknowledged(transport)
+        if acknowledged != self._acknowledged_bytes:
+            self._acknowledged_bytes, self._progress_at = acknowledged, now
+        return now < self._progress_at + IDLE_TIMEOUT_S
 
     # Callbacks from the event loop.
 
