@@ -22,6 +22,10 @@ from amqbroker.wire.outbox import Piece
 FILE_BYTES: Final = 32 * 1024 * 1024
 # The files take at most this fraction of the disk space that is not reserved.
 SPACE_DIVISOR: Final = 4
+# The journal keeps this fraction of the free space below `disk.free_limit`, and this minimum.
+JOURNAL_DIVISOR: Final = 4
+JOURNAL_BYTES_MIN: Final = 8 * 1024 * 1024
+LENT_BYTES_MAX: Final = 1024 * 1024 * 1024
 CHUNKS_PER_WRITE: Final = 32
 NONCE_BYTES: Final = 12
 
@@ -89,15 +93,21 @@ class SpoolFiles:
     def open_files(self) -> list[SpoolFile]:
         return [file for each in self._files if (file := each()) is not None]
 
-    def write(self, chunks: list[list[Piece]], reserved_bytes: int) -> list[Extent]:
-        """Write chunks, and return where each one is. Raises OSError."""
+    def write(
+        self, chunks: list[list[Piece]], reserved_bytes: int, lendable_bytes: int = 0
+    ) -> list[Extent]:
+        """Write chunks, and return where each one is. Raises OSError.
+
+        `reserved_bytes` of the disk stay free, except for some of the `lendable_bytes` in them.
+        """
         files, status = self.open_files(), os.statvfs(self._directory)
         size = sum(len(piece) for pieces in chunks for piece in pieces)
         used = sum(each.size for each in files)
-        if (
-            used + size
-        ) * SPACE_DIVISOR > status.f_bavail * status.f_frsize + used - reserved_bytes:
-            raise OSError(errno.ENOSPC, "the free disk space is close to disk.free_limit")
+        spare = status.f_bavail * status.f_frsize + used - reserved_bytes
+        lendable_bytes += min(spare, 0)
+        lent = lendable_bytes - max(lendable_bytes // JOURNAL_DIVISOR, JOURNAL_BYTES_MIN)
+        if used + size > max(spare, 0) // SPACE_DIVISOR + min(max(lent, 0), LENT_BYTES_MAX):
+            raise OSError(errno.ENOSPC, "too little disk space is free (see disk.free_limit)")
         file = next((each for each in files if each.size < FILE_BYTES), None)
         if file is None:
             file = SpoolFile(self._directory, self._close)

@@ -71,7 +71,12 @@ class Spool:
             self._is_busy = True
             alarms = self._broker.alarms
             reserved_bytes = alarms.disk_free_limit + alarms.disk_pending_bytes
-            write = partial(self._files.write, [each.pieces for each in chunks], reserved_bytes)
+            # Only deliveries can end a disk alarm, so they may borrow from below the limit.
+            is_urgent = any(each.share.budget.is_exhausted for each in ends)
+            may_borrow = is_urgent and alarms.disk_is_low and not alarms.disk_full
+            lendable_bytes = alarms.disk_free_limit if may_borrow else 0
+            pieces = [each.pieces for each in chunks]
+            write = partial(self._files.write, pieces, reserved_bytes, lendable_bytes)
             self._run(write, partial(self._end_write, chunks, ends))
 
     def _end_write(

@@ -3,6 +3,7 @@
 import os
 import resource
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -43,6 +44,21 @@ def test_a_file_is_shared_until_it_is_full_and_ends_with_its_last_chunk(tmp_path
 def test_the_reserved_disk_space_is_not_used(tmp_path):
     with pytest.raises(OSError, match=r"disk\.free_limit"):
         SpoolFiles(str(tmp_path), os.close).write([[b"x"]], shutil.disk_usage(tmp_path).total)
+
+
+@pytest.mark.parametrize(("free_mib", "lent_mib"), [(40, 30), (12, 4), (8, 0)])
+def test_the_journal_keeps_a_part_of_the_lendable_space(tmp_path, monkeypatch, free_mib, lent_mib):
+    monkeypatch.setattr(
+        os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_mib, f_frsize=1 << 20)
+    )
+    files, limit, chunks = (
+        SpoolFiles(str(tmp_path), os.close),
+        50 << 20,
+        [[bytes(1 << 20)]] * lent_mib,
+    )
+    with pytest.raises(OSError, match="too little disk space"):
+        files.write([*chunks, [b"x"]], limit, limit)
+    assert len(files.write(chunks, limit, limit)) == lent_mib
 
 
 def test_the_reserved_descriptors_are_not_used(tmp_path):
