@@ -110,6 +110,7 @@ class QueueContext:
         self.waiting_per_queue_max: i64 = WAITING_PER_QUEUE_MAX
         self.delayed_quota = Quota()
         self.blocked_quota = Quota()
+        self.due_task_quota = Quota()
         self.holders = Holders(list) if holders is None else holders
         self.log_lines: list[LogLine] = []
         # The number and time of the latest statistics sample (runtime/traffic.py).

@@ -21,6 +21,7 @@ def check_accounts(broker: Broker) -> None:
     if not any(isinstance(holder, WaitingMessages) for holder in broker.holders()):
         assert broker.memory.saved_by_packing == broker.memory.group_cache_bytes == 0
         assert broker.context.blocked_quota.count == 0
+        assert broker.context.due_task_quota.count == 0
     held = [entry for holder in broker.holders() for entry in holder.held_entries()]
     entries = [entry for entry in held if entry.file not in (ON_REMOTE_NODE, IN_STREAM)]
     assert all(entry.outstanding for entry in held), "a message is held, and not marked"

@@ -57,6 +57,8 @@ class Alarms:
         # the operating system.
         self.retained_memory_bytes: i64 = 0
         self.memory_watermark: i64 = NO_WATERMARK
+        # The memory and swap space of the machine or container.
+        self.memory_total_bytes: i64 = 1 << 60
         self.memory_is_low = False
         # The memory used by the deduplication ids of all queues.
         self.deduplication_bytes: i64 = 0

@@ -23,6 +23,7 @@ from mypy_extensions import i64
 
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.limits.ttl import drop_expired
 from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.waiting.due_times import is_restoring
@@ -118,6 +119,7 @@ def _drop_until_within_limits(
     reason = MAXLEN
     wall_ms = queue.context.wall_ms()
     drops: i64 = 0
+    drops_at_expiry: i64 = 0
     while not is_restoring(queue):
         if queue.dead_letters is not None and queue.dead_letters.is_resuming:
             # Restored dead letters must not be mistaken for an excess of ready messages.
@@ -128,6 +130,9 @@ def _drop_until_within_limits(
             break
         queue.restore_skipped()
         if queue.schedule is not None:
+            if one_by_one and queue.schedule.due_tasks.may_hide_expired(wall_ms):
+                queue.ensure_pruner().needs_head_read = True
+                break
             queue.schedule.due_tasks.recall_counted()
         line = queue.first_line()
         ready = line.ready
@@ -140,6 +145,17 @@ def _drop_until_within_limits(
         if queue.schedule is not None and queue.schedule.pass_uncounted_head(line):
             drops_max -= 1
             continue
+        must_expire = one_by_one and drops > drops_at_expiry
+        if (
+            must_expire
+            and queue.schedule is not None
+            and queue.schedule.pass_task_without_ttl(line)
+        ):
+            # The expired messages behind this task must not push it out of the queue.
+            _discard_displaced(queue, dropped, reason)
+            dropped = []
+            drops_at_expiry = drops = drops + drop_expired(queue, drops_max - drops, True)
+            continue
         if not line.is_head_loaded():
             if not _drop_whole_segment(queue, line, excess, excess_bytes):
                 queue.ensure_pruner().needs_head_read = True
@@ -148,16 +164,14 @@ def _drop_until_within_limits(
             entry = ready.take()
             has_expired = one_by_one and drops > 0 and 0 < entry.expires_at <= wall_ms
             if has_expired != (reason == EXPIRED):
-                if dropped:
-                    _discard_displaced(queue, dropped, reason)
-                    dropped = []
+                _discard_displaced(queue, dropped, reason)
+                dropped = []
                 reason = EXPIRED if has_expired else MAXLEN
             dropped.append(entry)
         if reason == MAXLEN:
             line.overflow_drops += before - ready.count
         drops += 1
-    if dropped:
-        _discard_displaced(queue, dropped, reason)
+    _discard_displaced(queue, dropped, reason)
     return drops
 
 
@@ -165,6 +179,8 @@ def _discard_displaced(queue: Queue, dropped: list[QueueEntry], reason: int) -> 
     """Discard messages that newer ones pushed out of a full queue. They stay on disk until the
     newer messages are written.
     """
+    if not dropped:
+        return
     log = queue.line.log
     if log is None:
         queue.discard(dropped, reason)

@@ -198,6 +198,8 @@ class Memory:
         self.evicted_unacked_count: i64 = 0
         # Whether more outstanding messages must be paged out.
         self.is_evicting_unacked = False
+        # Set while the machine has too little memory for a large body (flow/large_bodies.py).
+        self.yields_to_uploads = False
         # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
         # Likewise, the lines whose scheduled or blocked messages are paged out without memory
@@ -293,8 +295,11 @@ class Memory:
             line.spill_target_bytes = keep_bytes
 
     def _resident_bytes(self) -> i64:
-        """Return the size of the messages that are not being written to segments."""
-        return self.bytes - self.writing_bytes - self.unacked_writing_bytes
+        """Return the size of the messages that are not being written to segments, plus the room
+        that they must leave for uploads.
+        """
+        size = self.bytes - self.writing_bytes - self.unacked_writing_bytes
+        return size + self.bytes_max * 3 // 4 if self.yields_to_uploads else size
 
     def needs_paging(self) -> bool:
         """Return whether memory is over the limit and a new round of paging should start."""

@@ -48,8 +48,8 @@ STATM: Final = Path("/proc/self/statm")
 STATM_BYTES_MAX: Final = 256
 CGROUP: Final = Path("/proc/self/cgroup")
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
-# An empty broker takes more memory than this.
-PROCESS_BYTES_MIN: Final = 24 * 1024 * 1024
+# An empty broker takes about this much memory.
+PROCESS_BYTES_MIN: Final = 48 * 1024 * 1024
 
 logger = logging.getLogger("amqbroker")
 
@@ -146,20 +146,23 @@ class ResourceLimits:
             )
 
 
-def body_capacity_bytes(machine_bytes: int, meminfo: Path = Path("/proc/meminfo")) -> int:
-    """Return the size beyond which a body cannot be received, because joining it takes a copy."""
+def with_swap_bytes(machine_bytes: int, meminfo: Path = Path("/proc/meminfo")) -> int:
+    """Return the sum of the machine's memory and its swap space."""
     try:
         swap_bytes = 1024 * int(meminfo.read_bytes().split(b"SwapTotal:")[1].split()[0])
     except (OSError, IndexError, ValueError):
         swap_bytes = machine_bytes
-    return max(machine_bytes + swap_bytes - PROCESS_BYTES_MIN, machine_bytes // 2) // 2
+    return machine_bytes + swap_bytes
 
 
 def set_limits(node: Node, config: Config) -> None:
     """Set the node's memory and disk limits from the configuration."""
     machine_bytes = machine_memory_bytes()
     limits = ResourceLimits(config, machine_bytes)
-    capacity = node.large_bodies.capacity_bytes = body_capacity_bytes(machine_bytes)
+    total_bytes = node.broker.alarms.memory_total_bytes = with_swap_bytes(machine_bytes)
+    is_encrypted = node.broker.journal.format.keyring is not None
+    node.large_bodies.limit_to(max(total_bytes - PROCESS_BYTES_MIN, total_bytes // 2), is_encrypted)
+    capacity = node.large_bodies.capacity_bytes
     if capacity < config.limits.message_size_bytes_max:
         logger.warning(
             "limits.message_size_bytes_max is %d bytes, but this machine's memory can receive only "
@@ -297,8 +300,9 @@ class ResourceMonitor:
         """
         alarms = self._runner.node.broker.alarms
         accounted = alarms.accounted_memory_bytes
+        is_urgent = alarms.memory_is_low or self._runner.node.broker.memory.yields_to_uploads
         if self._malloc_trim is None or not self._trim_policy.is_due(
-            resident - accounted, accounted, is_urgent=alarms.memory_is_low
+            resident - accounted, accounted, is_urgent
         ):
             return
         await anyio.to_thread.run_sync(self._malloc_trim, 0)

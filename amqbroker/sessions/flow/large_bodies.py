@@ -9,6 +9,9 @@ it has completed a message.
 At least two connections get a reservation, so one stalled sender delays nobody for long. Several
 could, so a sender that does not use its reservation while others wait is disconnected.
 
+A reservation also waits while it would not fit into the machine beside the memory that is in use.
+The queues page out meanwhile.
+
 A memory alarm must not stop the messages that cause it. A reservation that precedes the alarm
 therefore comes with *credit*, the bytes that the connection may publish during the alarm. If
 messages in transit still sustain the alarm, one more connection at a time gets credit.
@@ -22,6 +25,7 @@ from amqbroker.errors import RESOURCE_ERROR, ConnectionException
 from amqbroker.message import Message
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.flow.blocking import block_publisher
+from amqbroker.wire.parser import HUGE_BODY_BYTES
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -40,6 +44,13 @@ CHECK_INTERVAL_S: Final = 1.0
 STALLED_CHECKS: Final = 10
 # Credit exceeds the reservation by this factor, because other channels may interleave messages.
 CREDIT_FACTOR: Final = 2
+# The copies of a body that exist while it is joined or read from disk, or while it is encrypted.
+COPIES: Final = 2
+ENCRYPTED_COPIES: Final = 3
+# Reservations leave this fraction of the machine's memory free.
+MARGIN_DIVISOR: Final = 8
+# A body stops waiting for memory after this many measurements without an upload or paging.
+IDLE_MEASUREMENTS_MAX: Final = 3
 
 
 @final
@@ -65,14 +76,23 @@ class LargeBodies(TimerTarget):
 
     def __init__(self) -> None:
         self.received_bytes = 0
-        # The size of the bodies that the machine's memory can hold while they are being joined.
+        # The size of the bodies that the machine's memory can hold, with their copies.
         self.capacity_bytes: int = 1 << 60
+        self._copies = COPIES
+        # The size of all messages at the last measurement, and of the last body completed since.
+        self._measured_bytes = self._completed_bytes = 0
+        self._idle_measurements = 0
         self._sustains_alarm = False
         self._pooled_bytes = 0
         self._reserved_bytes = 0
         self._admitted: dict[Client, Upload] = {}
         self._waiting: dict[Client, Upload] = {}
         self._timer: Timer | None = None
+
+    def limit_to(self, free_bytes: int, is_encrypted: bool) -> None:
+        """Derive the capacity from the memory that a node without messages has left."""
+        self._copies = ENCRYPTED_COPIES if is_encrypted else COPIES
+        self.capacity_bytes = free_bytes // self._copies
 
     def update(self, client: Client) -> ConnectionException | None:
         """Account for input that was just parsed. Return an error if the connection must close."""
@@ -82,6 +102,7 @@ class LargeBodies(TimerTarget):
             return None
         if client.upload is not None and size < client.upload.size:
             # A message is complete. The next one waits behind those of other connections.
+            self._completed_bytes = client.upload.size
             self._remove(client)
         watermark = int(broker.alarms.memory_watermark)
         if size <= LARGE_BYTES or watermark < 0 or client.is_draining():
@@ -138,7 +159,7 @@ class LargeBodies(TimerTarget):
             limit: int = broker.alarms.memory_watermark // RESERVED_DIVISOR
             if len(self._admitted) < RESERVATIONS_MIN:
                 limit = self.capacity_bytes
-            if self._admitted and total > limit:
+            if (self._admitted and total > limit) or self._awaits_memory(client):
                 self._schedule_check(broker)
                 return
             upload = self._waiting[client]
@@ -146,9 +167,35 @@ class LargeBodies(TimerTarget):
             if not broker.alarm_reason:
                 client.alarm_credit = CREDIT_FACTOR * upload.reserved
 
+    def _awaits_memory(self, client: Client) -> bool:
+        broker, alarms = client.broker, client.broker.alarms
+        sizes = [each.reserved for each in self._admitted.values()]
+        needed = int(broker.memory.bytes) + self._pooled_bytes
+        for size in [*sizes, self._completed_bytes, _size_to_reserve(client)]:
+            is_copied = size < HUGE_BODY_BYTES or self._copies > COPIES
+            needed += size * self._copies if is_copied else size
+        # Memory that was freed after the measurement may still be resident.
+        growth = max(needed - self._measured_bytes, _size_to_reserve(client))
+        total = int(alarms.memory_total_bytes)
+        if int(alarms.memory_bytes) + growth <= total - total // MARGIN_DIVISOR:
+            return False
+        broker.memory.yields_to_uploads = True
+        return self._idle_measurements < IDLE_MEASUREMENTS_MAX
+
+    def memory_measured(self, broker: Broker) -> None:
+        """Grant the reservations that fit now."""
+        memory = broker.memory
+        self._measured_bytes, self._completed_bytes = int(memory.bytes) + self.received_bytes, 0
+        memory.yields_to_uploads &= bool(self._waiting or self._admitted)
+        is_paging = memory.blocks_publishers() and not broker.journal.broken
+        is_idle = bool(self._waiting) and not (self._admitted or is_paging)
+        self._idle_measurements = self._idle_measurements + 1 if is_idle else 0
+        self._admit()
+
     def _reserve(self, client: Client, upload: Upload) -> None:
         self._waiting.pop(client, None)
         self._admitted[client] = upload
+        self._idle_measurements = 0
         upload.is_waiting, upload.checked_size = False, upload.size
         upload.reserved = _size_to_reserve(client)
         self._pooled_bytes -= upload.size

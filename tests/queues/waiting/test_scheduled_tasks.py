@@ -1,7 +1,7 @@
 """A scheduled Celery task fares like one that a worker holds."""
 
 import pytest
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Queue
 
 from amqbroker.management.policies import set_policy
 from tests.queues.waiting.groups import GROUPS
@@ -105,6 +105,53 @@ def test_due_tasks_shield_no_other_message(any_node, limit, kept, restarts, has_
         assert ch.get_bodies("q") == [b"10", b"11", b"12", *kept]
 
 
+def test_due_tasks_stay_in_the_ready_list_if_nothing_behind_them_can_expire(any_node):
+    ch = served(any_node, TTL)
+    schedule(any_node, ch, 10, -1, 11, 12)
+    any_node.advance(13.0)
+    assert any_node.queue("q").schedule.due_tasks.entries.count == 1
+    assert ch.get_bodies("q") == [b"10", b"11", b"12"]
+
+
+def test_messages_expire_late_while_the_node_cannot_set_more_tasks_aside(node):
+    quota, ch = node.broker.context.due_task_quota, served(node, TTL)
+    quota.count_max = 2
+    schedule(node, ch, 10, 11, 12)
+    node.advance(13.0)
+    schedule(node, ch, -1)
+    node.advance(2.0)
+    assert (quota.count, node.queue("q").ready_count()) == (2, 4)
+    assert ch.must_get("q", no_ack=True).body == b"10"
+    assert node.queue("q").ready_count() == 2
+    ch.call(Queue.Purge(queue="q"), Queue.PurgeOk)
+    assert quota.count == 0
+
+
+def test_expired_messages_behind_a_task_do_not_push_it_out(node):
+    ch = declare(node, {"x-max-length": 2})
+    ch.publish(b"oldest", key="q")
+    schedule(node, ch, 10)
+    node.advance(11.0)
+    policy(node, message_ttl=0)
+    with ch.peer.one_write():
+        for _ in range(3):
+            ch.publish(b"expired", key="q")
+    assert ch.get_bodies("q") == [b"10"]
+
+
+def test_a_new_length_limit_reads_the_expired_messages_behind_a_task():
+    node = PagingNode()
+    ch = declare(node)
+    ch.publish(b"oldest", key="q")
+    schedule(node, ch, 10)
+    node.advance(11.0)
+    policy(node, message_ttl=0)
+    schedule(node, ch, *range(-300, 0), size=200)
+    press(node)
+    policy(node, message_ttl=0, max_length=2)
+    assert [int(each) for each in ch.get_bodies("q")] == [10]
+
+
 def test_a_requeued_task_counts_towards_the_length_limit(any_node):
     node = any_node
     ch = served(node, TTL | ONE)
@@ -115,11 +162,14 @@ def test_a_requeued_task_counts_towards_the_length_limit(any_node):
     assert ch.get_bodies("q") == [b"11", b"-1"]
 
 
-def test_a_paged_out_due_task_keeps_its_delivery_count():
+@pytest.mark.parametrize("is_set_aside", [False, True])
+def test_a_paged_out_due_task_keeps_its_delivery_count(is_set_aside):
     node = PagingNode()
     ch = served(node, TTL)
     schedule(node, ch, 10)
     node.advance(11.0)
+    if is_set_aside:
+        schedule(node, ch, -1)
     slow_worker(node.channel()).close()
     press(node)
     policy(node, delivery_limit=5)
@@ -153,6 +203,7 @@ def test_due_tasks_that_were_read_ahead_are_not_evicted_again():
     ch = served(node, TTL)
     schedule(node, ch, *range(10, 20))
     node.advance(21.0)
+    schedule(node, ch, -1)
     press(node)
     assert list(work(slow_worker(ch), 1)) == [10]
     press(node)

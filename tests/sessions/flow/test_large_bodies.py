@@ -5,13 +5,15 @@ from random import Random
 
 import pytest
 from pamqp import body, commands, header
+from pamqp.frame import marshal
 
 from amqbroker.core.resources.memory_usage import MemoryUsage
-from amqbroker.server.resources.monitor import body_capacity_bytes
-from amqbroker.sessions.flow.large_bodies import LARGE_BYTES, STALLED_CHECKS
-from amqbroker.wire.parser import Parser
+from amqbroker.server.resources.monitor import with_swap_bytes
+from amqbroker.sessions.flow.large_bodies import IDLE_MEASUREMENTS_MAX, LARGE_BYTES, STALLED_CHECKS
+from amqbroker.wire.parser import HUGE_BODY_BYTES, Parser
 from tests.support.client import publish
 from tests.support.links.sites import LOCAL, Sites
+from tests.support.queues.paging import PagingNode
 
 PIECE, PIECES = 65_536, 32
 SIZE = PIECE * PIECES
@@ -151,7 +153,7 @@ def test_a_parser_does_not_keep_its_last_message():
 def measure(node, other_bytes=WATERMARK - SIZE // 2):
     """Report the memory of the incomplete bodies plus `other_bytes`, and return any alarm."""
     usage = MemoryUsage(other_bytes + node.node.large_bodies.received_bytes)
-    node.node.memory_measured(0, node.now, usage)
+    node.node.memory_measured(usage.total(), node.now, usage)
     node.run()
     return node.node.broker.alarm_reason
 
@@ -245,7 +247,57 @@ def test_a_body_that_can_never_fit_is_refused_without_being_kept(node):
     sender.ch.expect_channel_close(406)
 
 
-@pytest.mark.parametrize(("swap_kib", "fits"), [(0, False), (100_000, True)])
-def test_swap_space_counts_towards_the_largest_body(tmp_path, swap_kib, fits):
+@pytest.mark.parametrize("swap_kib", [0, 100_000])
+def test_swap_space_counts_as_memory(tmp_path, swap_kib):
     (tmp_path / "meminfo").write_text(f"SwapCached: 0 kB\nSwapTotal: {swap_kib} kB\n")
-    assert (body_capacity_bytes(256 << 20, tmp_path / "meminfo") >= 128 << 20) == fits
+    total_bytes = with_swap_bytes(256 << 20, tmp_path / "meminfo")
+    assert total_bytes == (256 << 20) + 1024 * swap_kib
+
+
+def test_an_upload_waits_for_another_if_the_memory_in_use_leaves_room_for_only_one(node):
+    node.broker.alarms.memory_total_bytes = 10 * SIZE
+    assert not measure(node, 5 * SIZE)
+    first, second = Sender(node, 20), Sender(node, 20)
+    for _ in range(2 * IDLE_MEASUREMENTS_MAX):
+        measure(node, 5 * SIZE)
+        assert second.is_paused()
+    assert first.send()
+    assert second.is_paused()
+    measure(node, 5 * SIZE)
+    assert second.send()
+
+
+def test_queues_page_out_for_an_upload_which_then_stops_waiting():
+    node = PagingNode()
+    node.node.limit_memory(WATERMARK, 2 * SIZE)
+    node.broker.memory.tail_bytes_max = 2 * SIZE
+    node.broker.alarms.memory_total_bytes = 8 * SIZE
+    ch = node.channel()
+    ch.declare_queue("q")
+    ch.fill("q", *[bytes(PIECE)] * PIECES)
+    assert node.broker.memory.bytes > SIZE
+    measure(node, 6 * SIZE)
+    sender = Sender(node, 20)
+    for _ in range(IDLE_MEASUREMENTS_MAX):
+        assert sender.is_paused()
+        measure(node, 6 * SIZE)
+    assert node.broker.memory.bytes < SIZE // 2
+    assert sender.send()
+    measure(node, 6 * SIZE)
+    assert not node.broker.memory.yields_to_uploads
+
+
+@pytest.mark.parametrize("ends", [True, False])
+def test_a_huge_body_is_assembled_in_place(ends):
+    size, piece = HUGE_BODY_BYTES + 5, Random(0).randbytes(100_003)
+    whole, parser = (piece * 400)[:size], Parser(0, size)
+    frames = [commands.Basic.Publish(), header.ContentHeader(0, size)]
+    frames += [body.ContentBody(whole[at : at + 130_000]) for at in range(0, size, 130_000)]
+    data = b"".join(marshal(each, 1) for each in frames)
+    *reads, last = (data[at : at + 200_000] for at in range(0, len(data), 200_000))
+    assert not any(map(parser.receive, reads))
+    assert not parser._assembly.parts
+    if not ends:
+        parser.discard_bodies()
+    assert [each.body == (whole if ends else b"") for each in parser.receive(last)] == [True]
+    assert parser.partial_bytes == 0
