@@ -70,7 +70,10 @@ def not_authorised(reason: str) -> ApiError:
 
 @final
 class Response:
-    """An HTTP response, whose body is either a document to encode as JSON or raw bytes."""
+    """An HTTP response, whose body is either a document to encode as JSON or raw bytes.
+
+    A document that is an iterator becomes a list, whose items are encoded and freed one at a time.
+    """
 
     def __init__(
         self,

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Final, final
 from urllib.parse import parse_qsl, quote, unquote
@@ -376,6 +376,12 @@ async def encode_in_slices(pace: Pacer, document: object) -> list[bytes]:
             chunks.append((b"," if chunks else b"{") + encode_json(name) + b":")
             chunks += await encode_in_slices(pace, value)
         return [*chunks, b"}"]
+    if isinstance(document, Iterator):
+        # Concatenating also frees the spare capacity of the encoder's buffer.
+        parts = await pace.collect(
+            (b"," if number else b"") + encode_json(item) for number, item in enumerate(document)
+        )
+        return [b"[", *parts, b"]"]
     if not isinstance(document, list) or not document:
         return [encode_json(document)]
     items = await pace.collect(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from codecs import getincrementaldecoder
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final, cast
 
@@ -193,20 +194,28 @@ def _check_property(name: str, value: object) -> None:
 
 
 def message_row(
-    message: Message, redelivered: bool, deliveries: int, body_bytes_max: int, size: int = 0
+    message: Message,
+    redelivered: bool,
+    deliveries: int,
+    body_bytes_max: int,
+    size: int = 0,
+    *,
+    base64: bool = False,
 ) -> list[object]:
     """Return a message as a row of MESSAGE_COLUMNS. A body that is not UTF-8 is base64-encoded.
 
-    `size` is the original size of a body that is already truncated.
+    `size` is the original size of a body that is already truncated. `base64` encodes any body.
     """
     size = size or len(message.body)
     end = 1 + message.address[0]
     body = message.body[:body_bytes_max]
     is_complete = len(body) == size
-    try:
-        # A truncated body may end in the middle of a character.
-        payload, encoding = getincrementaldecoder("utf-8")().decode(body, is_complete), "string"
-    except UnicodeDecodeError:
+    payload, encoding = None, "string"
+    if not base64:
+        with suppress(UnicodeDecodeError):
+            # A truncated body may end in the middle of a character.
+            payload = getincrementaldecoder("utf-8")().decode(body, is_complete)
+    if payload is None:
         payload, encoding = b64encode(body).decode(), "base64"
     return [
         message.address[1:end].decode("utf-8", "surrogateescape"),

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import binascii
 from base64 import b64decode, b64encode
+from functools import partial
 from secrets import token_urlsafe
 from typing import Final
 
@@ -37,6 +38,7 @@ from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
 from amqbroker.queues.state_names import BLOCKED, READY
 from amqbroker.queues.streams.stamps import OFFSET_HEADER
 from amqbroker.queues.streams.subscription import FIRST
+from amqbroker.server.loop.time_slices import drained
 from amqbroker.sessions.access.permissions import TOPIC
 from amqbroker.sessions.flow.publish_limits import may_publish
 from amqbroker.transfer.filter_syntax import parse_filter
@@ -156,9 +158,8 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
     if ack_mode == PEEK_MODE:
         if not 0 <= wait_s <= WAIT_S_MAX:
             raise bad_request(f"wait_s must be a number from 0 to {WAIT_S_MAX}, not {wait_s}")
-        if wait_s == 0:
-            return await _peek(api, arguments, encoding)
-        return DeferredResponse(lambda: _poll_peek(api, request.user, arguments, encoding, wait_s))
+        peek = partial(_peek, api, request.user, arguments, encoding, wait_s)
+        return DeferredResponse(peek) if wait_s else await peek()
     if ack_mode == MANUAL_ACK_MODE or wait_s != 0:
         arguments.update(
             wait_s=wait_s, return_after_s=fields.number("return_after_s", DEFAULT_LEASE_S)
@@ -166,7 +167,7 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
         return DeferredResponse(
             lambda: _lease_messages(api, request.user, arguments, ACK_MODES.get(ack_mode), encoding)
         )
-    outcome = ACK_MODES[ack_mode]
+    outcome, arguments["base64"] = ACK_MODES[ack_mode], encoding == "base64"
     rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
     return await _messages_response(api, arguments, rows, outcome, encoding)
 
@@ -210,15 +211,6 @@ def _peek_selection(api: Api, request: Request, fields: JsonFields) -> Item:
     return selection
 
 
-async def _peek(api: Api, arguments: Item, encoding: str) -> Response:
-    """Return the messages at the head of a queue, without removing them or marking them
-    delivered.
-    """
-    return await _messages_response(
-        api, arguments, await api.rows("peek", **arguments), "requeue", encoding
-    )
-
-
 def _check_access(api: Api, user: User, arguments: Item) -> None:
     """Raise 401 if the user has lost access to the queue while the request was waiting."""
     access.check_login(api.broker, user)
@@ -228,15 +220,16 @@ def _check_access(api: Api, user: User, arguments: Item) -> None:
         raise not_authorised(refusal)
 
 
-async def _poll_peek(api: Api, user: User, arguments: Item, encoding: str, wait_s: int) -> Response:
-    """Poll for up to `wait_s` until the queue has messages to peek at."""
+async def _peek(api: Api, user: User, arguments: Item, encoding: str, wait_s: int) -> Response:
+    """Return a queue's first messages without changing them. Poll for up to `wait_s` for some."""
     deadline = api.runner.loop.time() + wait_s
-    result = await _peek(api, arguments, encoding)
-    while not result.document and api.runner.loop.time() < deadline:
+    peek = partial(api.rows, "peek", base64=encoding == "base64", **arguments)
+    rows = await peek()
+    while not rows and api.runner.loop.time() < deadline:
         await asyncio.sleep(PEEK_POLL_S)
-        result = await _peek(api, arguments, encoding)
+        rows = await peek()
         _check_access(api, user, arguments)
-    return result
+    return await _messages_response(api, arguments, rows, "requeue", encoding)
 
 
 async def _await_lease(api: Api, user: User, arguments: Item) -> list[Item]:
@@ -312,7 +305,8 @@ async def _messages_response(
     if outcome != "requeue":
         count += len(rows)
     return Response(
-        [_format_message(row, count - position, encoding) for position, row in enumerate(rows, 1)]
+        _format_message(row, count - position, encoding)
+        for position, row in enumerate(drained(rows), 1)
     )
 
 
@@ -325,10 +319,8 @@ async def _stream_messages_response(
     )
     last = sum(stream["last_offset"] or 0 for stream in streams)
     return Response(
-        [
-            _format_message(row, last - row["properties"]["headers"][OFFSET_HEADER], encoding)
-            for row in rows
-        ]
+        _format_message(row, last - row["properties"]["headers"][OFFSET_HEADER], encoding)
+        for row in drained(rows)
     )
 
 

@@ -5,7 +5,7 @@ Source: RabbitMQ's `rabbit_mgmt_util` (`reply_list_or_paginate`).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from heapq import merge
 from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar, final
@@ -13,7 +13,7 @@ from typing import Final, Generic, NamedTuple, TypeVar, final
 from amqbroker.api.http import Item, Raw, Request, bad_request, encode_json
 from amqbroker.api.listings.columns import select_columns
 from amqbroker.api.pacing import Pacer
-from amqbroker.server.loop.time_slices import chunks_of
+from amqbroker.server.loop.time_slices import chunks_of, drained
 from amqbroker.text.patterns import Pattern, PatternError
 
 T = TypeVar("T")
@@ -150,7 +150,7 @@ async def sort_and_paginate(
     all_entries = await pace.collect_response(entries)
     total_count = len(all_entries)
     found = await pace.collect(
-        None if each.sort_key is FILTERED_OUT_KEY else each for each in _drain(all_entries)
+        None if each.sort_key is FILTERED_OUT_KEY else each for each in drained(all_entries)
     )
     found_count = len(found)
     reverse = request.flag("sort_reverse")
@@ -158,22 +158,15 @@ async def sort_and_paginate(
         ordered = (await first_entries(pace, found, page.stop, reverse))[page.start :]
     else:
         ordered = await _sort_in_chunks(pace, found, reverse)
-    await pace.collect(None for _ in _drain(found))
-    items = await pace.collect(each.value for each in _drain(ordered))
+    await pace.collect(None for _ in drained(found))
+    items = await pace.collect(each.value for each in drained(ordered))
     return page_document(page, items, found_count, total_count) if is_paged(request) else items
 
 
 async def free_items(pace: Pacer, document: object) -> None:
     """Free a long list of encoded items in time slices. This empties the list."""
     if isinstance(document, list) and len(document) > PAGE_SIZE_MAX and type(document[0]) is Raw:
-        await pace.collect(None for _ in _drain(document))
-
-
-def _drain(items: list[T]) -> Iterator[T]:
-    """Remove and yield the items in order, so that a long list is not freed all at once."""
-    items.reverse()
-    while items:
-        yield items.pop()
+        await pace.collect(None for _ in drained(document))
 
 
 def is_paged(request: Request) -> bool:

@@ -75,3 +75,10 @@ def chunks_of(items: list[T], size: int = CHUNK_SIZE) -> Iterator[list[T]]:
     """Yield consecutive parts of a list."""
     for start in range(0, len(items), size):
         yield items[start : start + size]
+
+
+def drained(items: list[T]) -> Iterator[T]:
+    """Remove and yield the items in order, so that they are freed one at a time."""
+    items.reverse()
+    while items:
+        yield items.pop()
