@@ -241,6 +241,7 @@ class HandoverStates:
 
     def store_all(self) -> None:
         """Store the states that no leader has used yet, because this node is stopping."""
+        self.forget_unknown_queues()
         for queue_id, state in self._states.items():
             # This process's publishes are never resent, and their numbers are not stored.
             state.publish_numbers.pop(self._publish_numbers.own_source_id, None)
@@ -258,11 +259,14 @@ class HandoverStates:
         if state.record:
             self._states[queue.id] = state
 
-    def on_handover_state(self, _node: str, unpacker: Unpacker) -> None:
+    def on_handover_state(self, node: str, unpacker: Unpacker) -> None:
         """Keep a state, unless it has arrived too late. Raises PacketError."""
-        queue = self._broker.queues_by_id.get(unpacker.number())
-        state = _read_state(unpacker)
-        if queue is not None and queue.role == REMOTE_LEADER:
+        queue_id = unpacker.number()
+        queue, state = self._broker.queues_by_id.get(queue_id), _read_state(unpacker)
+        if queue is None and node in self._nodes.stopping:
+            # The state may have overtaken the queue's declaration, which the controller sends.
+            self._states[queue_id] = state
+        elif queue is not None and queue.role == REMOTE_LEADER:
             self._states[queue.id] = state
             self.discard_if_outdated(queue)
 
@@ -277,6 +281,10 @@ class HandoverStates:
 
     def forget(self, queue_id: i64) -> None:
         self._states.pop(queue_id, None)
+
+    def forget_unknown_queues(self) -> None:
+        known = self._broker.queues_by_id
+        self._states = {key: state for key, state in self._states.items() if key in known}
 
     def take(self, queue: Queue, term: i64) -> Inheritance | None:
         """Remove and return the state that the leader of `term` inherits, if there is one."""
