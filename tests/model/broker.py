@@ -144,19 +144,26 @@ class Broker:
 
     def close_channel(self, channel, how=FAILED):
         """Close a channel and requeue its deliveries."""
-        for each in [] if channel.consumers else channel.held():
+        self.channels.remove(channel)
+        self.release(channel, lambda _: True, how)
+
+    def release(self, channel, is_affected, how=FAILED):
+        """Remove a closing channel's consumers and deliveries from the affected queues."""
+        for each in [] if channel.consumers or channel.is_closing else channel.held():
             # A worker that is stopped cancels its consumers first.
             is_task = each.consumer and each.message.content.is_task
             each.message.returns_free = is_task and each.queue.rules.counts_returns
-        self.channels.remove(channel)
-        self.cancel(*channel.consumers.values())
+        channel.is_closing = True
+        self.cancel(*(each for each in channel.consumers.values() if is_affected(each.queue)))
         channel.roll_back()
-        held = channel.held()
+        held = [each for each in channel.held() if is_affected(each.queue)]
         if any(each.queue.rules.dead_letters_to for each in held):
             # The first requeues may cause dead letters, which can overtake the later requeues.
             late = [each for each in held if each.queue.name in DEAD_QUEUES]
             self.settlements += [partial(channel.finish, [each], how) for each in late]
             held = [each for each in held if each not in late]
+            for each in late:
+                del channel.unacked[each.tag]
         channel.give_back(held, how)
 
     def _continue_settlements(self):

@@ -85,6 +85,7 @@ class Channel:
     node: str = ""  # in a cluster
     last_tag: int = 0
     unacked: dict[int, Delivery] = field(default_factory=dict)
+    is_closing: bool = field(default=False, kw_only=True)
     timed_out: list[int] = field(default_factory=list)  # tags that may still be settled
     consumers: dict[str, Consumer] = field(default_factory=dict)
     prefetch: int = 0  # the prefetch limit of future consumers

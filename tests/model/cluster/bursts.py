@@ -33,6 +33,7 @@ class Burst:
         self.tags = [tag for tag, each in channel.unacked.items() if each.queue is queue]
         self.consumers = [tag for tag, each in channel.consumers.items() if each.queue is queue]
         self.effects = []
+        self.closed = []  # the channels that the last command closes
         self.reply_count = 0
         self.publish_count = len(channel.confirms or [])
         self.is_last = self.awaits_confirms = False
@@ -89,6 +90,9 @@ class Burst:
         """Execute the commands in the model."""
         for effect in self.effects:
             yield
+            if self.closed and effect is not self.effects[-1] and self.model.order.deviates():
+                self.model.close_elsewhere(self.closed, self.template.leader)
+                yield
             try:
                 if self.channel in self.model.channels:
                     yield from effect(view) or ()
@@ -300,6 +304,7 @@ def recover(burst):
 
 def close_channel(burst):
     burst.send(Channel.Close(200, "", 0, 0))
+    burst.closed = [burst.channel]
 
     def effect(view):
         burst.reply(view, Channel.CloseOk)
@@ -310,6 +315,7 @@ def close_channel(burst):
 
 def close_connection(burst):
     connection = burst.channel.connection
+    burst.closed = [each for each in burst.model.channels if each.connection == connection]
     burst.run.tell(f"{burst.channel}, in a burst: its connection closes")
     burst.run.peers.pop(connection).send(0, Connection.Close(200, "", 0, 0))
     burst.reply_count += 1

@@ -11,7 +11,7 @@ from tests.model.view import Shown
 
 # docs/internals/CORNER_CASES.md describes each difference, with its reason.
 DIFFERENCES = (
-    "Order across nodes",  # _next_deliveries, _pass_on
+    "Order across nodes",  # _next_deliveries, _pass_on, close_elsewhere
     "Credit in flight",  # hides_waiting, lacks_credit, shares.py
     "Nacks in flight",  # publish
     "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
@@ -33,6 +33,7 @@ class ClusterBroker(Broker):
         self.mirrors_all = False  # whether an `ha-mode: all` policy covers every classic queue
         self._waiting_before = []  # the messages that were waiting before this step
         self._full_channels = []  # those that were at their prefetch limit before this step
+        self._arrivals = []  # the contents of this step's dead letters, with their source queues
         self._refusals = []  # this step's nacks from other nodes, as pairs of a channel and a queue
 
     def is_replicated(self, queue):
@@ -42,7 +43,7 @@ class ClusterBroker(Broker):
 
     def settle(self, view, actions):
         super().settle(view, actions)
-        self._refusals, self.order = [], Order(0)
+        self._refusals, self._arrivals, self.order = [], [], Order(0)
         self._waiting_before = [m for each in self.queues.values() for m in each.having(WAITING)]
         self._full_channels = [each for each in self.channels if each.room() <= 0]
 
@@ -103,6 +104,11 @@ class ClusterBroker(Broker):
                     break
                 channel.deliver(queue, queue.next(), consumer, False, channel.last_tag + 1)
 
+    def close_elsewhere(self, channels, leader):
+        """Let a close take effect on other nodes, before earlier commands have reached `leader`."""
+        for channel in channels:
+            self.release(channel, lambda queue: queue.leader != leader)
+
     def hides_waiting(self, queue):
         """Return whether a get, count or purge finds nothing, because consumers take it all."""
         needs_credit = [bool(each.channel.limit) for each in queue.takers()]
@@ -140,9 +146,13 @@ class ClusterBroker(Broker):
         known = [
             each.content
             for each in target.counted()
-            if each in self._waiting_before or each.content.death == letter.content.death
+            if each in self._waiting_before or (each.content, letter.source) in self._arrivals
         ]
         return target.exceeds_limits([*known, letter.content])
+
+    def _arrive(self, letter, target):
+        self._arrivals.append((letter.content, letter.source))
+        return super()._arrive(letter, target)
 
     def _next_deliveries(self, channel, view):
         firsts = {}
