@@ -20,7 +20,6 @@ class Phase(IntEnum):
     SLOW_WORKERS = auto()
     LARGE_AUTO_ACK = auto()
     UPLOADS = auto()
-    CONCURRENT_UPLOADS = auto()
     BEFORE_DISK_ALARM = auto()
     DISK_FILLS = auto()
     DISK_ALARM = auto()
@@ -41,7 +40,8 @@ class Phase(IntEnum):
     KILL = auto()
     END = auto()
     RESOURCES = auto()
-    # Its peak would hide all others, so it only has to fit the container.
+    # Their peaks vary, and would hide all others, so they only have to fit the container.
+    CONCURRENT_UPLOADS = auto()
     LARGE_EXPORT = auto()
     FINISHED = auto()
 
