@@ -47,15 +47,18 @@ def open_channel(tenant):
 def subscribe(tenant, queue):
     """Return the socket of an auto-ack consumer."""
     connected = open_channel(tenant)
+    # Otherwise the kernel would accept megabytes that the client has not read.
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2 * FRAME_MAX)
     connected.sendall(marshal(Basic.Consume(queue=queue, no_ack=True), 1))
     return connected
 
 
-def bodies(connected):
+def bodies(connected, on_frame=lambda size: None):
     """Yield the complete bodies that arrive until the connection ends."""
-    with suppress(ConnectionError), connected, connected.makefile("rb", 1 << 20) as stream:
+    with suppress(ConnectionError), connected, connected.makefile("rb", 2 * FRAME_MAX) as stream:
         while len(start := stream.read(7)) == 7:
             payload = stream.read(int.from_bytes(start[3:]) + 1)[:-1]
+            on_frame(len(payload))
             if start[0] == HEADER:
                 parts, missing = [], int.from_bytes(payload[4:12])
             elif start[0] == BODY:

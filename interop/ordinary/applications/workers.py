@@ -103,7 +103,19 @@ def large_auto_ack(tenant):
 
 @only_on(NODE)
 def auto_ack_in_restart(tenant):
-    """Auto-ack workers of large jobs are busy until the broker begins a clean stop."""
+    """Auto-ack workers of large jobs are busy until the broker begins a clean stop.
+
+    Their network is congested for six seconds, once they have received more than the broker's
+    memory for output. A broker that has sent more than that cannot finish by luck.
+    """
+    network, downloaded_bytes = threading.Lock(), 0
+
+    def delay(size):
+        nonlocal downloaded_bytes
+        with network:
+            downloaded_bytes += size
+            if 64 * MIB < downloaded_bytes < 88 * MIB:
+                time.sleep(size / (4 * MIB))
 
     def ready_count():
         with open_channel(tenant) as channel:
@@ -111,7 +123,7 @@ def auto_ack_in_restart(tenant):
 
     def read(worker):
         tenant.deployment.stop_has_begun.wait()
-        return sum(1 for _ in raw.bodies(worker))
+        return sum(1 for _ in raw.bodies(worker, delay))
 
     tenant.await_phase(Phase.LAST_JOBS)
     jobs = fill(tenant, "jobs", [14 * MIB] * 10)
