@@ -12,6 +12,7 @@ from amqbroker.queues import consumers
 from amqbroker.queues.consumers import Consumer, Consumers
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.unacked import Holder
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from tests.support.factories import make_channel, make_queue
 from tests.support.messages import Message
@@ -257,6 +258,12 @@ def test_a_queue_delivers_to_a_consumer_without_a_channel(node: MemoryNode, ch: 
     queue = node.queue("q")
     guest = ChannellessConsumer(queue, 2)
     queue.consumers.add(guest)
+
+    class Taken(Holder):
+        def held_entries(self) -> list[QueueEntry]:
+            return guest.taken
+
+    queue.context.holders.add(Taken())
     for body in (b"1", b"2", b"3"):
         ch.publish(body, key="q")
     assert [entry.message.body for entry in guest.taken] == [b"1", b"2"]

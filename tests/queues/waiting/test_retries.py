@@ -13,6 +13,7 @@ from amqbroker.management.search.results import describe
 from amqbroker.queues.limits.ttl import handle_clock_jump
 from amqbroker.queues.state_names import DELAYED
 from tests.queues.waiting.retries import WAITING, policy
+from tests.support.audit import hold
 from tests.support.budgets import SHARE
 from tests.support.messages import PERSISTENT
 from tests.support.queues.holders import waiting_lists
@@ -103,17 +104,18 @@ def test_a_delayed_message_taken_by_index_is_not_requeued_when_due(node, ch):
     first = retries.take_by_index(line_id, 0)
     assert (first.message.body, first.outstanding, queue.retrying_count()) == (b"0", False, 1)
     assert retries.take_by_index(line_id, 0) is None
-    queue.add_unacked(first)
+    hold(ch, node, first)
     node.advance(0.5)
     ch.publish(b"2", key="q")
     ch.nack(ch.must_get("q").tag)
     node.run()
     third = retries.take_by_index(line_id, 2)
     assert third.message.body == b"2"
-    queue.add_unacked(third)
+    hold(ch, node, third)
     node.advance(0.6)
     assert (queue.ready_count(), queue.retries) == (1, None)
     assert retries.take_by_index(line_id, 1) is None
+    node.core_channel(ch).unacked.take_all()
     queue.remove_unacked(first)
     queue.remove_unacked(third)
     queue.make_ready([first, third])
