@@ -17,7 +17,7 @@ from interop.ordinary.phases import Phase
 from tests.support.client import publish
 
 BATCHES, BATCH_SIZE = 150, 500
-COUNTDOWN = timedelta(seconds=1)
+COUNTDOWN = timedelta(seconds=2)
 
 
 @only_on(NODE)
@@ -47,17 +47,17 @@ def task_backlog(tenant):
 
 
 def _send_tasks(tenant, accepted):
-    round_trip = timedelta()
+    round_trip = COUNTDOWN
     with raw.open_channel(tenant) as connected:
         for number in range(BATCHES):
             if tenant.schedule.phase > Phase.BACKLOG:
                 return
-            # Even on a busy machine, a task must arrive before it is due.
+            # A task that arrives late is an ordinary message, and the TTL never looks behind it.
             sent_at = datetime.now(UTC)
-            eta = (sent_at + min(COUNTDOWN + 5 * round_trip, 10 * COUNTDOWN)).isoformat()
+            eta = (sent_at + min(COUNTDOWN + 5 * round_trip, 5 * COUNTDOWN)).isoformat()
             headers, body = {"lang": "py", "task": "mail.send", "eta": eta}, b"%100d" % number
             task = publish("", QUEUE, body, persistent=True, headers=headers)
             connected.sendall(task * BATCH_SIZE + marshal(Basic.Qos(), 1))
             assert raw.gets_reply(connected, Basic.QosOk, 1)
             accepted[body] = BATCH_SIZE
-            round_trip = datetime.now(UTC) - sent_at
+            round_trip = max(datetime.now(UTC) - sent_at, 0.8 * round_trip)
