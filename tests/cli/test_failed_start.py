@@ -1,5 +1,6 @@
 """Waiting for startup fails promptly if the broker exits."""
 
+import math
 import os
 import socket
 
@@ -42,7 +43,8 @@ def test_a_broker_run_that_ended_earlier_is_not_mistaken_for_a_failed_start(tmp_
 
 def test_await_startup_fails_after_a_failed_start(tmp_path, monkeypatch):
     monkeypatch.setattr(failed_start, "POLL_INTERVAL_S", 0.0)
-    monkeypatch.setattr(failed_start, "RECENT_START_S", 60.0)
+    # The file system's clock may differ from this process's.
+    monkeypatch.setattr(failed_start, "RECENT_START_S", math.inf)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(StartError), broker(data_dir=str(tmp_path), listeners=[address]):
