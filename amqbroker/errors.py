@@ -193,3 +193,8 @@ class DiskError(Exception):
 
 class DiskFullError(DiskError):
     """A write failed for lack of space. No data is lost, and the write can be retried."""
+
+
+def lost_queue_text(queue: str, node: str) -> str:
+    """Return the reason for closing a client that has lost its queue."""
+    return f"queue '{queue}' was deleted while node '{node}' was absent from the cluster"

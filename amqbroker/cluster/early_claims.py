@@ -24,7 +24,7 @@ from amqbroker.sessions.remote.remote_sessions import term_of
 
 @final
 class EarlyClaims:
-    """The claims for the replicated queues that one peer leads."""
+    """The claims for the queues that one peer leads."""
 
     def __init__(self, broker: Broker, nodes: Nodes, claims: Claims, node: str) -> None:
         self._broker = broker
@@ -33,11 +33,7 @@ class EarlyClaims:
         self._node = node
         self._unvisited = deque(broker.local_clients())
         self._paused: list[Client] = []
-        self._queues = [
-            queue
-            for queue in broker.queues_by_id.values()
-            if queue.leader == node and queue.placement is not None
-        ]
+        self._queues = [queue for queue in broker.queues_by_id.values() if queue.leader == node]
         self._terms = {int(queue.id): term_of(queue) for queue in self._queues}
 
     def covers(self, queue: Queue) -> bool:

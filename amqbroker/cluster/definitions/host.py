@@ -36,6 +36,11 @@ class ClusterHost:
         """
         raise NotImplementedError
 
+    def review_absences(self, *, is_removed: bool) -> None:
+        """Take note of a register or a handshake, before any other reaction to it. `is_removed`
+        means that this node has just lost its membership.
+        """
+
     def connection_lost(self, member_id: str) -> None:
         """Handle the loss of the connection to a peer."""
         raise NotImplementedError

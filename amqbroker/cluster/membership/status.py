@@ -181,7 +181,7 @@ class StatusExchange:
         """Return whether the local disk has failed, or has been stalled or full for so long that
         this node is considered failed.
         """
-        journal, now = self._broker.journal, self._broker.now
+        journal, now = self._broker.journal, self._nodes.election.running_time(self._broker.now)
         is_idle = journal.is_idle() and not journal.is_disk_full()
         steps: i64 = 0 if self.batch is None else self.batch.finished_steps
         has_advanced = steps > self._last_finished_steps and not journal.is_disk_full()

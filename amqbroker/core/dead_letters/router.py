@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64
 
+from amqbroker.core.cluster_api import is_stranded
 from amqbroker.core.dead_letters.barrier import DeadLetterBarrier
 from amqbroker.core.dead_letters.routes import cyclic_targets, next_hop, route_letter, vhost_of
 from amqbroker.core.dead_letters.unroutable import FailedRoute, UnroutableLetters
@@ -814,7 +815,7 @@ class DeadLettering(TimerTarget):
         if (
             cluster is not None
             and target.role != SOLE_REPLICA
-            and not cluster.can_have_leader(target)
+            and not (cluster.can_have_leader(target) or is_stranded(cluster, target))
         ):
             return True
         return not fits(target, message, is_published=False)

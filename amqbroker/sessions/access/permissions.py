@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth.permissions import CONFIGURE, EXCHANGE, QUEUE, READ, WRITE
 from amqbroker.auth.tokens import OAUTH
+from amqbroker.core.cluster_api import Redirect, is_stranded
 from amqbroker.core.names import queue_resource
 from amqbroker.errors import AmqpError, resource_locked
 from amqbroker.exchanges.base import Exchange
@@ -62,6 +63,9 @@ def has_lost_access(client: Client, queue: Queue) -> bool:
 def check_owner(client: Client, queue: Queue, vhost: str) -> None:
     """Raise 405 if the queue is exclusive to another connection."""
     if queue.owner not in (0, client.id):
+        if client.id != 0 and is_stranded(client.broker.cluster, queue):
+            # The owner may have moved to this node.
+            raise Redirect(queue.leader, queue)
         raise locked_error(queue.name, vhost)
 
 

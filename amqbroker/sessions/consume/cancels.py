@@ -28,6 +28,8 @@ class CancelNotifier:
         # The (channel, consumer tag) pairs to notify after the current command; None unless
         # notifications are being deferred.
         self._deferred_cancels: list[tuple[Channel, str]] | None = None
+        # Whether the connection is about to be closed instead.
+        self.is_muted = False
 
     def defer(self) -> None:
         """Defer notifications while executing a command that may cancel the client's consumers."""
@@ -48,7 +50,7 @@ class CancelNotifier:
         """
         if self._deferred_cancels is not None:
             self._deferred_cancels.append((channel, tag))
-        elif supports_cancel(channel.client) or channel.client.proxy_for:
+        elif not self.is_muted and (supports_cancel(channel.client) or channel.client.proxy_for):
             data = encode_cancel(channel.number, tag)
             if channel.wait is not None and channel.wait.position > 0:
                 channel.wait.reply += data

@@ -68,7 +68,7 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
             continue
         key = name.removeprefix(REPLY_PREFIX)
         requester = broker.reply_consumers.get(key)
-        node = "" if requester is not None else requester_node(broker, key)
+        node = "" if requester is not None else requester_node(broker, key, may_wait=True)
         if requester is None and not node:
             continue
         message.bits |= REPLIED
@@ -81,11 +81,15 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
             broker.cluster.reply(node, key, message)
 
 
-def requester_node(broker: Broker, key: str) -> str:
-    """Return the node named in a reply key, or "" if that node is this node or is unreachable."""
+def requester_node(broker: Broker, key: str, *, may_wait: bool = False) -> str:
+    """Return the node named in a reply key, or "" if that node is this node or is unreachable.
+    With `may_wait`, it is enough that the node may return.
+    """
     cluster = broker.cluster
     node = key.partition(".")[0]
-    return node if cluster is not None and node != cluster.node_id and cluster.is_up(node) else ""
+    if cluster is None or node == cluster.node_id:
+        return ""
+    return node if cluster.is_up(node) or (may_wait and cluster.may_have_clients(node)) else ""
 
 
 def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:

@@ -37,6 +37,7 @@ from amqbroker.runtime.scheduler import (
 )
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.consume.settling import apply_outcome
+from amqbroker.sessions.remote.remote_sessions import abandon_consumes
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transactions.buffer import FAIL
 from amqbroker.wire import methods as m
@@ -498,6 +499,7 @@ def on_input_closed(client: Client, unread: list[bytes], *, has_socket: bool) ->
 
     Return whether the client must be kept alive until its buffered input has been executed.
     """
+    abandon_consumes(client)
     buffer = client.read_ahead
     if client.vhost is None or client.is_closing():
         return False

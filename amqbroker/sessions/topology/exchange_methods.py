@@ -93,8 +93,12 @@ def declare(channel: Channel, frame: Frame) -> None:
     compared = (ALTERNATE_EXCHANGE_ARGUMENT, *existing.type_arguments)
     check_equivalent_arguments(resource, arguments, existing.arguments, compared)
     check_partitions(channel.client.broker.cluster, channel.client.user, vhost, existing)
+    cluster = channel.client.broker.cluster
     if existing.partitions:
-        require_controller(channel.client.broker.cluster)
+        require_controller(cluster)
+    elif existing.auto_delete and cluster and cluster.may_lose_bindings(vhost.name, existing):
+        require_controller(cluster)
+        channel.client.broker.redeclared_exchanges.add(existing)
     position = make_partitions(channel.client.broker, vhost, existing)
     position = max(position, vhost.last_change_position(exchange_key(vhost.name, name)))
     channel.reply_to_change(position, m.ExchangeDeclareOk(), method.nowait)

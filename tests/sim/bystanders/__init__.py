@@ -2,7 +2,8 @@
 
 They check two invariants once the cluster has settled:
 
-    subscribers.py   a consumer is served, unless its client got basic.cancel or a close
+    subscribers.py   a consumer is served or closed, and is cancelled only where RabbitMQ would be;
+                     one that stays connected misses no confirmed message
     holdings.py      a replicated queue and its confirmed messages, including transient ones,
                      survive while the process of an in-sync replica keeps running
 """

@@ -46,6 +46,19 @@ class Feed:
         assert not missing, f"the consumer of {self._name} never got {sorted(missing)}"
 
 
+class TemporaryFeed(Feed):
+    """The queue is the consumer's own, and ends with it."""
+
+    def __init__(self, cluster, random, name):
+        name = random.choice((name, f"one.{name}"))
+        self._cluster, self._name, self._count, self._due_at = cluster, name, 0, 0.0
+        declare = Queue.Declare(queue=name, **{random.choice(("exclusive", "auto_delete")): True})
+        consume = Basic.Consume(queue=name, no_ack=True)
+        self._consumer = Client(random.choice(cluster.up()), declare, consume)
+        self._publisher = Client(random.choice(cluster.up()), Confirm.Select())
+        cluster.advance(0.5)
+
+
 class PolledFeed(Feed):
     """The consumer sends a basic.get whenever a message is published, and at the end."""
 

@@ -1,12 +1,19 @@
 """Subscribers that trust the broker: they subscribe again only after basic.cancel or a close."""
 
-from pamqp.commands import Basic, Channel, Queue
+from pamqp.commands import Basic, Channel, Connection, Queue
 
 from amqbroker.errors import NOT_FOUND
-from tests.sim.bystanders.client import Client
+from tests.sim.bystanders.client import VHOST, Client
 from tests.support.peer import Message
 
-LIFETIMES = ({}, {"auto_delete": True}, {"auto_delete": True}, {"arguments": {"x-expires": 4000}})
+OPTIONS = (
+    *({}, {"auto_delete": True}, {"exclusive": True}) * 2,
+    *({"arguments": {"x-expires": 4000}},) * 2,
+    {"auto_delete": True, "arguments": {"x-single-active-consumer": True}},
+    {"auto_delete": True, "arguments": {"x-max-length": 1000, "x-overflow": "reject-publish"}},
+    {"arguments": {"x-max-priority": 2}},
+    {"arguments": {"x-group-header": "group"}},
+)
 # The beginning of a queue's name, which selects a policy, and whether the queue is durable.
 KINDS = (("three", False), ("three", True), ("two", False), ("one", False), ("one", True))
 DELETION_CHANCE = 0.05
@@ -18,23 +25,31 @@ class Subscription:
     def __init__(self, cluster, random, number):
         self._cluster, self._random = cluster, random
         prefix, durable = random.choice(KINDS)
-        self._options = {"durable": durable, **random.choice(LIFETIMES)}
+        self._options = {"durable": durable, **random.choice(OPTIONS)}
         self._may_delete = random.random() < 0.5
         self.name = f"{prefix}.{number}"
         declare = Queue.Declare(queue=self.name, **self._options)
         self._owner, self._subscriber = Client(random.choice(cluster.up()), declare), None
         # Whether only this subscriber's departure could end the queue.
-        self._is_protected = prefix == "three" and durable
+        self._is_protected = prefix == "three" and durable and "exclusive" not in self._options
+        # Whether somebody has deleted the queue, or it may have been lost with other nodes.
+        self._may_be_cancelled = False
+        self._has_been_absent = False
+        self._processes = {each.node for each in cluster.nodes.values()}
 
     def subscribe(self):
         if self._subscriber is None and self._owner.got(Queue.DeclareOk):
             consume = Basic.Consume(queue=self.name, no_ack=self._random.random() < 0.5)
-            self._subscriber = Client(self._random.choice(self._cluster.up()), consume)
+            if "exclusive" not in self._options:
+                self._subscriber = Client(self._random.choice(self._cluster.up()), consume)
+            elif not self._owner.is_closed():
+                self._subscriber = self._owner
+                self._owner.channel.send(consume)
 
     def step(self):
         self.subscribe()
         if self._may_delete and self._random.random() < DELETION_CHANCE:
-            self._is_protected = False
+            self._is_protected, self._may_be_cancelled = False, True
             self._owner.channel.send(Queue.Delete(queue=self.name))
 
     def observe(self):
@@ -44,10 +59,36 @@ class Subscription:
             assert close.reply_code == NOT_FOUND, (
                 f"the subscriber of {self.name}: {close.reply_text}"
             )
+        if client is not None:
+            self._check_fate(client, register)
         if client is not None and self._is_protected:
             is_member = register and client.node.node.cluster.own_id in register.members
             self._is_protected = is_member and not (register.recoveries or client.is_closed())
             assert not (self._is_protected and client.got(Basic.Cancel)), f"{self.name} was deleted"
+
+    def _check_fate(self, client, register):
+        """Check that only a close reports a node's own absence, and that no other absence does."""
+        members = register.members if register and not register.recoveries else {}
+        own = client.node.node.cluster.own_id
+        self._has_been_absent |= own not in members
+        for close in client.got(Connection.Close):
+            if "was absent" in close.reply_text and "exclusive" not in self._options:
+                assert self._has_been_absent or self._may_be_cancelled, close.reply_text
+        if self._may_be_cancelled or client.is_closed():
+            return
+        intact = members.keys() & {
+            each.node.cluster.own_id
+            for each in self._cluster.nodes.values()
+            if each.is_up and each.node in self._processes
+        }
+        vhost = client.node.node.broker.vhosts.get(VHOST)
+        queue = vhost and vhost.queues.get(self.name)
+        if queue is not None:
+            holders = {*(queue.placement.in_sync if queue.placement else [queue.leader])}
+            self._may_be_cancelled = own not in holders and not holders & intact
+        assert self._may_be_cancelled or not client.got(Basic.Cancel), (
+            f"the subscriber of {self.name} {self._options} on {client.node.name} was cancelled"
+        )
 
     def has_ended(self):
         if self._subscriber is None:
