@@ -34,7 +34,7 @@ class Subscription:
         self._is_protected = prefix == "three" and durable and "exclusive" not in self._options
         # Whether somebody has deleted the queue, or it may have been lost with other nodes.
         self._may_be_cancelled = False
-        self._has_been_absent = False
+        self._has_been_absent, self._holders = False, set()
         self._processes = {each.node for each in cluster.nodes.values()}
 
     def subscribe(self):
@@ -84,8 +84,9 @@ class Subscription:
         vhost = client.node.node.broker.vhosts.get(VHOST)
         queue = vhost and vhost.queues.get(self.name)
         if queue is not None:
-            holders = {*(queue.placement.in_sync if queue.placement else [queue.leader])}
-            self._may_be_cancelled = own not in holders and not holders & intact
+            self._holders = {*(queue.placement.in_sync if queue.placement else [queue.leader])}
+        if self._holders:
+            self._may_be_cancelled = self._holders.isdisjoint({own, *intact})
         assert self._may_be_cancelled or not client.got(Basic.Cancel), (
             f"the subscriber of {self.name} {self._options} on {client.node.name} was cancelled"
         )
