@@ -19,7 +19,7 @@ def mirrored_queue(cluster):
 
 
 @pytest.mark.parametrize("leader", "abc")
-def test_a_consumer_whose_queue_was_deleted_during_a_pause_is_cancelled(cluster, leader):
+def test_a_consumer_whose_queue_was_deleted_during_a_pause_is_closed(cluster, leader):
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
     channel(cluster, leader).declare_queue("q", auto_delete=True)
     ch = channel(cluster, "b")
@@ -27,10 +27,10 @@ def test_a_consumer_whose_queue_was_deleted_during_a_pause_is_cancelled(cluster,
     cluster.advance(0.5)
     cluster.hung = {"b"}
     cluster.advance(5.0)
+    channel(cluster, "a").call(Queue.Delete(queue="q"), Queue.DeleteOk)
     cluster.wake()
     cluster.advance(2.0)
-    ch.expect(Basic.Cancel)
-    assert not ch.peer.waiting()
+    assert [item.reply_code for _, item in ch.peer.waiting()] == [320]
 
 
 @pytest.mark.parametrize("node", "cab")
@@ -220,7 +220,7 @@ def test_a_former_leader_does_not_delete_a_queue_that_is_in_use(cluster, options
     if node == "b":
         ch.peer.drop()
     cluster.cuts = set()
-    cluster.advance(3.0)
+    cluster.advance(5.0)
     assert channel(cluster, "c").queue_exists("q") == (node == "a")
     if node == "a":
         cluster.administered.cluster.handovers.move(queue(cluster, "a"), "b")

@@ -68,28 +68,21 @@ def reply(channel: Channel, exchange: str, keys: list[str], message: Message) ->
             continue
         key = name.removeprefix(REPLY_PREFIX)
         requester = broker.reply_consumers.get(key)
-        node = "" if requester is not None else requester_node(broker, key, may_wait=True)
-        if requester is None and not node:
+        visible, header = message, without_hidden_headers(message.header)
+        if header is not message.header:
+            visible = Message(0, message.address, 0, header, message.body, False)
+        if requester is not None:
+            deliver_reply(requester, visible)
+        elif not (broker.cluster and broker.cluster.reply(key.partition(".")[0], key, visible)):
             continue
         message.bits |= REPLIED
-        header = without_hidden_headers(message.header)
-        if header is not message.header:
-            message = Message(0, message.address, 0, header, message.body, False)
-        if requester is not None:
-            deliver_reply(requester, message)
-        elif broker.cluster is not None:
-            broker.cluster.reply(node, key, message)
 
 
-def requester_node(broker: Broker, key: str, *, may_wait: bool = False) -> str:
-    """Return the node named in a reply key, or "" if that node is this node or is unreachable.
-    With `may_wait`, it is enough that the node may return.
-    """
+def requester_node(broker: Broker, key: str) -> str:
+    """Return the node named in a reply key, or "" if that node is this node or is unreachable."""
     cluster = broker.cluster
     node = key.partition(".")[0]
-    if cluster is None or node == cluster.node_id:
-        return ""
-    return node if cluster.is_up(node) or (may_wait and cluster.may_have_clients(node)) else ""
+    return node if cluster is not None and node != cluster.node_id and cluster.is_up(node) else ""
 
 
 def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
