@@ -257,13 +257,13 @@ def check_migration(replacement: Stage, original: Stage) -> None:
         assert [theirs.publish() for _ in range(100)][-1] == 99
     ours.expect_refusal(RECIPE.name, "AMQBROKER_START_EMPTY")
     with rabbitmq(*recipe["command"]):
-        migrate(1, ADMIN_PASSWORD="wrong")
+        migrate(1, ADMIN_USER="stranger")
         ours.expect_refusal(RECIPE.name)
         migrate()
     with ours.up() as program:
         expect_notes(program)
         assert ours.publish() == 100
-        assert "guest" not in ours.execute("rabbitmqctl list_users")
+        assert not re.search("guest|stranger", ours.execute("rabbitmqctl list_users"))
     with rabbitmq(*recipe["command"]):
         migrate(OPTIONS="--rollback")
         assert theirs.publish() == 101

@@ -37,6 +37,8 @@ services:
       - sh
       - -ec
       - |
+        # A wrong login must not become the broker's first user.
+        rabbitmqadmin -H 127.0.0.1 -u "$$RABBITMQ_DEFAULT_USER" --password="$$RABBITMQ_PASSWORD" list users >/dev/null
         cd /var/lib/rabbitmq
         # Until the first migration has succeeded, the image must find no data of its own.
         [ -n "$$(ls amqbroker 2>/dev/null)" ] || export AMQBROKER_DATA_DIR=$$PWD/amqbroker.partial
@@ -45,6 +47,7 @@ services:
         amqbroker ctl migrate http://${ADMIN_USER}@127.0.0.1:15672 --clients-stopped --move-links ${OPTIONS:-} || code=$$?
         kill $$!; wait
         [ -z "$$code" ] || exit $$code
+        case "${OPTIONS:-}" in *--dry-run*) exit ;; esac
         [ -z "$$AMQBROKER_DATA_DIR" ] || mv -T amqbroker.partial amqbroker
     volumes: ["data:/var/lib/rabbitmq"]
 

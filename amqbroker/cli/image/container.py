@@ -50,6 +50,10 @@ class Container:
         """Return the path that a variable names."""
         return Path(os.path.expanduser(self.environ.get(variable) or default))
 
+    def accepted_keys(self) -> list[str]:
+        """Return the settings whose refusal the user has overridden."""
+        return self.environ.get(ACCEPT, "").replace(",", " ").split()
+
     def mounts(self) -> list[Path]:
         """Return the mount points."""
         with suppress(OSError):

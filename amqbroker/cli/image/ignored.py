@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import filecmp
 import glob
+import json
 import os
 import re
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from amqbroker.auth.passwords import verify
 from amqbroker.cli.common import EXIT_USAGE, fail, read_config
 from amqbroker.cli.image.container import Container, has_data, say
 from amqbroker.cli.image.sources import read_sources
@@ -54,8 +56,6 @@ def check_first_password(container: Container, file: str | None, data: Path) -> 
     # A pipe can be read only once.
     if any(map(container.environ.get, stated)) or (file and not os.path.isfile(file)):
         return
-    if not (sources := _password_sources(container)):
-        return
     try:
         config = read_config(file, {})
     except ConfigError:
@@ -63,6 +63,8 @@ def check_first_password(container: Container, file: str | None, data: Path) -> 
     user, password = config.first_start.user, config.first_start.password
     is_used = config.auth.internal_users and not (config.users or config.definitions.file)
     if not is_used or password != FirstStart().password or user in config.loopback_users:
+        return
+    if not (sources := _password_sources(container, user)):
         return
     risk = f"log in as {user!r} with the password {password!r}"
     if not has_data(data):
@@ -75,10 +77,27 @@ def check_first_password(container: Container, file: str | None, data: Path) -> 
     )
 
 
-def _password_sources(container: Container) -> list[str]:
+def _keeps_default_password(file: str, user: str) -> bool:
+    """Return whether a definitions file has no users, or gives this one the default password."""
+    default = FirstStart().password
+    with suppress(OSError, ValueError, TypeError, LookupError, AttributeError):
+        users = {
+            each["name"]: each for each in json.loads(Path(file).read_bytes()).get("users", [])
+        }
+        if not users or users[user].get("password") == default:
+            return True
+        return verify(users[user]["password_hash"], default.encode())
+    return False
+
+
+def _password_sources(container: Container, user: str) -> list[str]:
     """Return the places that may give the first user another password than the default."""
     translation, default = read_sources(container), FirstStart().password
-    entries = translation.find(f"default_pass {IMPORT_KEYS}")
+    entries = translation.find("default_pass") + [
+        each
+        for each in translation.find(IMPORT_KEYS)
+        if not _keeps_default_password(each.value, user)
+    ]
     names = ("RABBITMQ_DEFAULT_PASS_FILE", "RABBITMQ_PASSWORD", "RABBITMQ_PASSWORD_FILE")
     return [
         *(f"{each.where}: {each.key}" for each in entries if each.value != default),

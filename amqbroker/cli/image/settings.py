@@ -51,7 +51,7 @@ def read_settings(container: Container, options: dict[str, object]) -> Config:
             _check_definitions(translation, config)
         except ConfigError as error:
             report_problems(translation, error.problems)
-    refusals = _refusals(translation, container.environ.get(ACCEPT, "").replace(",", " ").split())
+    refusals = _refusals(translation, container.accepted_keys())
     if refusals or config is None:
         raise ConfigError([Problem("", printable(line)) for line in refusals])
     return config
@@ -90,6 +90,8 @@ def _check_foreign_variables(container: Container, translation: Translation) -> 
             continue
         advice = f"{key} in rabbitmq.conf"
         if key == "default_pass":
+            if container.environ.get("RABBITMQ_USER"):
+                continue  # Bitnami has no such variable, but scripts that call add_user often do.
             advice = "RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS"
         for name, value in container.environ.items():
             if re.fullmatch(f"RABBITMQ_({pattern})", name) and value not in _DEFAULT_VALUES:

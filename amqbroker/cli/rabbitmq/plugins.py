@@ -23,6 +23,8 @@ from amqbroker.cli.rabbitmq.output import Document
 from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
 
 FILE_NAME: Final = "enabled_plugins"
+# The image accepts these, because no client depends on them.
+DISPENSABLE_PLUGINS: Final = ("rabbitmq_top", "rabbitmq_tracing")
 NAME: Final = re.compile(r"\w+")
 
 
@@ -56,7 +58,7 @@ def _save_enabled_plugins(names: list[str]) -> None:
 
 def _require_known(plugins: tuple[str, ...]) -> list[str]:
     is_image = Container(Path("/"), {}).replaces_rabbitmq
-    known = PLUGINS + UNLISTED_PLUGINS if is_image else PLUGINS
+    known = PLUGINS + UNLISTED_PLUGINS + DISPENSABLE_PLUGINS if is_image else PLUGINS
     unknown = [name for name in plugins if name not in known]
     if unknown:
         names = ", ".join(f":{name}" for name in unknown)

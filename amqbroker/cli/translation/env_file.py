@@ -46,6 +46,8 @@ def add_variables(translation: Translation, file: str, text: str) -> None:
             translation.report(Verdict.INVALID, "the value depends on the shell", entry)
         elif name in _FILE_VARIABLES:
             reason = f"check that RabbitMQ uses no other files than {', '.join(translation.files)}"
+            if translation.replaces_rabbitmq:
+                reason = f"set {entry.key} in the container's environment instead"
             translation.report(Verdict.UNSAFE, reason, entry)
         elif (
             not translation.replaces_rabbitmq

@@ -1,7 +1,11 @@
 """An ignored password never leaves a remote administrator with the default one."""
 
+import json
+from contextlib import nullcontext
+
 import pytest
 
+from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.cli.image.ignored import check_first_password
 
 APP = {"RABBITMQ_DEFAULT_USER": "app"}
@@ -42,3 +46,15 @@ def test_other_ignored_settings_stop_nothing(container, capsys, line, variables)
     made = container({"rabbitmq.conf": line}, replaces=False, **variables)
     check_first_password(made, None, made.root)
     assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("password", [None, b"guest", b"secret"])
+def test_definitions_are_refused_only_for_another_password(container, password):
+    users = [{"name": "app", "password_hash": rabbit_hash(password, b"salt")}] if password else []
+    files = {
+        "rabbitmq.conf": "load_definitions = ~/d.json",
+        "/d.json": json.dumps({"users": users}),
+    }
+    made = container(files, replaces=False, **APP)
+    with pytest.raises(SystemExit) if password == b"secret" else nullcontext():
+        check_first_password(made, None, made.root)

@@ -50,6 +50,7 @@ def test_tuning_stops_nothing(container):
         "enabled_plugins": "[rabbitmq_top].",
     }
     flags = '-rabbit channel_tick_interval 500 -rabbitmq_management path_prefix "/mq"'
+    flags += " -rabbit total_memory_available_override_value 2000000000"
     assert read_settings(container(files, **{ARGUMENTS: flags}), {}).log.level == "info"
 
 
@@ -90,3 +91,8 @@ def test_an_invalid_setting_cannot_be_accepted(container, line):
     made = container({"rabbitmq.conf": line}, AMQBROKER_ACCEPT=line.split()[0])
     with pytest.raises(ConfigError, match=r"rabbitmq.conf:1: invalid"):
         read_settings(made, {})
+
+
+def test_the_variables_of_a_script_that_adds_a_user_stop_nothing(container):
+    made = container(RABBITMQ_USER="app", RABBITMQ_PASSWORD="secret")
+    assert read_settings(made, {}).first_start.user == "guest"

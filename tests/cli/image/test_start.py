@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from amqbroker.cli.image.__main__ import check_join
 from amqbroker.cli.image.start import check_data_settings, check_rabbitmq_data
 
 HOME = "/var/lib/rabbitmq"
@@ -50,3 +51,30 @@ def test_an_unused_data_volume_is_refused(container, capsys, mount, script, name
     with pytest.raises(SystemExit, match="2"):
         check_data_settings(made, made.data_dir())
     assert named in capsys.readouterr().err
+
+
+def test_a_refusal_names_the_node_that_ran_last(container, capsys):
+    stale = SERIAL.replace("@mq", "@0aaa")
+    made = container({stale: "", SERIAL: ""})
+    os.utime(made.root / stale[1:], (0, 0))
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "rabbit@mq are neither" in capsys.readouterr().err
+
+
+def test_an_unfinished_migration_forbids_an_empty_start(container, capsys):
+    files = {SERIAL: "", f"{HOME}/amqbroker.partial/definitions": ""}
+    made = container(files, AMQBROKER_START_EMPTY="true")
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "only copy" in capsys.readouterr().err
+
+
+def test_serving_alone_after_a_failed_join_needs_consent(container):
+    made = container({"/dev/shm/other": ""})
+    for command in ("start_app", "join_cluster", "status"):
+        check_join(made, [command], is_start=False)
+    with pytest.raises(SystemExit, match="2"):
+        check_join(made, ["start_app"], is_start=False)
+    made.environ["AMQBROKER_ACCEPT"] = "join_cluster"
+    check_join(made, [], is_start=True)
