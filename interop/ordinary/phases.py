@@ -39,6 +39,7 @@ class Phase(IntEnum):
     BEFORE_KILL = auto()
     KILL = auto()
     END = auto()
+    WORKERS_RETURN = auto()
     RESOURCES = auto()
     # Their peaks vary, and would hide all others, so they only have to fit the container.
     CONCURRENT_UPLOADS = auto()

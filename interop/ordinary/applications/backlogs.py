@@ -41,7 +41,7 @@ def task_backlog(tenant):
         sending.result()
     await_ready_count(tenant, QUEUE, lambda ready: ready == accepted.total())
     if tenant.deployment.layout == COMBINED:
-        tenant.await_phase(Phase.END)
+        tenant.await_phase(Phase.WORKERS_RETURN)
     received = Counter(itertools.islice(raw.bodies(raw.subscribe(tenant, QUEUE)), accepted.total()))
     tenant.check("lost tasks", (accepted - received).total(), 0)
 
