@@ -42,13 +42,18 @@ services:
         cd /var/lib/rabbitmq
         # Until the first migration has succeeded, the image must find no data of its own.
         [ -n "$$(ls amqbroker 2>/dev/null)" ] || export AMQBROKER_DATA_DIR=$$PWD/amqbroker.partial
+        case "${OPTIONS:-}" in *--dry-run*) [ -d "$${AMQBROKER_DATA_DIR:-.}" ] || AMQBROKER_DATA_DIR=/tmp/dry-run ;; esac
         rabbitmq-server &
         amqbroker ctl await_startup
         amqbroker ctl migrate http://${ADMIN_USER}@127.0.0.1:15672 --clients-stopped --move-links ${OPTIONS:-} || code=$$?
         kill $$!; wait
         [ -z "$$code" ] || exit $$code
-        case "${OPTIONS:-}" in *--dry-run*) exit ;; esac
-        [ -z "$$AMQBROKER_DATA_DIR" ] || mv -T amqbroker.partial amqbroker
+        [ "$$AMQBROKER_DATA_DIR" = $$PWD/amqbroker.partial ] || exit 0
+        case "${OPTIONS:-}" in
+        *--dry-run*) ;;
+        *--rollback*) mv -T amqbroker.partial amqbroker.rolled-back-$$(date +%s) ;;
+        *) mv -T amqbroker.partial amqbroker ;;
+        esac
     volumes: ["data:/var/lib/rabbitmq"]
 
 volumes:

@@ -110,7 +110,10 @@ class AccessChecker:
         self._plan.users[name] = True
         note = users.config_warning(self._broker, name)
         if note and self._is_at_start:
-            note = f"user '{name}' is also in the configuration, whose values take precedence"
+            note = (
+                f"user '{name}' is also in the configuration, whose values take precedence unless "
+                "they are empty: to withdraw all tags or a permission, edit this file too"
+            )
         if note:
             self._plan.add_note(reader, note)
         self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))

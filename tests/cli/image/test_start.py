@@ -18,6 +18,7 @@ SERIAL = f"{HOME}/mnesia/rabbit@mq/rabbit_serial"
         (SERIAL, {"AMQBROKER_START_EMPTY": "false"}),
         ("/data/rabbit@mq/schema.DAT", {"RABBITMQ_MNESIA_BASE": "~/data"}),
         (f"{HOME}/node/rabbit_serial", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
+        (f"{HOME}/node/schema.DAT", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
     ],
 )
 def test_an_empty_start_beside_rabbitmqs_data_needs_consent(container, capsys, file, variables):
