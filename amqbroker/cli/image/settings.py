@@ -90,7 +90,7 @@ def _check_foreign_variables(container: Container, translation: Translation) -> 
             continue
         advice = f"{key} in rabbitmq.conf"
         if key == "default_pass":
-            if container.environ.get("RABBITMQ_USER"):
+            if container.environ.get("RABBITMQ_USER") and not translation.find("default_user"):
                 continue  # Bitnami has no such variable, but scripts that call add_user often do.
             advice = "RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS"
         for name, value in container.environ.items():

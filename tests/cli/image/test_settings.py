@@ -63,6 +63,7 @@ def test_tuning_stops_nothing(container):
         ("load_definitions = ~/etc", {}),
         ("load_definitions = ~/random.json", {}),
         ("", {"RABBITMQ_USERNAME": "app", "RABBITMQ_PASSWORD": "secret"}),
+        ("default_user = app", {"RABBITMQ_PASSWORD": "secret", "RABBITMQ_USER": "app"}),
         ("", {"RABBITMQ_SSL_CERTFILE": "/cert.pem"}),
         ("", {ARGUMENTS: "-config /site"}),
         ("", {ARGUMENTS: '-rabbit default_pass <<"secret'}),
