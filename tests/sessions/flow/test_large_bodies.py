@@ -270,7 +270,6 @@ def test_an_upload_waits_for_another_if_the_memory_in_use_leaves_room_for_only_o
 def test_queues_page_out_for_an_upload_which_then_stops_waiting():
     node = PagingNode()
     node.node.limit_memory(WATERMARK, 2 * SIZE)
-    node.broker.memory.tail_bytes_max = 2 * SIZE
     node.broker.alarms.memory_total_bytes = 8 * SIZE
     ch = node.channel()
     ch.declare_queue("q")
