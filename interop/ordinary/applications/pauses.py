@@ -14,7 +14,7 @@ from tests.support.program import Program
 
 @only_on(CLUSTER)
 def tutorial_patterns(tenant):
-    """No pattern notices the pause."""
+    """No pattern notices the pause, unless its queue fails over and then has no consumer."""
     tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
     tenant.set_policy({}, "mirrored.*")
     with open_channel(tenant) as channel:
@@ -33,6 +33,7 @@ def tutorial_patterns(tenant):
         tenant.soon(all_are_served)
     tenant.check("idle patterns", driver.idle(numbers), [])
     fates = {each: driver.fate(each) for each in numbers if any(driver.fate(each))}
+    fates = {each: fate for each, fate in fates.items() if "mirrored_auto_delete" not in each}
     tenant.check("reconnections and missed messages", fates, {})
     tenant.check("nacks", driver.nacked, 0)
 
