@@ -31,6 +31,7 @@ from amqbroker.cluster.transport import protocol
 from amqbroker.management.errors import REFUSED, ManagementError
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import paced
+from amqbroker.server.sockets.late_closes import postpone_closes
 from amqbroker.server.sockets.listeners import Listeners, StartError
 from amqbroker.sessions.flow.read_ahead import flush_all
 
@@ -101,6 +102,7 @@ class MaintenanceCommands:
         halts = await _halt_warnings(self._runner)
         self._check_not_revived()
         await _hand_over_leadership(self._runner, self._admin, HANDOVER_TIMEOUT_S)
+        await postpone_closes(self._runner)
         self._check_not_revived()
         self._runner.administer(flush_all)
         broker = self._runner.node.broker
