@@ -74,7 +74,9 @@ def test_an_unroutable_delayed_message_is_counted_when_its_delay_ends(node, ch):
         ("", f"reply_{ID.replace('-', '')}", 2, False),
         ("nameko-rpc", ID, 2, False),
         ("easy_net_q_rpc", f"easynetq.response.{ID}", 1, False),
-        ("calls", "amq.gen-abc", 1, False),
+        ("calls", "amq.gen-abc", 2, False),
+        ("RpcExchange", ID, 2, False),
+        ("calls", f"response-{ID}", 2, False),
         ("calls", ID, 1, False),
     ],
 )
