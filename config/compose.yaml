@@ -19,7 +19,7 @@ services:
       interval: 10s
       timeout: 5s
       start_period: 60s
-    stop_grace_period: 20s
+    stop_grace_period: 45s
     restart: unless-stopped
 
 volumes:

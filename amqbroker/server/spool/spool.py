@@ -51,6 +51,9 @@ class Spool:
     def memory_bytes(self) -> int:
         return sum(each.share.size for each in self.backlogs)
 
+    def disk_bytes(self) -> int:
+        return sum(each.size for each in self._files.open_files())
+
     def relieve(self) -> None:
         """Begin to move output of the budgets that are short to disk."""
         if self._is_busy:
@@ -132,7 +135,7 @@ class Spool:
         self._threads.shutdown(wait=False)
 
     def _conditions(self) -> Iterator[Condition]:
-        on_disk = sum(each.size for each in self._files.open_files())
+        on_disk = self.disk_bytes()
         if on_disk > 0 and self._broker.alarms.is_disk_low_or_full():
             names = ", ".join(each.name for each in islice(self.backlogs, NAMED_RECEIVERS_MAX))
             size_text = format_megabytes(on_disk)
