@@ -16,10 +16,10 @@ COMMANDS = {"peek": {}, "get": {"ack": True}}
 
 @pytest.fixture
 def ask(monkeypatch, tmp_path):
-    """Return a function that reads a queue of zero bytes, on a node with 8 MB of free memory."""
+    """Return a function that reads a queue of zero bytes, on a node with 10 MB of free memory."""
     with testing.broker(data_dir=tmp_path) as broker, ControlClient(tmp_path, 18) as client:
         total = broker._require_thread().runner.node.broker.alarms.memory_total_bytes
-        monkeypatch.setattr(body_memory, "resident_bytes", lambda: total - 8_000_000)
+        monkeypatch.setattr(body_memory, "resident_bytes", lambda: total - 10_000_000)
         peer = Peer(SocketTransport(broker.host, broker.port))
         peer.handshake()
         ch = peer.open_channel()
@@ -47,3 +47,8 @@ def test_a_refusal_changes_nothing_and_names_a_count_that_fits(ask, command):
 @pytest.mark.parametrize("shorter", [{"base64": True}, {"body_bytes_max": 10_000}])
 def test_a_request_is_judged_by_its_encoded_size(ask, command, shorter):
     assert [row[5] for row in ask(command, count=1000, **shorter)[0]] == [SIZE] * COUNT
+
+
+def test_a_get_needs_more_memory_for_messages_that_it_requeues(ask):
+    rows, response = ask("get", count=1000, base64=True, ack=False)
+    assert (rows, "Nothing was removed" in response) == ([], True)
