@@ -55,7 +55,8 @@ class Watched(dict):
 
 
 def test_declaring_a_queue_does_not_iterate_over_all_queues(monkeypatch):
-    # The harness's own check of the ledgers iterates over all queues.
+    # The harness's own checks iterate over all queues.
+    monkeypatch.setattr("tests.support.transports.audit_after_turn", lambda _: None)
     monkeypatch.setattr("tests.support.balance.QUEUES_CHECKED_PER_TURN_MAX", -1)
     cluster = MemoryCluster()
     ch = channel(cluster, "c")

@@ -66,6 +66,7 @@ class Runner:
         self.loop = asyncio.get_running_loop()
         self.file_limit = FileLimit(self.loop.call_later)
         self.moved_s = 0.0
+        self.paused_connections = {}
         self.cluster = Cluster(name)
         self.node = SimpleNamespace(cluster=self.cluster, broker=SimpleNamespace(now=0.0))
 
