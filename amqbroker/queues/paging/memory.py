@@ -198,8 +198,8 @@ class Memory:
         self.evicted_unacked_count: i64 = 0
         # Whether more outstanding messages must be paged out.
         self.is_evicting_unacked = False
-        # Set while the machine has too little memory for a large body (flow/large_bodies.py).
-        self.yields_to_uploads = False
+        # Set during a memory alarm, and while a large body lacks memory (flow/large_bodies.py).
+        self.is_scarce = False
         # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
         # Likewise, the lines whose scheduled or blocked messages are paged out without memory
@@ -296,10 +296,10 @@ class Memory:
 
     def _resident_bytes(self) -> i64:
         """Return the size of the messages that are not being written to segments, plus the room
-        that they must leave for uploads.
+        that they must leave while memory is scarce.
         """
         size = self.bytes - self.writing_bytes - self.unacked_writing_bytes
-        return size + self.bytes_max * 3 // 4 if self.yields_to_uploads else size
+        return size + self.bytes_max * 3 // 4 if self.is_scarce else size
 
     def needs_paging(self) -> bool:
         """Return whether memory is over the limit and a new round of paging should start."""

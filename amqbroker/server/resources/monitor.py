@@ -300,7 +300,7 @@ class ResourceMonitor:
         """
         alarms = self._runner.node.broker.alarms
         accounted = alarms.accounted_memory_bytes
-        is_urgent = alarms.memory_is_low or self._runner.node.broker.memory.yields_to_uploads
+        is_urgent = alarms.memory_is_low or self._runner.node.broker.memory.is_scarce
         if self._malloc_trim is None or not self._trim_policy.is_due(
             resident - accounted, accounted, is_urgent
         ):

@@ -179,14 +179,14 @@ class LargeBodies(TimerTarget):
         total = int(alarms.memory_total_bytes)
         if int(alarms.memory_bytes) + growth <= total - total // MARGIN_DIVISOR:
             return False
-        broker.memory.yields_to_uploads = True
+        broker.memory.is_scarce = True
         return self._idle_measurements < IDLE_MEASUREMENTS_MAX
 
     def memory_measured(self, broker: Broker) -> None:
         """Grant the reservations that fit now."""
         memory = broker.memory
         self._measured_bytes, self._completed_bytes = int(memory.bytes) + self.received_bytes, 0
-        memory.yields_to_uploads &= bool(self._waiting or self._admitted)
+        memory.is_scarce &= bool(self._waiting or self._admitted)
         is_paging = memory.blocks_publishers() and not broker.journal.broken
         is_idle = bool(self._waiting) and not (self._admitted or is_paging)
         self._idle_measurements = self._idle_measurements + 1 if is_idle else 0

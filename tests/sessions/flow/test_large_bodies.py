@@ -283,7 +283,7 @@ def test_queues_page_out_for_an_upload_which_then_stops_waiting():
     assert node.broker.memory.bytes < SIZE // 2
     assert sender.send()
     measure(node, 6 * SIZE)
-    assert not node.broker.memory.yields_to_uploads
+    assert not node.broker.memory.is_scarce
 
 
 @pytest.mark.parametrize("ends", [True, False])
@@ -300,3 +300,15 @@ def test_a_huge_body_is_assembled_in_place(ends):
         parser.discard_bodies()
     assert [each.body == (whole if ends else b"") for each in parser.receive(last)] == [True]
     assert parser.partial_bytes == 0
+
+
+def test_queues_page_out_below_their_limit_during_a_memory_alarm():
+    node = PagingNode()
+    node.node.limit_memory(WATERMARK, 2 * SIZE)
+    ch = node.channel()
+    ch.declare_queue("q")
+    ch.fill("q", *[bytes(PIECE)] * PIECES)
+    assert measure(node, 2 * WATERMARK)
+    assert node.broker.memory.bytes < SIZE // 2
+    assert not measure(node, SIZE)
+    assert not node.broker.memory.is_scarce
