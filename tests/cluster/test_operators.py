@@ -233,3 +233,19 @@ def test_a_restored_node_drops_a_replica_that_a_policy_moves_elsewhere():
     cluster.advance(2.0)
     assert bodies(cluster, "c") == [b"m"]
     assert queue(cluster, "b").line.log.observer is None
+
+
+def test_a_node_ignores_a_relayed_register_that_continues_a_reverted_one():
+    cluster = MemoryCluster()
+    earlier = cluster.register
+    cluster.nodes["c"].stop()
+    cluster.advance(5.0)
+    a, b = (cluster.nodes[name].node.cluster for name in "ab")
+    known, other = b.election.register, earlier.next(earlier.members, "c", 77)
+    while other.write_count <= known.write_count:
+        other = other.next(other.members)
+    a.election.register = other
+    a._send_register(a.connections["b"])
+    a.election.register = known
+    cluster.advance(1.0)
+    assert b.election.controller() == "a"

@@ -28,6 +28,8 @@ RESTORE_EPOCH_SKIP: Final = 1 << 10
 TAKEOVER_EPOCH_SKIP: Final = 1 << 16
 # The upper bound of the random epoch offset that distinguishes two restores of the same backup.
 RESTORE_EPOCH_SPREAD: Final = 1 << 14
+# The number of recent controllers that a register remembers.
+HISTORY_KEPT: Final = 16
 
 # The epoch and number of the newest definitions on a node's disk. The epoch is 0 if it has none.
 DiskVersion = tuple[int, int]
@@ -95,6 +97,9 @@ class Register:
         self.recoveries: dict[int, DiskVersion] = {}
         # The ids of the nodes whose data a restore of the cluster has superseded.
         self.superseded: list[str] = []
+        # The earlier versions, as runs of (first count, last count, the controller's incarnation).
+        # A controller older than 0.9 drops them.
+        self.history: list[tuple[int, int, int]] = []
 
     def encode(self) -> bytes:
         """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
@@ -113,6 +118,7 @@ class Register:
             "last_left": self.last_left,
             "unshared_offsets": self.has_unshared_offsets,
             "recoveries": [[epoch, base[0], base[1]] for epoch, base in self.recoveries.items()],
+            "history": self.history,
         }
         if self.superseded:
             value["superseded"] = self.superseded
@@ -179,7 +185,29 @@ class Register:
             register.has_unshared_offsets = self.has_unshared_offsets
         register.recoveries = self.recoveries
         register.superseded = self.superseded
+        register.history = self._history_with_self()[-HISTORY_KEPT:]
         return register
+
+    def _history_with_self(self) -> list[tuple[int, int, int]]:
+        history, first = list(self.history), self.write_count
+        if history and history[-1][1] == first - 1 and history[-1][2] == self.incarnation:
+            first = history.pop()[0]
+        return [*history, (first, self.write_count, self.incarnation)]
+
+    def conflicts_with(self, other: Register) -> bool:
+        """Return whether two controllers have had the same count, so that neither register
+        follows from the other.
+
+            other:  a has 1 to 9                ZooKeeper then reverts to 5, which c saw last
+            self:   a has 1 to 5, c 6 to 10     the count is higher, but c lacks a's later data
+        """
+        others = other._history_with_self()
+        for first, last, incarnation in self._history_with_self():
+            if any(
+                each[0] <= last and first <= each[1] and each[2] != incarnation for each in others
+            ):
+                return True
+        return False
 
     def force_recovery(self, base: DiskVersion) -> None:
         """Make this new epoch continue from definitions that may lack the newest changes."""
@@ -273,6 +301,9 @@ def decode(data: bytes, version: int) -> Register:
         for epoch, base_epoch, base_number in value.get("recoveries", []):
             base = (_require_count(base_epoch), _require_count(base_number))
             register.recoveries[_require_count(epoch)] = base
+        for first, last, incarnation in value.get("history", []):
+            run = (_require_count(first), _require_count(last), _require_count(incarnation))
+            register.history.append(run)
     except RegisterError:
         raise
     except (ValueError, KeyError, TypeError, AttributeError) as error:

@@ -1,9 +1,9 @@
 """Keeps a node's copy of the register (the cluster's membership record) in sync with ZooKeeper.
 
 The core signals when it needs a read or has a register to write, and never waits for the result. A
-register is not passed to the core if it belongs to another cluster, or is older than one that the
-node has already seen (as after ZooKeeper has lost data). The node then behaves as if ZooKeeper were
-unreachable until an operator runs `renew_cluster`.
+register is not passed to the core if it belongs to another cluster, or does not follow from one
+that the node has already seen (as after ZooKeeper has lost data). The node then behaves as if
+ZooKeeper were unreachable until an operator runs `renew_cluster`.
 
 Each failure is logged once, and so is the recovery from it.
 """
@@ -353,8 +353,15 @@ class Coordination:
                 "again and run renew_cluster on this node, or keep the directory and start with an "
                 'empty one: see "When a node does not start" in docs/RECOVERY.md'
             )
-        is_same = seen is not None and seen.cluster_id == register.cluster_id
-        if seen is not None and is_same and register.write_count < seen.write_count:
+        if seen is None or seen.cluster_id != register.cluster_id:
+            return ""
+        if register.conflicts_with(seen):
+            return (
+                f"the cluster '{self._cluster_name}' has continued from an older register than "
+                "this node's, and may lack its messages. Keep the data directory, and see "
+                '"When ZooKeeper has lost data" in docs/RECOVERY.md'
+            )
+        if register.write_count < seen.write_count:
             return (
                 f"the register of the cluster '{self._cluster_name}' "
                 "in ZooKeeper is older than this node's"

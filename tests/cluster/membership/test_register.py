@@ -5,7 +5,13 @@ import re
 
 import pytest
 
-from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
+from amqbroker.cluster.membership.register import (
+    HISTORY_KEPT,
+    Member,
+    Register,
+    RegisterError,
+    decode,
+)
 
 MEMBERS = {"i1": Member("i1", "one", "host:1", 1), "i2": Member("i2", "two", "host:2", 2)}
 
@@ -68,3 +74,37 @@ def test_an_invalid_register_field_is_reported_with_its_value(field, value):
     made[field] = value
     with pytest.raises(RegisterError, match=re.escape(repr(value))):
         decode(json.dumps(made).encode(), 7)
+
+
+def written(register, *incarnations):
+    """Return the register after one write by each of these controllers, as read from ZooKeeper."""
+    for each in incarnations:
+        election = () if each == register.incarnation else ("i1", each)
+        register = decode(register.next(MEMBERS, *election).encode(), register.version + 1)
+    return register
+
+
+@pytest.mark.parametrize("lost", [(1,), (1, 1, 1), (2,), (1, 2, 2)])
+@pytest.mark.parametrize("later", [(3,), (3, 3), (3, 4, 4, 5, 5)])
+def test_registers_conflict_only_if_they_continue_the_same_one_differently(lost, later):
+    common = written(Register(1, "c", 1, "i1", 1, MEMBERS, 3), 1)
+    one, other = written(common, *lost), written(common, *later)
+    for first, second, expected in ((one, other, True), (common, one, False), (one, one, False)):
+        assert (first.conflicts_with(second), second.conflicts_with(first)) == (expected, expected)
+
+
+def test_a_renewal_does_not_conflict_with_the_writes_that_its_node_missed():
+    common = Register(1, "c", 1, "i1", 1, MEMBERS, 3)
+    renewed = common.next(MEMBERS, "i2", 2)
+    renewed.force_recovery((1, 1))
+    assert not written(renewed, 2, 2).conflicts_with(written(common, 1, 3, 3))
+
+
+def test_a_short_or_dropped_history_is_no_conflict():
+    first = Register(1, "c", 1, "i1", 1, MEMBERS, 3)
+    last = written(first, *range(2, 100))
+    assert len(last.history) == HISTORY_KEPT
+    assert not last.conflicts_with(first)
+    value = json.loads(last.encode())
+    del value["history"]
+    assert not written(decode(json.dumps(value).encode(), 1), 100).conflicts_with(last)

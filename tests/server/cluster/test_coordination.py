@@ -227,6 +227,27 @@ def test_a_rolled_back_register_is_rejected_until_renew_cluster(store, caplog):
     assert [line for line in caplog.messages if "in ZooKeeper is older than this node's" in line]
 
 
+@pytest.mark.parametrize("writes", [1, 2, 5])
+def test_a_rolled_back_register_stays_rejected_after_another_node_has_written_to_it(store, writes):
+    async def test():
+        runner = Runner()
+        each, election = make_coordination(runner, store), runner.node.cluster.election
+        await sync(each, 2)
+        other = decode(*store.value)
+        election.proposal = other.next({"a": MEMBER})
+        await sync(each)
+        for _ in range(writes):
+            other = other.next({"b": Member("b", "node-b", "b:1", 2)}, "b", 2)
+        store.value = VersionedValue(other.encode(), other.version)
+        assert await sync(each) == [False]
+        assert election.controller() == "a"
+        assert "has continued from an older register" in each.error()
+        assert each.renew()
+        assert await sync(each, 2) == [True, True]
+
+    run(test)
+
+
 def test_a_register_read_overtaken_by_a_peer_update_is_not_an_error(store, caplog):
     async def test():
         runner = Runner()

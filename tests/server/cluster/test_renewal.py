@@ -178,3 +178,44 @@ def test_the_last_node_with_data_renews_a_reverted_register_beside_a_blank_node(
     c.expect_log("older than this node's")
     run(c, "renew_cluster", "--force")
     wait_until(lambda: "job" in run(c, "peek", "q", code=None), "the queue is back", 40, 0.5)
+
+
+@needs_zookeeper
+@pytest.mark.long
+@pytest.mark.timeout(180)
+def test_messages_survive_an_outdated_node_that_continues_from_a_reverted_register(
+    cluster, zookeeper
+):
+    a, b, c = cluster.start_all(copies=3)
+    channel = a.channel()
+    channel.declare_queue("q", durable=True)
+    client, path = KazooClient(zookeeper.hosts), f"/amqbroker/{cluster.name}"
+    client.start()
+    try:
+        earlier, _ = client.get(path)
+        c.kill()
+        channel.confirm()
+        channel.publish(b"job", key="q", properties=PERSISTENT)
+        channel.expect_confirms(1)
+        a.kill()
+        b.kill()
+        client.set(path, earlier)
+    finally:
+        client.stop()
+        client.close()
+    # With two blank nodes, c has no witness to wait for. The disk of b is only unmounted.
+    for name in "ab":
+        cluster.start(name, folder=f"blank-{name}", wait=False, copies=3, ephemeral_disk=True)
+    c = cluster.start("c", copies=3)
+    c.expect_log("nodes of the cluster: a, b, c; the controller is c")
+    cluster.nodes["b"].await_ready()
+    b = cluster.start("b", wait=False, copies=3)
+    b.expect_log("has continued from an older register")
+    assert "lost its latest writes: stop node" in run(b, "renew_cluster", "--force", code=69)
+    cluster.nodes["a"].kill()
+    c.kill()
+    run(b, "renew_cluster", "--force")
+    cluster.start("c", wait=False, copies=3).expect_log("has continued from an older register")
+    for name in "ac":
+        cluster.start(name, folder=f"empty-{name}", copies=3)
+    wait_until(lambda: "job" in run(b, "peek", "q", code=None), "the queue is back", 40, 0.5)
