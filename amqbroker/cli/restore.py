@@ -20,7 +20,11 @@ from amqbroker.cli.common import EXIT_FAILED, data_dir_options, fail, find_data_
     "--node-only", is_flag=True, help="Replace only this node's data, and do not start it."
 )
 @click.option("--partial", is_flag=True, help="Accept a backup that lacks other nodes' queues.")
-@click.option("--force", is_flag=True, help="Accept a damaged backup, or another cluster's.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Accept a damaged or foreign backup, or replace another node's restore.",
+)
 def restore(backup: Path, config_file: str | None, data_dir: str | None, **flags: bool) -> None:
     """Restore a stopped broker or cluster from a backup.
 

@@ -219,7 +219,7 @@ async def _announce(cluster: Cluster, own_id: str, saved: Register, force: bool)
                 if not force and (found := await zookeeper.read()):
                     with suppress(RegisterError):
                         _require_same_cluster(saved, decode(found.data, found.version))
-                return await _replace_register(zookeeper, access, notice)
+                return await _replace_register(zookeeper, access, notice, force)
             except CoordinatorError as error:
                 if time.monotonic() > deadline:
                     raise SetupError(str(error), "correct that, and repeat this command") from None
@@ -229,12 +229,18 @@ async def _announce(cluster: Cluster, own_id: str, saved: Register, force: bool)
 
 
 async def _replace_register(
-    zookeeper: ZooKeeper, access: PeerCredentials, notice: RestoreNotice
+    zookeeper: ZooKeeper, access: PeerCredentials, notice: RestoreNotice, force: bool
 ) -> None:
     """Store the notice, unless a node is running."""
     found, superseded = await zookeeper.read(), set(notice.superseded)
     members: list[Member] = []
     if found and (earlier := read_notice(found.data)):
+        if earlier.node_name != notice.node_name and not force:
+            raise SetupError(
+                f"the cluster is being restored on {earlier.node_name}: start that node, or pass "
+                "--force to use this backup instead",
+                "nothing was changed",
+            )
         superseded |= {earlier.node_id, *earlier.superseded} - {notice.node_id}
     elif found:
         with suppress(RegisterError):

@@ -45,7 +45,9 @@ def test_old_and_empty_nodes_wait_for_the_restored_one_and_copy_its_data(cluster
     c.stop()
     shutil.rmtree(c.data_dir)
     restore(cluster, "b", backup)
-    restore(cluster, "a", backup)
+    restore(cluster, "b", backup)
+    assert "being restored on b" in restore(cluster, "a", backup, code=1)
+    restore(cluster, "a", backup, "--force")
     for name in "bc":
         cluster.start(name, wait=False, copies=3).expect_log("waiting for node 'a' to start")
     a = cluster.start("a", copies=3)
