@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from amqbroker.cli.common import format_size
 from amqbroker.cli.setup.changes import Changes
 from amqbroker.cli.setup.files import read_if_present
 from amqbroker.config.encryption import key_sources, parse_keys
+from amqbroker.errors import DiskError
 from amqbroker.server.installation import is_empty
+from amqbroker.store.directory import SET_ASIDE_PREFIX
 from amqbroker.store.encryption.in_place import is_half_converted
 from amqbroker.store.encryption.key_usage import bytes_by_key, stored_features
 from amqbroker.store.encryption.keyring import key_id
 from amqbroker.store.format.features import ENCRYPTION
 from amqbroker.store.io.files import RealDisk
+from amqbroker.store.io.swap import KEPT_PREFIX
 
 
 def is_encrypted(data: Path) -> bool:
@@ -27,6 +31,16 @@ def needs_conversion(changes: Changes) -> bool:
     if is_empty(data) or not key_sources(changes.config.encryption):
         return False
     return is_half_converted(RealDisk(data)) or not is_encrypted(data)
+
+
+def plaintext_warnings(changes: Changes) -> Iterator[str]:
+    """Name the copies of earlier data that encryption leaves in plaintext."""
+    if key_sources(changes.config.encryption):
+        for prefix in (KEPT_PREFIX, SET_ASIDE_PREFIX):
+            for path in sorted(changes.layout.data.glob(f"{prefix}*")):
+                with suppress(DiskError):
+                    if not (is_empty(path) or is_encrypted(path)):
+                        yield f"{path} stays in plaintext: delete it once you do not need its data"
 
 
 def space_problems(changes: Changes) -> Iterator[str]:

@@ -105,7 +105,7 @@ class Installation:
 
     def run(self) -> None:
         options, changes = self._options, self._changes
-        for warning in checks.warnings(self._bundle):
+        for warning in (*checks.warnings(self._bundle), *encryption.plaintext_warnings(changes)):
             click.echo(f"warning: {warning}", err=True)
         _refuse([*self._problems(), *self._cluster_problems(), *self._data_problems()])
         fallback = Fallback(
