@@ -197,6 +197,8 @@ class Exchange:
     ) -> None:
         self.name = name
         self.type_name = type_name
+        # The type whose routing this exchange uses. It differs for a delayed-message exchange.
+        self.routing_type = type_name
         self.durable = durable
         self.auto_delete = auto_delete
         self.internal = internal

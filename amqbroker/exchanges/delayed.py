@@ -38,6 +38,7 @@ class DelayedExchange(Exchange):
     ) -> None:
         super().__init__(name, type_name, durable, auto_delete, internal, arguments)
         self._inner_exchange = inner
+        self.routing_type = inner.type_name
         self.delays = True
         self.needs_headers = True
         # Whether the routing key alone selects the bindings of a message that is due.
