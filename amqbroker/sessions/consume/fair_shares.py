@@ -46,11 +46,12 @@ class Share:
 class FairShares:
     """The queues that wait for one channel, ordered by their numbers of deliveries."""
 
-    __slots__ = ("_least", "_places", "_sequence", "_shares", "_waiting", "_woken", "arrivals")
+    __slots__ = ("_places", "_sequence", "_shares", "_start", "_waiting", "_woken", "arrivals")
 
     def __init__(self, stalled: dict[int, Queue]) -> None:
         self._shares: dict[int, Share] = {}
-        self._least: i64 = 0
+        # The count with which a queue begins to wait.
+        self._start: i64 = 0
         self._sequence: i64 = 0
         # The waiting queues, and just their places. Both lists are sorted.
         self._waiting: list[Share] = []
@@ -72,14 +73,17 @@ class FairShares:
                 continue
             if share is None:
                 self._sequence += 1
-                share = self._shares[queue_id] = Share(queue_id, self._least, self._sequence)
+                share = self._shares[queue_id] = Share(queue_id, self._start, self._sequence)
             share.place, share.is_waiting = queue.last_served_sequence, True
             self._insert(share)
-        self._least = self._waiting[0].count
+        least = self._waiting[0].count
+        self._start = max(self._start, least)
         for each in self._woken:
-            each.count = min(each.count, self._least + lead_max)
+            each.count = min(each.count, least + lead_max)
             if not each.is_waiting:
                 del self._shares[each.queue_id]
+                # Queues that run empty and return must join the next round, or this one never ends.
+                self._start = max(self._start, min(each.count, least + 1))
         self.arrivals, self._woken = {}, []
 
     def _insert(self, share: Share) -> None:

@@ -44,6 +44,19 @@ def test_uneven_batches_of_acks_leave_the_shares_equal(ch):
     assert max(shares.values()) - min(shares.values()) <= 3
 
 
+def test_queues_that_keep_running_empty_do_not_starve_a_backlog(ch):
+    held, served = consume_all(ch, 4, 1), []
+    ch.fill(NAMES[0], *[NAMES[0].encode()] * 20)
+    for _ in range(10 * len(NAMES)):
+        done = held.pop(0)
+        # Each task publishes its successor, as in a Celery chain.
+        ch.publish(done.body, key=done.body.decode())
+        ch.ack(done.tag)
+        held.append(ch.expect_delivery())
+        served.append(held[-1].body.decode())
+    assert served.count(NAMES[0]) >= 9
+
+
 @pytest.mark.parametrize("obstacle", ["purge", "cancel", "pause"])
 def test_a_free_slot_passes_the_queues_that_cannot_use_it(node, ch, obstacle):
     ch.ack(consume_all(ch, 1, 2)[0].tag)
