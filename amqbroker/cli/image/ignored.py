@@ -16,7 +16,7 @@ from amqbroker.cli.common import EXIT_USAGE, fail, read_config
 from amqbroker.cli.image.container import Container, has_data, say
 from amqbroker.cli.image.sources import read_sources
 from amqbroker.cli.translation.state import Verdict
-from amqbroker.cli.translation.users import IMPORT_KEYS
+from amqbroker.cli.translation.users import IMPORT_SOURCE_KEYS
 from amqbroker.config import ConfigError, FirstStart
 
 _REPLACEMENT: Final = "use the image that is built with `--target rabbitmq`"
@@ -95,7 +95,7 @@ def _password_sources(container: Container, user: str) -> list[str]:
     translation, default = read_sources(container), FirstStart().password
     entries = translation.find("default_pass") + [
         each
-        for each in translation.find(IMPORT_KEYS)
+        for each in translation.find(IMPORT_SOURCE_KEYS)
         if not _keeps_default_password(each.value, user)
     ]
     names = ("RABBITMQ_DEFAULT_PASS_FILE", "RABBITMQ_PASSWORD", "RABBITMQ_PASSWORD_FILE")

@@ -49,10 +49,14 @@ def test_other_ignored_settings_stop_nothing(container, capsys, line, variables)
 
 
 @pytest.mark.parametrize("password", [None, b"guest", b"secret"])
-def test_definitions_are_refused_only_for_another_password(container, password):
+@pytest.mark.parametrize(
+    "key",
+    ["load_definitions", "definitions.import_backend = local_filesystem\ndefinitions.local.path"],
+)
+def test_definitions_are_refused_only_for_another_password(container, key, password):
     users = [{"name": "app", "password_hash": rabbit_hash(password, b"salt")}] if password else []
     files = {
-        "rabbitmq.conf": "load_definitions = ~/d.json",
+        "rabbitmq.conf": f"{key} = ~/d.json",
         "/d.json": json.dumps({"users": users}),
     }
     made = container(files, replaces=False, **APP)
