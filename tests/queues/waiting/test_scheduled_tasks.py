@@ -113,6 +113,16 @@ def test_due_tasks_stay_in_the_ready_list_if_nothing_behind_them_can_expire(any_
     assert ch.get_bodies("q") == [b"10", b"11", b"12"]
 
 
+def test_a_due_task_shields_no_message_of_a_lower_priority(any_node):
+    ch = served(any_node, TTL | {"x-max-priority": 3})
+    schedule(any_node, ch, 1, priority=3)
+    any_node.advance(1.5)
+    ch.publish(b"expires", key="q", properties=Basic.Properties(priority=1))
+    any_node.advance(2.0)
+    assert any_node.queue("q").ready_count() == 1
+    assert ch.get_bodies("q") == [b"1"]
+
+
 def test_messages_expire_late_while_the_node_cannot_set_more_tasks_aside(node):
     quota, ch = node.broker.context.due_task_quota, served(node, TTL)
     quota.count_max = 2
