@@ -376,7 +376,7 @@ async def encode_in_slices(pace: Pacer, document: object) -> list[bytes]:
     long lists that are fields of the document.
     """
     if isinstance(document, dict) and any(
-        isinstance(each, list) and len(each) > ITEMS_PER_PART for each in document.values()
+        len(each) > ITEMS_PER_PART for each in document.values() if isinstance(each, list)
     ):
         chunks: list[bytes] = []
         for name, value in document.items():
