@@ -204,9 +204,10 @@ PyObject *PyObject_GetAttrString(PyObject *, const char *);
 void *PyCapsule_GetPointer(PyObject *, const char *);
 void PyErr_Clear(void);
 """
-# Hidden visibility makes calls between translation units direct. Warnings about generated code are
-# noise. GCC checks the indentation even with -w, which takes minutes for HOT_PIECE.
-COMPILER_OPTIONS = ("-fvisibility=hidden", "-w", "-Wno-misleading-indentation")
+# Hidden visibility makes calls between translation units direct, and -fno-plt saves a jump in each
+# call to CPython. Warnings about generated code are noise. GCC checks the indentation even with -w,
+# which takes minutes for HOT_PIECE.
+COMPILER_OPTIONS = ("-fvisibility=hidden", "-fno-plt", "-w", "-Wno-misleading-indentation")
 
 # mypyc's runtime forwards an exception to an awaited coroutine with the three-argument throw(),
 # which Python 3.12 deprecated. If warnings are errors, that breaks every cancellation.

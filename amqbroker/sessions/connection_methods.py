@@ -210,7 +210,7 @@ def _handle_open(client: Client, frame: Frame) -> None:
         client.log_refusal(error.reply_text)
         raise
     client.on_opened(vhost)
-    client.send(0, m.ConnectionOpenOk())
+    client.send(0, m.create_method(m.ConnectionOpenOk, [""]))
     hello = client.hello
     assert hello is not None
     balancer = client.login.load_balancer

@@ -100,6 +100,13 @@ class MethodCodec:
             error.method_id = index & 0xFFFF
             raise
 
+    def create(self, frame_class: type[Frame], arguments: list[object]) -> Frame:
+        """Return a frame with these arguments, without calling pamqp's interpreted constructor."""
+        frame = _allocate(frame_class)
+        for index, name in enumerate(self._layouts[frame_class.index].names):
+            setattr(frame, name, arguments[index])
+        return frame
+
     def encode(self, channel: int, frame: Frame) -> bytes:
         """Encode a complete method frame.
 

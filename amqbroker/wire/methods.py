@@ -424,6 +424,7 @@ ALL: Final[tuple[type[base.Frame], ...]] = (
 )
 
 _codec = MethodCodec(ALL)
+create_method = _codec.create
 decode_method = _codec.decode
 encode_method = _codec.encode
 

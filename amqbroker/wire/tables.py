@@ -41,7 +41,7 @@ from librt.strings import (
     write_i32_be,
     write_i64_be,
 )
-from mypy_extensions import i32, i64
+from mypy_extensions import i32, i64, u8
 from pamqp.common import FieldTable, FieldValue
 
 from amqbroker.errors import ConnectionException, syntax_error
@@ -188,11 +188,15 @@ def occurs_at(data: bytes, offset: i64, part: bytes) -> bool:
     if size > i64(len(data)) - offset:
         return False
     done: i64 = 0
-    while size - done >= 8 and read_i64_le(data, offset + done) == read_i64_le(part, done):
+    if size < 8:
+        while done < size and data[offset + done] == part[done]:
+            done += 1
+        return done == size
+    last = size - 8
+    while done < last and read_i64_le(data, offset + done) == read_i64_le(part, done):
         done += 8
-    while done < size and data[offset + done] == part[done]:
-        done += 1
-    return done == size
+    # The last word may overlap the one before it.
+    return done >= last and read_i64_le(data, offset + last) == read_i64_le(part, last)
 
 
 def check_utf8(data: bytes, start: i64, end: i64) -> None:
@@ -391,6 +395,22 @@ def write_sized(out: BytesWriter, prefix: bytes, raw: bytes) -> None:
     out.write(prefix)
     write_i32_be(out, i32(len(raw)))
     out.write(raw)
+
+
+def begin_sized(out: BytesWriter, prefix: bytes) -> i64:
+    """Write `prefix` and a placeholder for a length. Return the offset that `end_sized` needs."""
+    out.write(prefix)
+    write_i32_be(out, 0)
+    return len(out)
+
+
+def end_sized(out: BytesWriter, start: i64) -> None:
+    """Fill in the length of everything that has been written since `begin_sized`."""
+    size: i64 = i64(len(out)) - start
+    while size > 0:
+        start -= 1
+        out[start] = u8(size & 0xFF)
+        size >>= 8
 
 
 def _write_value(out: BytesWriter, value: object) -> None:

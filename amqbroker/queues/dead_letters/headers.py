@@ -41,9 +41,11 @@ from amqbroker.wire.addresses import (
 )
 from amqbroker.wire.tables import (
     TABLE,
+    begin_sized,
     checked_value_end,
     decode_checked_table,
     encode_table,
+    end_sized,
     occurs_at,
     text_or_bytes,
     write_sized,
@@ -64,7 +66,8 @@ X_DEATH_FIELD: Final = b"\x07x-death"
 X_DEATH_FIELDS: Final = [X_DEATH_FIELD]
 X_DEATH_AND_KEY_FIELDS: Final = [X_DEATH_FIELD, CC_FIELD, BCC_FIELD]
 LAST_DEATH_FIELDS: Final = [ENCODED_MARKER, b"\x12x-last-death-queue", b"\x15x-last-death-exchange"]
-FIRST_DEATH_FIELDS: Final = [
+LAST_AND_FIRST_DEATH_FIELDS: Final = [
+    *LAST_DEATH_FIELDS,
     b"\x14x-first-death-reason",
     b"\x13x-first-death-queue",
     b"\x16x-first-death-exchange",
@@ -80,6 +83,8 @@ EXCHANGE_KEY: Final = b"\x08exchangeS"
 ROUTING_KEYS_KEY: Final = b"\x0crouting-keysA"
 ATTEMPTS_KEY: Final = b"\x08attemptsl"
 REJECTED_FIELD: Final = encode_table({"reason": REJECTED_REASON})[4:]
+# The fields of an `x-death` entry follow its type code and length.
+FIELDS_OFFSET: Final = 5
 
 # The largest death count that can be incremented without overflowing a signed 64-bit integer.
 DEATH_COUNT_MAX: Final = (1 << 63) - 2
@@ -153,8 +158,8 @@ def _layout_of(entry: bytes) -> tuple[i64, i64, i64, i64]:
 
 
 def _reason_offset(entry: bytes) -> i64:
-    # The fields follow the table's type code and length, and the first one is optional.
-    return _skip(entry, max(_skip(entry, 5, EXPIRATION_KEY), 5), COUNT_KEY)
+    # The first field is optional.
+    return _skip(entry, max(_skip(entry, FIELDS_OFFSET, EXPIRATION_KEY), FIELDS_OFFSET), COUNT_KEY)
 
 
 def _skip(entry: bytes, offset: i64, key: bytes) -> i64:
@@ -167,11 +172,11 @@ def _skip(entry: bytes, offset: i64, key: bytes) -> i64:
 def _repeated(entry: bytes, death: bytes, queue: bytes, attempts: i64) -> bytes:
     """Return `entry` with `death` counted in it, or b"" if their queues or reasons differ."""
     reason_at, _, time_at, end = _layout_of(entry)
-    fields = BytesWriter()
     if end > 0:
         if not occurs_at(death, _reason_offset(death), entry[reason_at:time_at]):
             return b""
-        fields.write(entry[5 : reason_at - 8])
+        fields = _begin_entry()
+        fields.write(entry[FIELDS_OFFSET : reason_at - 8])
         write_i64_be(fields, min(read_i64_be(entry, reason_at - 8), DEATH_COUNT_MAX) + 1)
         fields.write(entry[reason_at:end])
         return _finish_entry(fields, attempts)
@@ -191,11 +196,18 @@ def _repeated(entry: bytes, death: bytes, queue: bytes, attempts: i64) -> bytes:
     return b"F" + encode_table(existing)
 
 
+def _begin_entry() -> BytesWriter:
+    fields = BytesWriter()
+    begin_sized(fields, b"F")
+    return fields
+
+
 def _finish_entry(fields: BytesWriter, attempts: i64) -> bytes:
     if attempts != NO_ATTEMPTS:
         fields.write(ATTEMPTS_KEY)
         write_i64_be(fields, attempts)
-    return _sized(b"F", fields.getvalue())
+    end_sized(fields, FIELDS_OFFSET)
+    return fields.getvalue()
 
 
 def _sized(prefix: bytes, raw: bytes) -> bytes:
@@ -285,13 +297,16 @@ def build_dead_letter(message: Message, details: Death) -> DeadLetter:
     source = address[1 : 1 + address[0]]
     cc_keys = extra_routing_keys(header, CC_FIELD)
     deaths = DeathHistory(history_of(header, details.trust_publisher))
-    names = LAST_DEATH_FIELDS if deaths.entries else LAST_DEATH_FIELDS + FIRST_DEATH_FIELDS
+    names = LAST_DEATH_FIELDS if deaths.entries else LAST_AND_FIRST_DEATH_FIELDS
     deaths.record(_encode_death(message, details, queue, source, cc_keys), queue, details.attempts)
     table, values = BytesWriter(), [reason, queue, source]
     for number, name in enumerate(names):
         table.write(name)
         write_sized(table, b"S", values[number % 3])
-    write_sized(table, X_DEATH_KEY, b"".join(deaths.entries))
+    deaths_at = begin_sized(table, X_DEATH_KEY)
+    for entry in deaths.entries:
+        table.write(entry)
+    end_sized(table, deaths_at)
     if details.key is None:
         bcc_keys = extra_routing_keys(header, BCC_FIELD)
         keys, has_bcc = [split_address(address)[1], *cc_keys, *bcc_keys], bool(bcc_keys)
@@ -313,7 +328,7 @@ def _encode_death(
     message: Message, details: Death, queue: bytes, source: bytes, cc_keys: list[str]
 ) -> bytes:
     """Encode the `x-death` entry of a first death. `source` is the message's exchange."""
-    fields = BytesWriter()
+    fields = _begin_entry()
     expiration = properties.property_text(message.header, properties.EXPIRATION)
     if expiration is not None:
         write_sized(fields, EXPIRATION_KEY, expiration.encode())
@@ -324,11 +339,11 @@ def _encode_death(
     fields.write(TIME_KEY)
     write_i64_be(fields, details.timestamp_s)
     write_sized(fields, EXCHANGE_KEY, source)
-    keys = BytesWriter()
-    write_sized(keys, b"S", message.address[len(source) + 2 :])
+    keys_at = begin_sized(fields, ROUTING_KEYS_KEY)
+    write_sized(fields, b"S", message.address[len(source) + 2 :])
     for key in cc_keys:
-        write_sized(keys, b"S", key.encode())
-    write_sized(fields, ROUTING_KEYS_KEY, keys.getvalue())
+        write_sized(fields, b"S", key.encode())
+    end_sized(fields, keys_at)
     return _finish_entry(fields, details.attempts)
 
 
@@ -435,7 +450,7 @@ def with_new_history(header: bytes) -> bytes:
 def _marked_as_moved(entry: bytes) -> bytes:
     if ENCODED_MOVED_FIELD in entry and MOVED_FIELD in decode_checked_table(entry, 1):
         return entry
-    return _sized(b"F", entry[5:] + ENCODED_MOVED_FIELD)
+    return _sized(b"F", entry[FIELDS_OFFSET:] + ENCODED_MOVED_FIELD)
 
 
 def origin_of(header: bytes, trust_publisher: bool) -> DeadLetterOrigin | None:

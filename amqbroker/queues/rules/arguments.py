@@ -9,7 +9,7 @@ the queue types' own lists of arguments.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final, final
 
 from amqbroker.errors import INEQUIVALENT, AmqpError, Cause, precondition_failed
 from amqbroker.exchanges.base import Table, freeze
@@ -260,12 +260,14 @@ def check_consumer_arguments(resource: str, kind: QueueType, arguments: Table) -
             )
 
 
-class Declared(NamedTuple):
+@final
+class Declared:
     """An existing queue or exchange. `resource` is its description in errors."""
 
-    object_type: str
-    name: str
-    resource: str
+    def __init__(self, object_type: str, name: str, resource: str) -> None:
+        self.object_type = object_type
+        self.name = name
+        self.resource = resource
 
 
 def check_equivalent_flag(name: str, resource: Declared, received: object, current: object) -> None:

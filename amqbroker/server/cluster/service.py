@@ -74,13 +74,11 @@ class Environment:
 
     # The monotonic clock of a standalone broker, in seconds.
     clock: Callable[[], float] = staticmethod(time.monotonic)
+    # The wall clock, in seconds since the epoch.
+    wall_time: Callable[[], float] = staticmethod(time.time)
 
     def on_start(self, runner: Runner, commands: Commands) -> None:
         """Do nothing. Tests override this hook to access the broker before it starts serving."""
-
-    def wall_time(self) -> float:
-        """Return the wall-clock time in seconds since the epoch."""
-        return time.time()
 
     def coordinator(self, cluster: Cluster, peers: Peers) -> Coordinator:
         """Create the coordinator that stores the cluster's register."""
