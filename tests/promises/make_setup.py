@@ -27,7 +27,10 @@ COMMANDS = (
     "replace-keys east --finish",
     "update east --name alias",
 )
-SHARED_FILES = {"settings.yaml": "encryption: {key_file: files/keys}\n", "files/keys": "ab" * 32}
+SHARED_FILES = {
+    "settings.yaml": "encryption: {key_file: files/keys}\ncluster: {ephemeral_disk: true}\n",
+    "files/keys": "ab" * 32,
+}
 # An operator's edits, in the cluster directory and on the node.
 EDIT = "# An edit.\n"
 EDITED = (Path("east/remote.yaml"), Path("etc/amqbroker.yaml"))
