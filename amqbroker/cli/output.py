@@ -10,6 +10,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import sys
 from collections.abc import Callable
 from typing import Final, TypeVar
 
@@ -131,19 +132,23 @@ def print_rows(columns: list[str], rows: list[Row]) -> None:
 
 
 def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: bool = True) -> str:
-    """Format rows as text, without a trailing newline."""
+    """Format rows as text, without a trailing newline.
+
+    Only a terminal gets escapes in CSV and TSV, because a program could not reverse them.
+    """
     if form == "json":
         objects = [dict(zip(columns, row, strict=True)) for row in rows]
-        return printable(json.dumps(objects, ensure_ascii=False, indent=1)).translate(_JSON_ESCAPES)
+        text = printable(json.dumps(objects, ensure_ascii=False, indent=1))
+        return _for_terminal(text, _JSON_ESCAPES)
     cells = [[format_cell(value) for value in row] for row in rows]
     if form == "table":
         return _format_table(columns, cells, has_headers)
     headers = [columns] if has_headers else []
     if form == "csv":
         guarded = [list(map(_without_formula, row)) for row in rows]
-        return "\n".join(map(_csv_line, headers + guarded))
+        return _for_terminal("\n".join(map(_csv_line, headers + guarded)), _CSV_ESCAPES)
     lines = [[cell.replace("\t", " ").replace("\n", " ") for cell in row] for row in cells]
-    return "\n".join("\t".join(map(escape_controls, row)) for row in headers + lines)
+    return _for_terminal("\n".join("\t".join(row) for row in headers + lines), _TSV_ESCAPES)
 
 
 def _without_formula(value: object) -> str:
@@ -155,25 +160,29 @@ def _without_formula(value: object) -> str:
 def _csv_line(cells: list[str]) -> str:
     # With the default line terminator, every Python version quotes a carriage return.
     out = io.StringIO()
-    csv.writer(out).writerow(cell.translate(_CSV_ESCAPES) for cell in cells)
+    csv.writer(out).writerow(cells)
     return out.getvalue().removesuffix("\r\n")
 
 
 # The escape sequence for each control character. Names chosen by clients may contain control
-# characters, which must not reach a terminal. Those from U+202A on reorder the text around them.
-_CONTROL_ESCAPES: Final = {
-    **{code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))},
-    **{code: f"\\u{code:04x}" for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))},
+# characters, which must not reach a terminal.
+_CONTROL_ESCAPES: Final = {code: f"\\x{code:02x}" for code in (*range(32), *range(127, 160))}
+# These characters reorder the text around them.
+_BIDI_ESCAPES: Final = {
+    code: f"\\u{code:04x}" for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))
 }
-_CSV_ESCAPES: Final = {
-    code: text for code, text in _CONTROL_ESCAPES.items() if chr(code) not in "\t\r\n"
-}
-_JSON_ESCAPES: Final = {code: f"\\u{code:04x}" for code in _CONTROL_ESCAPES if code >= 127}
+_TSV_ESCAPES: Final = _CONTROL_ESCAPES | _BIDI_ESCAPES | str.maketrans({"\t": "\t", "\n": "\n"})
+_CSV_ESCAPES: Final = _TSV_ESCAPES | {ord("\r"): "\r"}
+_JSON_ESCAPES: Final = {code: f"\\u{code:04x}" for code in _TSV_ESCAPES if code >= 127}
+
+
+def _for_terminal(text: str, escapes: dict[int, str]) -> str:
+    return text.translate(escapes) if sys.stdout and sys.stdout.isatty() else text
 
 
 def escape_controls(text: str) -> str:
     """Replace control characters with hexadecimal escapes."""
-    return text.translate(_CONTROL_ESCAPES)
+    return _for_terminal(text.translate(_CONTROL_ESCAPES), _BIDI_ESCAPES)
 
 
 def _format_table(columns: list[str], cells: list[list[str]], has_headers: bool) -> str:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import sys
+
+import pytest
 
 from amqbroker.cli.output import format_cell, format_rows, printable
 
@@ -57,3 +60,20 @@ def test_csv_text_cannot_become_a_formula() -> None:
     row: list[object] = ["=1+1", "+1", "-1", "@a", "\t=1", "\r=1", "a\r=1", "a=1", -1]
     expected = """'=1+1,'+1,'-1,'@a,'\t=1,"'\r=1","a\r=1",a=1,-1"""
     assert format_rows([""] * len(row), [row], "csv", False) == expected
+
+
+@pytest.mark.parametrize(
+    ("form", "piped", "shown"),
+    [
+        ("csv", '"\x08\r\x9b\u202e",b', '"\\x08\r\\x9b\\u202e",b'),
+        ("tsv", "\x08\r\x9b\u202e\tb", "\\x08\\x0d\\x9b\\u202e\tb"),
+        ("json", '"\\b\\r\x9b\u202e"', '"\\b\\r\\u009b\\u202e"'),
+        ("table", "\\x08\\x0d\\x9b\u202e  b", "\\x08\\x0d\\x9b\\u202e  b"),
+    ],
+)
+def test_a_pipe_gets_fewer_escapes_than_a_terminal(monkeypatch, form, piped, shown) -> None:
+    rows: list[list[object]] = [["\x08\r\x9b\u202e", "b"]]
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: False)
+    assert piped in format_rows(["x", "y"], rows, form, False)
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert shown in format_rows(["x", "y"], rows, form, False)

@@ -2,6 +2,7 @@
 
 import json
 
+import click.testing
 import pika
 import pytest
 
@@ -35,7 +36,8 @@ def test_a_client_problem_is_explained_as_plain_text_and_is_no_failure(running):
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_no_format_passes_control_characters_or_passwords(running, form):
+def test_no_format_passes_control_characters_to_a_terminal_or_passwords(running, form, monkeypatch):
+    monkeypatch.setattr(click.testing._NamedTextIOWrapper, "isatty", lambda _: True)
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         channel = connection.channel()
         channel.basic_publish("amq.direct", "\x1b]0;title\x07\x9b\u202e", b"m")
