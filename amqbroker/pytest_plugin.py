@@ -11,9 +11,9 @@ accepts the same settings as `amqbroker.testing.broker`:
 from __future__ import annotations
 
 import sys
+from _thread import start_new_thread
 from collections.abc import Generator, Iterator
 from concurrent.futures import Future
-from threading import Thread
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -60,10 +60,13 @@ def _report_of(broker: Broker) -> str:
             text.set_result(f"the broker does not respond: {error!r}")
 
     try:
-        Thread(target=fetch, daemon=True).start()
+        # The test's patches are still active, and may include `threading.Thread`.
+        start_new_thread(fetch, ())
         return text.result(REPORT_TIMEOUT_S)
     except (TimeoutError, pytest.fail.Exception):  # pytest-timeout raises the second.
         return "the broker does not respond in time"
+    except RuntimeError as error:  # The test may have used up the threads.
+        return f"the broker cannot be asked: {error!r}"
 
 
 @pytest.fixture

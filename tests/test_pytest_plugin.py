@@ -37,3 +37,25 @@ def test_a_frozen_broker_costs_only_its_report(tmp_path):
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "2 failed, 1 passed" in run.stdout
     assert run.stdout.count("does not respond in time") == 2
+
+
+PATCHING_SUITE = """
+import pika, threading, pytest
+from unittest.mock import Mock
+
+@pytest.mark.parametrize("start", [Mock(), Mock(side_effect=RuntimeError)])
+def test_it(amqp_broker, monkeypatch, start):
+    pika.BlockingConnection(pika.URLParameters(amqp_broker.url)).channel().queue_declare("jobs")
+    monkeypatch.setattr(threading.Thread, "start", start)
+    assert False
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(60)
+def test_a_test_that_patches_threads_gets_its_report(tmp_path):
+    (tmp_path / "test_it.py").write_text(PATCHING_SUITE)
+    command = [sys.executable, "-m", "pytest", "-q", "test_it.py"]
+    run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "2 failed" in run.stdout
+    assert run.stdout.count("queue 'jobs'") == 2
