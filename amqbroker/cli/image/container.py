@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zlib
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, final
@@ -85,12 +86,13 @@ class Container:
         """Return the link that leads other commands to the running broker's data directory.
 
         /dev/shm is writable under a read-only root, but containers can share it, so the name
-        includes the mount namespace.
+        includes the mount namespace. Each default data directory has its own link.
         """
         namespace = 0
         with suppress(OSError):
             namespace = os.stat("/proc/self/ns/mnt").st_ino
-        return self.root / f"dev/shm/amqbroker-{namespace}"
+        default = zlib.crc32(os.fsencode(self.path(DEFAULT_DATA_DIR, self.own_dir)))
+        return self.root / f"dev/shm/amqbroker-{namespace}-{default}"
 
     def running_data_dir(self) -> Path:
         """Return the data directory for a command other than `serve`."""

@@ -5,7 +5,8 @@ import os
 import pytest
 
 from amqbroker.cli.image.__main__ import check_join
-from amqbroker.cli.image.start import check_data_settings, check_rabbitmq_data
+from amqbroker.cli.image.container import Container
+from amqbroker.cli.image.start import _link_data_dir, check_data_settings, check_rabbitmq_data
 
 HOME = "/var/lib/rabbitmq"
 SERIAL = f"{HOME}/mnesia/rabbit@mq/rabbit_serial"
@@ -79,3 +80,12 @@ def test_serving_alone_after_a_failed_join_needs_consent(container):
         check_join(made, ["start_app"], is_start=False)
     made.environ["AMQBROKER_ACCEPT"] = "join_cluster"
     check_join(made, [], is_start=True)
+
+
+def test_another_default_directory_has_its_own_broker(container, tmp_path):
+    main = container({"/dev/shm/other": ""})
+    second = Container(main.root, {"AMQBROKER_DEFAULT_DATA_DIR": str(tmp_path / "second")})
+    _link_data_dir(main, tmp_path / "main")
+    assert second.running_data_dir() == tmp_path / "second"
+    _link_data_dir(second, second.data_dir())
+    assert main.running_data_dir() == tmp_path / "main"
