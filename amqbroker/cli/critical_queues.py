@@ -84,7 +84,9 @@ def spare_obstacle(directory: Path | None = None) -> str:
     causes = [f"{each['name']} is down" for each in members if not each["running"]]
     if not found["coordinator_answers"]:
         causes.append("ZooKeeper is unavailable")
-    if not causes and any(each["lacking"] for each in members):
+    if not causes:
+        # A broker before 0.9 omits this field, but its drain also waits for these replicas.
+        queues = [each for each in queues if each.get("catching_up")]
         causes.append("replicas are catching up")
     if not (queues and causes):
         return ""

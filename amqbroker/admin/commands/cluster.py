@@ -17,6 +17,7 @@ from amqbroker.cluster.gateway import ClusterGateway
 from amqbroker.cluster.membership.coordinator import CoordinatorError
 from amqbroker.cluster.membership.election import POLL_INTERVAL_S
 from amqbroker.cluster.replication.critical_queues import (
+    awaits_replica,
     count_leaderless,
     is_unreplicated,
     queues_depending_on_node,
@@ -156,9 +157,8 @@ class ClusterCommands:
         this node's durable queues.
         """
         is_available = self._is_coordinator_available()
-        queues = queues_depending_on_node(
-            self._runner.node.broker, self._gateway.nodes, can_change=is_available
-        )
+        broker, nodes = self._runner.node.broker, self._gateway.nodes
+        queues = queues_depending_on_node(broker, nodes, can_change=is_available)
         return {
             "coordinator_answers": is_available,
             "queues": [
@@ -167,6 +167,7 @@ class ClusterCommands:
                     "vhost": "" if queue.vhost is None else queue.vhost.name,
                     "type": queue_type(queue.arguments),
                     "only_copy": is_unreplicated(queue),
+                    "catching_up": awaits_replica(broker, nodes, queue, may_assign=False),
                 }
                 for queue in queues
             ],

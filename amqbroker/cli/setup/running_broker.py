@@ -15,6 +15,7 @@ from amqbroker.cli.output import print_warnings
 from amqbroker.cli.setup.files import SetupError, read_if_present, write_file
 from amqbroker.cli.setup.services import BROKER, run
 from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
+from amqbroker.management.errors import REFUSED
 from amqbroker.store.io.files import lock_holder
 
 _POLL_S: Final = 1.0
@@ -93,7 +94,13 @@ class RunningBroker:
             write_file(self._drain_marker, lock_holder(self._data))
         click.echo("Draining the node.")
         try:
-            print_warnings(request_in(self._data, "drain").get("warnings"))
+            try:
+                print_warnings(request_in(self._data, "drain").get("warnings"))
+            except BrokerError as refusal:
+                # The node is drained, but has a last replica. Wait below if waiting can help.
+                if refusal.code != REFUSED:
+                    raise
+                print_warnings([refusal.plain_explanation])
             # Another node may have failed meanwhile.
             if problems := self.spare_problems():
                 raise SetupError(*problems)

@@ -38,3 +38,19 @@ def test_a_drained_node_is_no_spare_until_the_next_installation_revives_it(clust
     run(a, "drain")
     first.undo_drain()
     assert first.ask("cluster_status")["state"] == "draining"
+
+
+@pytest.mark.usefixtures("_command")
+def test_queues_that_always_need_a_node_do_not_prevent_its_restart(cluster, tmp_path, capsys):
+    a, b, _ = cluster.start_all(copies=3)
+    run(a, "set_policy", "eroded", "^eroded", '{"ha-mode":"nodes","ha-params":["a","gone"]}')
+    run(a, "set_policy", "strict", "^strict", '{"ha-mode":"all","min-in-sync":3}')
+    for name in ("eroded", "strict"):
+        a.channel().declare_queue(name, durable=True)
+    first, second = (RunningBroker(each.data_dir, tmp_path, 0, force=False) for each in (a, b))
+    wait_until(lambda: "strict" in str(second.ask("endangered_queues")), "b is in sync")
+    wait_until(lambda: any(m["lacking"] for m in second.ask("cluster_status")["members"]), "eroded")
+    wait_until(lambda: not first.spare_problems() + second.spare_problems(), "both can be spared")
+    first._drain()
+    assert first.ask("cluster_status")["state"] == "draining"
+    assert "last in-sync replica of 1 replicated queues: eroded" in capsys.readouterr().err
