@@ -82,8 +82,7 @@ class BodyMemory:
 
         `body_bytes_max` is an upper bound for the total size of their bodies.
         """
-        size = (1 + WORKING_COPIES) * EXPANSION_MAX * body_bytes_max
-        if body_bytes_max <= UNMEASURED_BYTES_MAX or size <= self._free_bytes() // MARGIN_DIVISOR:
+        if body_bytes_max <= self.unmeasured_bytes():
             return Claim(0)
         first = _Sizes(count, size_of)
         await run_search(self._runner, Search(self._runner.node.broker, queue, selection, first))
@@ -104,6 +103,11 @@ class BodyMemory:
         claim = Claim(sum(sizes))
         self._claims.add(claim)
         return claim
+
+    def unmeasured_bytes(self) -> int:
+        """Return the total size of messages that fits, whatever they contain."""
+        expansion = (1 + WORKING_COPIES) * EXPANSION_MAX
+        return max(UNMEASURED_BYTES_MAX, self._free_bytes() // MARGIN_DIVISOR // expansion)
 
     def _free_bytes(self) -> int:
         used = (resident_bytes() or 0) + sum(each.size for each in self._claims)

@@ -7,6 +7,7 @@ import pytest
 from amqbroker import testing
 from amqbroker.admin import body_memory
 from amqbroker.cli.client import ControlClient
+from amqbroker.management import actions
 from tests.support.peer import Peer
 from tests.support.sockets import SocketTransport
 
@@ -52,3 +53,15 @@ def test_a_request_is_judged_by_its_encoded_size(ask, command, shorter):
 def test_a_get_needs_more_memory_for_messages_that_it_requeues(ask):
     rows, response = ask("get", count=1000, base64=True, ack=False)
     assert (rows, "Nothing was removed" in response) == ([], True)
+
+
+def test_a_small_peek_converts_each_message_once(ask, monkeypatch):
+    converted, convert = [], actions.message_row
+
+    def record(*arguments, **options):
+        converted.append(convert(*arguments, **options))
+        return converted[-1]
+
+    monkeypatch.setattr(actions, "message_row", record)
+    rows, _ = ask("peek", count=1000, body_bytes_max=10_000)
+    assert (len(rows), rows) == (COUNT, converted)

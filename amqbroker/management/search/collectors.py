@@ -106,6 +106,10 @@ class FirstMatches(Collector):
         """Return the number of bytes that a match adds to a response."""
         return len(match.message.header) + min(len(match.message.body), self._body_bytes_max)
 
+    def is_over_size(self) -> bool:
+        """Return whether the matches exceed `bytes_max`, so that some may be missing."""
+        return self._bytes > self._bytes_max
+
     def _is_full_without(self, last_count: int) -> bool:
         return self._bytes - sum(map(self.size_of, self.matches[-last_count:])) > self._bytes_max
 
@@ -114,8 +118,8 @@ class FirstMatches(Collector):
 class Excerpts(FirstMatches):
     """Keeps only the first `body_bytes_max` bytes of each body."""
 
-    def __init__(self, count: int, body_bytes_max: int) -> None:
-        super().__init__(count, body_bytes_max)
+    def __init__(self, count: int, body_bytes_max: int, bytes_max: int = ALL) -> None:
+        super().__init__(count, body_bytes_max, bytes_max)
         self.body_sizes: dict[Position, int] = {}
 
     def add(self, match: Match) -> None:
