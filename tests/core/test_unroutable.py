@@ -77,6 +77,8 @@ def test_an_unroutable_delayed_message_is_counted_when_its_delay_ends(node, ch):
         ("calls", "amq.gen-abc", 2, False),
         ("RpcExchange", ID, 2, False),
         ("calls", f"response-{ID}", 2, False),
+        ("calls", f"{ID}.reply", 2, False),
+        ("calls", f"rpc.reply-shop-{ID}", 2, False),
         ("calls", ID, 1, False),
     ],
 )
