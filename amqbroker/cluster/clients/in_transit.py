@@ -2,8 +2,11 @@
 
 A peer connection can break while the client's own connection stays open. The client would then
 miss these messages, and never learn of it. The leader therefore settles them only when the peer
-has acknowledged their packet, and requeues them if the connection breaks first, or if the peer
-has closed the client for maintenance.
+has acknowledged their packet, and requeues them if the peer has closed the client for maintenance.
+
+If the connection breaks first, the peer begins the next one with the last position that it has
+seen, and only the later deliveries are requeued. Without that report, all of them are requeued when
+the peer's reservation ends (reservations.py).
 """
 
 from __future__ import annotations
@@ -42,6 +45,8 @@ class InTransit(ExternalHolder):
         self._batches: dict[tuple[str, int], deque[_Batch]] = {}
         # The number of entries in the batches, for each queue that has any.
         self._counts: dict[Queue, int] = {}
+        # For each node whose report is awaited: the position at which its connection broke.
+        self.interrupted: dict[str, int] = {}
         broker.context.holders.add(self)
 
     def add(self, node: str, client_id: int, entry: QueueEntry) -> None:
@@ -70,7 +75,7 @@ class InTransit(ExternalHolder):
             return
         for key in list(self._batches):
             connection = self._nodes.connections.get(key[0])
-            if connection is not None:
+            if connection is not None and key[0] not in self.interrupted:
                 self._settle_up_to(key, connection.peer_seen_position)
 
     def _settle_up_to(self, key: tuple[str, int], position: int) -> None:
@@ -91,8 +96,18 @@ class InTransit(ExternalHolder):
             self._requeue([key])
 
     def connection_lost(self, node: str) -> None:
-        """Requeue the deliveries that `node` may not have received."""
-        self._requeue([key for key in self._batches if key[0] == node])
+        self.interrupted.setdefault(node, int(self._broker.journal.position))
+
+    def end_interruption(self, node: str, seen_position: int = 0) -> None:
+        """Settle the deliveries that `node` saw on the broken connection, and requeue the rest."""
+        if node not in self.interrupted:
+            return
+        keys = [key for key in self._batches if key[0] == node]
+        # A later position belongs to another connection, and says nothing about this one.
+        if seen_position < self.interrupted.pop(node):
+            for key in keys:
+                self._settle_up_to(key, seen_position)
+        self._requeue(keys)
 
     def _requeue(self, keys: list[tuple[str, int]]) -> None:
         by_queue: dict[int, list[QueueEntry]] = {}
