@@ -6,4 +6,6 @@ They check two invariants once the cluster has settled:
                      one that stays connected misses no confirmed message
     holdings.py      a replicated queue and its confirmed messages, including transient ones,
                      survive while the process of an in-sync replica keeps running
+
+The kinds `bystanders` and `bystander-returns` add the clients of auto_ack.py and successors.py.
 """

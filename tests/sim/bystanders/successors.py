@@ -1,0 +1,92 @@
+"""Clients that take over while another node is absent must not lose messages to its queues."""
+
+from pamqp.commands import Basic, Exchange, Queue
+
+from tests.sim.bystanders.client import Client, paused
+from tests.support.peer import Message
+
+# The time within which the other members act on a removal.
+NOTICE_S = 1.0
+KEYS = "abcdefgh"
+
+
+class Successor:
+    """Acts once, after a node with a temporary queue has been removed.
+
+    The result counts only if no member has come or gone by the time it is known.
+    """
+
+    def __init__(self, cluster, random, name):
+        self._cluster, self._name = cluster, f"one.{name}"
+        first, second = random.sample(cluster.up(), 2)
+        self._owner = Client(first, Queue.Declare(queue=self._name))
+        self._client = Client(second)
+        self._version, self._changed_at, self._acted_version = 0, 0.0, None
+        self._has_lost = False
+        cluster.advance(0.5)
+
+    def step(self):
+        cluster, register = self._cluster, self._cluster.register
+        if register.version != self._version or not self._is_calm():
+            self._version, self._changed_at = register.version, cluster.now
+            self._acted_version = self._acted_version and -1
+        elif cluster.now - self._changed_at > NOTICE_S:
+            self._changed_at = cluster.now
+            with paused(cluster):
+                self._act_or_judge()
+
+    def _is_calm(self):
+        """Return whether the owner's node is removed, and the client's is a working member."""
+        members, node = self._cluster.register.members, self._client.node
+        if not node.is_up or self._owner.node.name in members or node.name not in members:
+            return False
+        absences = node.node.broker.cluster._absences
+        return not any(absences.is_doubtful(each, self._cluster.now) for each in members)
+
+    def _act_or_judge(self):
+        if self._client.is_closed():
+            return
+        if self._acted_version is None:
+            self._acted_version = self._version
+            self.act(self._client.channel)
+        elif self._acted_version == self._version and self._client.got(Basic.ConsumeOk):
+            self._acted_version = -1
+            self._has_lost = len(self._client.got(Message)) < len(KEYS)
+
+    def check(self):
+        assert not self._has_lost, f"the {type(self).__name__} of {self._name} lost messages"
+        self._owner.close()
+        self._client.close()
+
+
+class Binder(Successor):
+    """Binds the queue before declaring it again. The bind must fail, or have an effect."""
+
+    def act(self, channel):
+        channel.send(Queue.Bind(queue=self._name, exchange="amq.direct", routing_key=self._name))
+        channel.send(Queue.Declare(queue=self._name))
+        channel.send(Basic.Consume(queue=self._name, no_ack=True))
+        for _ in KEYS:
+            channel.publish(b"job", exchange="amq.direct", key=self._name)
+
+
+class HashPartner(Successor):
+    """Shares a hash exchange with the queue, and must then get all of its messages."""
+
+    def __init__(self, cluster, random, name):
+        super().__init__(cluster, random, name)
+        kind, self._own = random.choice(("x-consistent-hash", "x-modulus-hash")), f"{self._name}.b"
+        declare = Exchange.Declare(exchange=self._name, exchange_type=kind)
+        if random.random() < 0.5:
+            declare.exchange_type, declare.arguments = "x-delayed-message", {"x-delayed-type": kind}
+        channel = self._client.channel
+        channel.send(declare)
+        channel.send(Queue.Declare(queue=self._own, exclusive=True))
+        for queue in (self._name, self._own):
+            channel.send(Queue.Bind(queue=queue, exchange=self._name, routing_key="1"))
+        cluster.advance(0.5)
+
+    def act(self, channel):
+        channel.send(Basic.Consume(queue=self._own, no_ack=True))
+        for key in KEYS:
+            channel.publish(b"job", exchange=self._name, key=key)
