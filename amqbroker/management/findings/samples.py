@@ -15,10 +15,12 @@ from amqbroker.management.findings.queue_problems import (
 from amqbroker.management.findings.queue_purposes import DELAYS, REPLIES, WORK, purpose_of
 from amqbroker.management.listings.listing import oldest_ready_s
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.frameworks import eta_of
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import oldest_age_s
 from amqbroker.queues.statistics import reasons
+from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.wire.properties import expiration_ms, priority_of
 
 # A message that expires late by up to this much, or by a tenth of its lifetime, is on time.
@@ -59,7 +61,8 @@ def sampled_problems(queue: Queue, size: int) -> Iterator[tuple[Problem, bool]]:
 def _consumer_problems(queue: Queue, size: int) -> Iterator[Problem]:
     traffic, totals = queue.traffic, queue.ledger.totals()
     has_settled = any(totals.get(reason.name) for reason in reasons.REMOVALS)
-    if traffic.redelivered > 0 and traffic.delivered > queue.unacked_count and not has_settled:
+    has_redelivered = traffic.redelivered > 0 and traffic.delivered > queue.unacked_count
+    if has_redelivered and not has_settled and not _holds_timed_task(queue, size):
         yield Problem(kinds.NEVER_ACKNOWLEDGED, int(traffic.redelivered))
     consumers, hold = queue.consumers.all[:size], queue.holds and queue.holds.longest
     is_shared = queue.groups is None and not queue.consumers.is_single_active
@@ -68,6 +71,16 @@ def _consumer_problems(queue: Queue, size: int) -> Iterator[Problem]:
         has_idle = any(each.unacked == 0 and not each.is_standby for each in consumers)
         if busiest and busiest.unacked >= HELD_MESSAGES_MIN and has_idle:
             yield Problem(kinds.UNEVEN, int(busiest.unacked), connection=busiest.connection_name())
+
+
+def _holds_timed_task(queue: Queue, size: int) -> bool:
+    """Return whether a Celery worker has a task that it acknowledges only at its `eta`."""
+    return any(
+        entry.line.queue is queue and eta_of(entry.message) > 0
+        for consumer in queue.consumers.all[:size]
+        if isinstance(consumer, ChannelConsumer)
+        for entry in consumer.channel.unacked.from_tag(0, size)
+    )
 
 
 def _late_deadlines(entries: list[QueueEntry]) -> Iterator[float]:

@@ -328,6 +328,15 @@ def test_a_forgotten_acknowledgement_is_named_at_the_first_redelivery(broker):
             assert severities(broker, "never_acknowledged") == expected
 
 
+def test_a_task_that_waits_for_its_eta_is_no_forgotten_acknowledgement(broker):
+    task = {"headers": {"task": "t", "lang": "py", "eta": "2200-01-01T00:00:00+00:00"}}
+    for _ in range(2):
+        with opened(broker.url) as channel:
+            fill(channel, {}, task)
+            next(channel.consume("q"))
+            assert severities(broker, "never_acknowledged") == []
+
+
 @pytest.mark.long
 @pytest.mark.timeout(120)
 def test_a_consumer_that_holds_the_whole_backlog_is_named(broker):
