@@ -109,9 +109,13 @@ class HttpServer:
         takes_tokens = not is_metrics and self._api.broker.authenticators.accepts_tokens()
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
-            with self._connections.mark_busy(request), self._large_response.request():
-                probe = PROBES.get(request.path.rstrip("/"))
-                return await (self._handle_probe(request, probe) if probe else respond(request))
+            probe = PROBES.get(request.path.rstrip("/"))
+            self._connections.busy.add(request.protocol)
+            try:
+                with self._large_response.request():
+                    return await (self._handle_probe(request, probe) if probe else respond(request))
+            finally:
+                self._connections.busy.discard(request.protocol)
 
         return self._connections.protocol_factory(
             # aiohttp cancels the handler when its client disconnects, which ends a long poll.

@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Final, final
 
 from aiohttp import web
@@ -83,8 +82,8 @@ class HttpConnections:
     def __init__(self, warner: WrongPortWarner) -> None:
         self._warner = warner
         self._servers: list[web.Server] = []
-        # The connections with a request in progress.
-        self._busy_connections: set[asyncio.BaseProtocol] = set()
+        # The connections with a request in progress, which are not closed at the limit.
+        self.busy: set[asyncio.BaseProtocol] = set()
         self._refused_connections: set[RefusedConnection] = set()
 
     def protocol_factory(
@@ -100,15 +99,6 @@ class HttpConnections:
             return RefusedConnection(self._refused_connections)
 
         return connection
-
-    @contextmanager
-    def mark_busy(self, request: web.BaseRequest) -> Iterator[None]:
-        """Mark the request's connection as busy, which protects it from eviction at the limit."""
-        self._busy_connections.add(request.protocol)
-        try:
-            yield
-        finally:
-            self._busy_connections.discard(request.protocol)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -131,7 +121,7 @@ class HttpConnections:
         if len(transports) < CONNECTIONS_MAX:
             return True
         for connection, transport in transports.items():
-            if connection not in self._busy_connections:
+            if connection not in self.busy:
                 transport.abort()
                 return True
         return False

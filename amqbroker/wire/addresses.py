@@ -30,6 +30,15 @@ def split_address(address: bytes) -> tuple[str, str]:
     )
 
 
+def encode_name(name: str) -> bytes:
+    """Return the bytes from which a name was decoded."""
+    try:
+        # An error handler makes the call several times slower.
+        return name.encode()
+    except UnicodeEncodeError:
+        return name.encode("utf-8", "surrogateescape")
+
+
 def encode_address(exchange: str, routing_key: str) -> bytes:
     """Encode an exchange and a routing key as a message address.
 
@@ -37,7 +46,7 @@ def encode_address(exchange: str, routing_key: str) -> bytes:
     """
     out = BytesWriter()
     for name in (exchange, routing_key):
-        encoded = name.encode("utf-8", "surrogateescape")
+        encoded = encode_name(name)
         out.append(min(len(encoded), SHORT_STRING_MAX))
         out.write(encoded if len(encoded) <= SHORT_STRING_MAX else encoded[:SHORT_STRING_MAX])
     return out.getvalue()

@@ -87,10 +87,12 @@ async def queue(api: Api, request: Request) -> Response:
     if not rows:
         raise not_found()
     found = format_queue(rows[0])
-    found["consumer_details"] = await api.pacer.collect(
-        each if each["queue"]["name"] == name else None
-        for each in await consumer_details(api, request)
-    )
+    found["consumer_details"] = []
+    if found.get("consumers") != 0:
+        found["consumer_details"] = await api.pacer.collect(
+            each if each["queue"]["name"] == name else None
+            for each in await consumer_details(api, request)
+        )
     found["incoming"] = found["deliveries"] = []
     if found["state"] != DOWN:
         await add_samples(api, request, found, vhost, name)

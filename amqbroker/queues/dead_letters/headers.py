@@ -36,6 +36,7 @@ from amqbroker.wire.addresses import (
     BCC_FIELD,
     CC_FIELD,
     encode_address,
+    encode_name,
     extra_routing_keys,
     split_address,
 )
@@ -115,7 +116,9 @@ class DeathHistory:
         """Return whether the message has died in this queue before and has been neither rejected
         nor moved since.
         """
-        queue = _encode_name(queue_name)
+        queue = encode_name(queue_name)
+        if not any(entry.find(queue) >= 0 for entry in self.entries):
+            return False
         for entry in self.entries:
             reason_at, queue_at, time_at, end = _layout_of(entry)
             if end > 0:
@@ -293,7 +296,7 @@ class Death:
 def build_dead_letter(message: Message, details: Death) -> DeadLetter:
     """Build the dead letter for a message."""
     header, address = message.header, message.address
-    reason, queue = details.reason.encode(), _encode_name(details.queue)
+    reason, queue = details.reason.encode(), encode_name(details.queue)
     source = address[1 : 1 + address[0]]
     cc_keys = extra_routing_keys(header, CC_FIELD)
     deaths = DeathHistory(history_of(header, details.trust_publisher))
@@ -487,10 +490,6 @@ def x_death_entries(header: bytes) -> list[bytes]:
             entries.append(header[position:entry_end])
         position = entry_end
     return entries
-
-
-def _encode_name(name: str) -> bytes:
-    return name.encode("utf-8", "surrogateescape")
 
 
 def _as_name(value: object) -> str:

@@ -39,25 +39,29 @@ def connection_created(client: Client) -> None:
     if client.id:
         client.broker.churn.connections_opened += 1
         client.broker.churn.attempt_count = 0
-    client.broker.events.emit_local("connection.created", _connection_fields(client))
+    if client.broker.events.has_listeners():
+        client.broker.events.emit_local("connection.created", _connection_fields(client))
 
 
 def connection_closed(client: Client) -> None:
     if client.id:
         client.broker.churn.connections_closed += 1
-    client.broker.events.emit_local("connection.closed", _connection_fields(client))
+    if client.broker.events.has_listeners():
+        client.broker.events.emit_local("connection.closed", _connection_fields(client))
 
 
 def channel_created(channel: Channel) -> None:
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_opened += 1
-        channel.client.broker.events.emit_local("channel.created", _channel_fields(channel))
+        if channel.client.broker.events.has_listeners():
+            channel.client.broker.events.emit_local("channel.created", _channel_fields(channel))
 
 
 def channel_closed(channel: Channel) -> None:
     if not channel.client.proxy_for:
         channel.client.broker.churn.channels_closed += 1
-        channel.client.broker.events.emit_local("channel.closed", _channel_fields(channel))
+        if channel.client.broker.events.has_listeners():
+            channel.client.broker.events.emit_local("channel.closed", _channel_fields(channel))
 
 
 def consumer_created(consumer: ChannelConsumer) -> None:
