@@ -71,7 +71,7 @@ class ExtendedFindings:
     def _completed(self, row: Finding) -> Finding:
         if client := self._clients.get(row["connection"]):
             row["user"] = row["user"] or client.user.name
-            row["client"] = row["client"] or text_without_secrets(chosen_name(client))
+            row["client"] = row["client"] or chosen_name(client)
         vhost = self._broker.vhosts.get(row["vhost"])
         if vhost is not None and row["kind"] == reasons.UNROUTABLE.name:
             row["advice"] = advice.routing_advice(vhost, row["name"], row["reason"])

@@ -3,6 +3,7 @@
 import pytest
 
 from amqbroker.management.findings.idle_consumers import idle_reason
+from amqbroker.management.findings.queue_problems import chosen_name
 
 
 @pytest.fixture
@@ -18,6 +19,12 @@ def reasons(node, ch):
         return lambda: [idle_reason(each) for each in node.queue("q").consumers.all]
 
     return find
+
+
+def test_a_consumers_client_name_hides_the_password_of_a_url(node, ch):
+    client = node.core_client(ch.peer)
+    client.hello.connection_name = "amqp://app:secret@mq"
+    assert chosen_name(client) == "amqp://app:***@mq"
 
 
 def test_the_idle_reason_names_the_consumer_prefetch_limit(node, reasons):
