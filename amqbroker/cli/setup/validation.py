@@ -52,5 +52,7 @@ def config_problems(changes: Changes, user: pwd.struct_passwd | None) -> list[st
 def has_own_environment(unit: Path) -> bool:
     """Return whether a unit gives the broker variables, files or rights that the check lacks."""
     paths = [unit, *unit.parent.glob(f"{unit.name}.d/*.conf")]
-    pattern = r"^\s*(Environment|\w*Credential|\w*Group|Bind\w*Paths|WorkingDir|ExecStartPre=[^+])"
+    # The unit's own ExecStartPre only creates the data directory.
+    preparation = r"ExecStartPre=(?!\+/usr/bin/install -d )"
+    pattern = rf"^\s*(Environment|\w*Credential|\w*Group|Bind\w*Paths|WorkingDir|{preparation})"
     return any(re.search(pattern, read_if_present(path) or "", re.M) for path in paths)

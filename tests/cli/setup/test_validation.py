@@ -32,7 +32,8 @@ def test_a_missing_file_is_found_without_writing(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("line", "expected"), [("LimitNOFILE=9", False), ("Environment=A=b", True)]
+    ("line", "expected"),
+    [("LimitNOFILE=9", False), ("Environment=A=b", True), ("ExecStartPre=+/bin/fetch", True)],
 )
 def test_a_unit_may_give_the_broker_more_than_the_check_has(line, expected):
     Path(BROKER).write_text(unit_text(BROKER, Layout(), claims_disk=True))
