@@ -18,7 +18,7 @@ from interop.management.browser import PHONE, Page, chromium
 WARM_UP_S: Final = 310
 # File name, viewport, colour scheme and route.
 PICTURES: Final = (
-    ("overview.png", (1360, 800), "light", "overview?span=300"),
+    ("overview.png", (1360, 1040), "light", "overview?span=300"),
     ("queues.png", (1360, 730), "light", "queues"),
     ("messages.png", (1360, 800), "light", "queues/%2F/emails.dead?tab=messages"),
     ("search.png", (1360, 730), "light", "search?q=customer%3Dinitech+process_order"),

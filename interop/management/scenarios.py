@@ -116,7 +116,7 @@ def selected_virtual_host(page: Page, api: Api) -> None:
         assert page.field("Show virtual host").get_attribute("value") == "north", label
         assert "forgotten" not in page.evaluate("document.body.innerText"), label
     (loss,) = api.ask("GET", "attention?vhost=north").document["findings"]
-    page.see(loss["advice"], "li")
+    page.see(loss["advice"].replace("`", ""), "li")
     page.see("routing key 'a\\u202eb'", "li")
     page.press("Show 1 note")
     page.browser.find_element(By.LINK_TEXT, "celeryev").click()

@@ -1,6 +1,6 @@
 // The findings of the overview, and of a queue or exchange. The API words and ranks them.
 
-import { card, link, muted } from "../components/elements.js";
+import { card, code, link, muted } from "../components/elements.js";
 import { icon } from "../components/icons.js";
 import { get } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -42,6 +42,8 @@ function withLinks(text, [first, ...others]) {
 
 const sentence = (text) => (text && !/[.?]$/.test(text) ? `${text}.` : text);
 
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? code(part) : part));
+
 function item(finding) {
   const { kind, vhost, name, reason, user, severity, loss, summary, advice, detail } = finding;
   return h(
@@ -54,7 +56,7 @@ function item(finding) {
       withLinks(sentence(summary), linksOf(finding)),
       " ",
       muted(withLinks(sentence(detail), linksOf({ ...finding, object: "" }))),
-      h("span", { class: "advice" }, sentence(advice)),
+      h("span", { class: "advice" }, withCode(sentence(advice) ?? "")),
     ),
   );
 }
