@@ -6,7 +6,7 @@ has acknowledged their packet, and requeues them if the peer has closed the clie
 
 If the connection breaks first, the peer begins the next one with the last position that it has
 seen, and only the later deliveries are requeued. Without that report, all of them are requeued when
-the peer's reservation ends (reservations.py).
+the peer's reservation ends (reservations.py), or when one of their queues gets a new consumer.
 """
 
 from __future__ import annotations
@@ -108,6 +108,15 @@ class InTransit(ExternalHolder):
             for key in keys:
                 self._settle_up_to(key, seen_position)
         self._requeue(keys)
+
+    def requeue_interrupted(self, queue: Queue) -> None:
+        """Stop waiting for the reports that concern a queue."""
+        if not (self.interrupted and queue in self._counts):
+            return
+        for node, client_id in list(self._batches):
+            batches = self._batches.get((node, client_id), deque())
+            if any(entry.line.queue is queue for batch in batches for entry in batch.entries):
+                self.end_interruption(node)
 
     def _requeue(self, keys: list[tuple[str, int]]) -> None:
         by_queue: dict[int, list[QueueEntry]] = {}
