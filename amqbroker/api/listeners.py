@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from amqbroker.api.server import HttpServer
 
 BACKLOG: Final = 128
+# The event-loop iterations that asyncio takes to set up and close a connection.
+ADMISSION_ITERATIONS: Final = 3
 HTTP: Final = "http"
 HTTPS: Final = "https"
 METRICS: Final = "http/prometheus"
@@ -225,12 +227,18 @@ class HttpListeners:
         endpoints, self.endpoints = self.endpoints, []
         for task in list(self._tasks):
             task.cancel()
-        for server in self._plain_servers:
-            server.close()
         for endpoint in endpoints:
             if endpoint.socket.fileno() >= 0:
                 asyncio.get_running_loop().remove_reader(endpoint.socket.fileno())
-            endpoint.socket.close()
+        try:
+            # asyncio leaks a connection that it has accepted, if its server closes too soon.
+            for _ in range(ADMISSION_ITERATIONS if self._plain_servers else 0):
+                await asyncio.sleep(0)
+        finally:
+            for server in self._plain_servers:
+                server.close()
+            for endpoint in endpoints:
+                endpoint.socket.close()
         if self._http_server is not None:
             await self._http_server.close()
 

@@ -11,12 +11,16 @@ from contextlib import closing, suppress
 
 import pytest
 
-from amqbroker.config import Listener, Tls
+from amqbroker.admin.registry import Commands
+from amqbroker.api.listeners import HttpListeners
+from amqbroker.config import Config, Listener, Tls
+from amqbroker.config.model import Management
 from amqbroker.node import PeerInfo
 from amqbroker.server.cluster.handshake import PeerHandshake
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.sockets.acceptor import Acceptor
 from amqbroker.server.sockets.connecting import handle_loop_error
+from amqbroker.server.sockets.tcp_info import has_hung_up
 from amqbroker.server.tls.certificates import make_node_contexts
 from amqbroker.server.tls.loaded import Certificates
 from tests.server.cluster.linked_nodes import Node, are_connected, until
@@ -121,6 +125,26 @@ def test_a_client_that_is_accepted_as_its_listener_closes_is_unregistered(run):
                         iterations, Acceptor(runner)._set_up(accepted, peer, listener, None)
                     )
                 await until(lambda: not runner.connections)
+        runner.halt()
+
+    run(test())
+
+
+def test_an_http_client_that_is_accepted_as_its_listener_closes_is_disconnected(run):
+    async def test():
+        runner = Runner(MemoryNode().node, lambda *_: None, read_nothing, lambda *_: None)
+        management = Management(listeners=(Listener("127.0.0.1", 0),), metrics_listeners=())
+        for iterations in range(ITERATIONS):
+            listeners = HttpListeners(runner, Commands())
+            (opened,) = await listeners.open(Config(management=management))
+            address = opened["host"], opened["port"]
+            with socket.create_connection(address):
+                await until(lambda listeners=listeners: listeners._plain_servers)
+            with socket.create_connection(address) as client:
+                for _ in range(iterations):
+                    await asyncio.sleep(0)
+                await listeners.close()
+                await until(lambda client=client: has_hung_up(client))
         runner.halt()
 
     run(test())
