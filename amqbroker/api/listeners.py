@@ -12,9 +12,8 @@ import socket
 import ssl
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Final, cast, final
+from typing import TYPE_CHECKING, Final, final
 
 import anyio.to_thread
 
@@ -36,8 +35,6 @@ if TYPE_CHECKING:
     from amqbroker.api.server import HttpServer
 
 BACKLOG: Final = 128
-# The event-loop iterations that asyncio takes to set up and close a connection.
-ADMISSION_ITERATIONS: Final = 3
 HTTP: Final = "http"
 HTTPS: Final = "https"
 METRICS: Final = "http/prometheus"
@@ -64,26 +61,6 @@ class HttpEndpoint:
 
 
 @final
-class Admission(asyncio.Protocol):
-    """Passes a new connection on to an HTTP protocol, unless `admit` refuses it."""
-
-    def __init__(
-        self, admit: Callable[[int, object], bool], factory: Callable[[], asyncio.BaseProtocol]
-    ) -> None:
-        self._admit = admit
-        self._factory = factory
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        descriptor = transport.get_extra_info("socket").fileno()
-        if self._admit(descriptor, transport.get_extra_info("peername")):
-            protocol = self._factory()
-            transport.set_protocol(protocol)
-            protocol.connection_made(transport)
-        else:
-            cast("asyncio.Transport", transport).abort()
-
-
-@final
 class HttpListeners:
     """All HTTP listeners of a broker."""
 
@@ -92,7 +69,6 @@ class HttpListeners:
         self._commands = commands
         self._tasks: set[asyncio.Task[None]] = set()
         self._http_server: HttpServer | None = None
-        self._plain_servers: list[asyncio.Server] = []
         self.endpoints: list[HttpEndpoint] = []
         self.certificates: Certificates[ssl.SSLContext] | None = None
         self._failures: list[Condition] = []
@@ -177,27 +153,12 @@ class HttpListeners:
             self._http_server = module.HttpServer(self._runner, self._commands)
         assert self._http_server is not None
         factory = self._http_server.protocol_factory(endpoint.protocol == METRICS)
-        loop = asyncio.get_running_loop()
-        if endpoint.tls is not None:
-            loop.add_reader(endpoint.socket.fileno(), self._accept, endpoint, factory)
-            return
-        admission = partial(Admission, partial(self._admit, endpoint), factory)
-        # asyncio accepts up to `backlog` connections in a row, before any is admitted.
-        server = await loop.create_server(
-            admission, sock=endpoint.socket, backlog=1, start_serving=False
-        )
-        self._plain_servers.append(server)
-        await server.start_serving()
-        endpoint.socket.listen(BACKLOG)
-
-    def _admit(self, endpoint: HttpEndpoint, descriptor: int, address: object) -> bool:
-        host, port = address_of(address)
-        return endpoint in self.endpoints and self._runner.file_limit.admit(
-            descriptor, f"{host}:{port} to {endpoint.url}", file_limit.HTTP
+        asyncio.get_running_loop().add_reader(
+            endpoint.socket.fileno(), self._accept, endpoint, factory
         )
 
     def _accept(self, endpoint: HttpEndpoint, factory: Callable[[], asyncio.BaseProtocol]) -> None:
-        """Accept one connection. An asyncio server would admit it only after the TLS handshake."""
+        """Accept one connection. An asyncio server would take file descriptors without a limit."""
         try:
             accepted, address = endpoint.socket.accept()
         except (BlockingIOError, ConnectionAbortedError):
@@ -207,7 +168,8 @@ class HttpListeners:
             asyncio.get_running_loop().remove_reader(endpoint.socket.fileno())
             self._start_task(self._accept_later(endpoint, factory))
             return
-        if self._admit(endpoint, accepted.fileno(), address):
+        name = f"{address[0]}:{address[1]} to {endpoint.url}"
+        if self._runner.file_limit.admit(accepted.fileno(), name, file_limit.HTTP):
             task = self._start_task(_set_up(accepted, factory, endpoint.tls))
             # A task that is cancelled before its first step has not passed the socket on.
             task.add_done_callback(lambda _: accepted.close())
@@ -230,15 +192,7 @@ class HttpListeners:
         for endpoint in endpoints:
             if endpoint.socket.fileno() >= 0:
                 asyncio.get_running_loop().remove_reader(endpoint.socket.fileno())
-        try:
-            # asyncio leaks a connection that it has accepted, if its server closes too soon.
-            for _ in range(ADMISSION_ITERATIONS if self._plain_servers else 0):
-                await asyncio.sleep(0)
-        finally:
-            for server in self._plain_servers:
-                server.close()
-            for endpoint in endpoints:
-                endpoint.socket.close()
+            endpoint.socket.close()
         if self._http_server is not None:
             await self._http_server.close()
 

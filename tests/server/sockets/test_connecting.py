@@ -130,6 +130,7 @@ def test_a_client_that_is_accepted_as_its_listener_closes_is_unregistered(run):
     run(test())
 
 
+@pytest.mark.long
 def test_an_http_client_that_is_accepted_as_its_listener_closes_is_disconnected(run):
     async def test():
         runner = Runner(MemoryNode().node, lambda *_: None, read_nothing, lambda *_: None)
@@ -139,7 +140,7 @@ def test_an_http_client_that_is_accepted_as_its_listener_closes_is_disconnected(
             (opened,) = await listeners.open(Config(management=management))
             address = opened["host"], opened["port"]
             with socket.create_connection(address):
-                await until(lambda listeners=listeners: listeners._plain_servers)
+                await until(lambda listeners=listeners: listeners._http_server)
             with socket.create_connection(address) as client:
                 for _ in range(iterations):
                     await asyncio.sleep(0)
