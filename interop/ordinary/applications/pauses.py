@@ -5,11 +5,14 @@ import sys
 from interop.ordinary import celery_project
 from interop.ordinary.catalog import only_on
 from interop.ordinary.clients import open_channel
-from interop.ordinary.deployment import CLUSTER, PAUSED
+from interop.ordinary.deployment import CLUSTER, FIRST, PAUSED
 from interop.ordinary.patterns.driver import Driver
 from interop.ordinary.phases import Phase
 from interop.ordinary.tenant import POLL_S
 from tests.support.program import Program
+
+# Longer than the pause and the node's return, even on a busy machine.
+COUNTDOWN_S = 20
 
 
 @only_on(CLUSTER)
@@ -41,10 +44,7 @@ def tutorial_patterns(tenant):
 @only_on(CLUSTER)
 def celery_control(tenant):
     """A worker, whose control queue is exclusive, still answers after the pause."""
-    command = [sys.executable, "-m", celery_project.__name__, tenant.uri(PAUSED)]
-    worker = Program(command, log_file=tenant.directory / f"{tenant.name}.log")
-    tenant.resources.callback(worker.kill)
-    worker.start()
+    worker = _start_worker(tenant, PAUSED)
     app = tenant.resources.enter_context(celery_project.create_app(tenant.uri()))
 
     def answers():
@@ -54,3 +54,41 @@ def celery_control(tenant):
     tenant.await_phase(Phase.AFTER_PAUSE)
     tenant.check("the worker answers", tenant.eventually(answers), True)
     tenant.check("reconnections", bool(worker.find_log("Connection to broker lost")), False)
+
+
+@only_on(CLUSTER)
+def held_countdowns(tenant):
+    """A worker runs each task that it holds once, although its unreplicated queue was paused."""
+    tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
+    with open_channel(tenant, PAUSED) as channel:
+        channel.queue_declare(celery_project.QUEUE, durable=True)
+    app = tenant.resources.enter_context(celery_project.create_app(tenant.uri()))
+    worker = _start_worker(tenant, FIRST)
+
+    def started():
+        return sorted(line.split()[1] for line in worker.lines if line.startswith("started "))
+
+    tenant.require(lambda: app.control.ping(timeout=3, limit=1), "the worker answers")
+    tenant.await_phase(Phase.FINDINGS)
+    # The countdown must not begin long before the pause.
+    tenant.eventually(lambda: tenant.schedule.behind(Phase.PAUSE) == [tenant.name])
+    ids = ["first", "second", "third"]
+    for number, each in enumerate(ids):
+        app.send_task("work", ["none"], task_id=each, countdown=COUNTDOWN_S + number)
+    tenant.require(lambda: _holds(app, len(ids)), "the worker holds the tasks")
+    tenant.await_phase(Phase.AFTER_PAUSE)
+    tenant.eventually(lambda: worker.has_exited() or ids[-1] in started())
+    tenant.check("started tasks", started(), ids)
+
+
+def _holds(app, count):
+    replies = app.control.inspect(timeout=3, limit=1).scheduled() or {}
+    return sum(map(len, replies.values())) == count
+
+
+def _start_worker(tenant, node):
+    command = [sys.executable, "-m", celery_project.__name__, tenant.uri(node)]
+    worker = Program(command, log_file=tenant.directory / f"{tenant.name}.log")
+    tenant.resources.callback(worker.kill)
+    worker.start()
+    return worker
