@@ -165,6 +165,25 @@ def test_a_drain_neither_loses_nor_repeats_an_auto_ack_delivery(cluster):
     assert publisher.get_bodies("q") == [b"in transit"]
 
 
+def test_a_broken_link_during_a_drain_loses_no_auto_ack_delivery(cluster):
+    publisher, ch = mirrored_queue(cluster)
+    ch.consume("q", no_ack=True)
+    publisher.publish(b"received", key="q")
+    cluster.advance(0.5)
+    cluster.late = {("c", "b"), ("b", "c")}
+    publisher.publish(b"discarded", key="q")
+    drained = cluster.nodes["c"].node.broker
+    drained.cleanup.dismiss([client.id for client in drained.local_clients()], "maintenance")
+    cluster.late = {("c", "b")}
+    cluster.advance(0.1)
+    cluster.cuts = {frozenset("bc")}
+    cluster.advance(0.1)
+    cluster.late, cluster.cuts = set(), set()
+    cluster.advance(3.0)
+    assert ch.expect_delivery().body == b"received"
+    assert publisher.get_bodies("q") == [b"discarded"]
+
+
 @pytest.mark.parametrize("is_consumer", [True, False])
 def test_a_late_no_ack_delivery_from_a_former_leader_closes_no_channel(cluster, is_consumer):
     publisher, ch = mirrored_queue(cluster)

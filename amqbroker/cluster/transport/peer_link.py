@@ -81,6 +81,8 @@ class PeerLink:
         self.timed_at = 0.0
         # The latest peer position that this node has processed.
         self.seen_position: i64 = 0
+        # The local journal position of the latest SESSION_DISMISSED.
+        self.dismissal_position: i64 = 0
         # The latest peer position whose effects are on the local disk.
         self.stored_position: i64 = 0
         # The latest peer position whose effects this node has stored and replicated.
