@@ -80,6 +80,7 @@ class Message:
     due_at: float = 0  # the end of its retry delay
     jitter: float = 0  # how much earlier the delay may end, until the node has shown its choice
     is_exempt: bool = False  # it is a due task that length limits ignore until its delivery
+    is_released: bool = False  # an operator has made it due, so its schedule no longer applies
     returns_free: bool = False  # a stopped worker is returning it, which is no attempt
     last_tag: int = 0  # the tag of its latest delivery
     has_slot: bool = False  # it counts towards its group's limit
@@ -523,6 +524,7 @@ class Queue:
         if (
             message in self.tasks()
             and self.had_consumer
+            and not message.is_released
             and message.expires_at < content.not_before
         ):
             message.expires_at, message.due_at = UNLIMITED, content.not_before
@@ -535,6 +537,7 @@ class Queue:
     def release(self, message):
         """Make a scheduled message due now, which starts the queue's TTL."""
         self._make_due(message)
+        message.is_released = True
         if message.expires_at < UNLIMITED:
             message.expires_at = min(message.expires_at, self.broker.now + self.rules.ttl)
 
