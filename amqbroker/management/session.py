@@ -75,7 +75,7 @@ class Session:
 
     def __init__(self, broker: Broker, vhost: VirtualHost, user: User | None = None) -> None:
         client = Client(broker, NO_CONNECTION, NAME, "", broker.now)
-        # The request that uses this session has a share of its own.
+        # The HTTP request accounts for this client's output, so release the client's share.
         client.output_share.close()
         client.user = administrator(vhost.name) if user is None else user
         client.on_opened(vhost)

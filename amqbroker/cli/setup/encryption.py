@@ -34,7 +34,7 @@ def needs_conversion(changes: Changes) -> bool:
 
 
 def plaintext_warnings(changes: Changes) -> Iterator[str]:
-    """Name the copies of earlier data that encryption leaves in plaintext."""
+    """Yield a warning for each old data directory that remains unencrypted."""
     if key_sources(changes.config.encryption):
         for prefix in (KEPT_PREFIX, SET_ASIDE_PREFIX):
             for path in sorted(changes.layout.data.glob(f"{prefix}*")):
