@@ -1,6 +1,6 @@
 """Clients that take over while another node is absent must not lose messages to its queues."""
 
-from pamqp.commands import Basic, Exchange, Queue
+from pamqp.commands import Basic, Connection, Exchange, Queue
 
 from tests.sim.bystanders.client import Client, paused
 from tests.support.peer import Message
@@ -43,12 +43,19 @@ class Successor:
         absences = node.node.broker.cluster._absences
         return not any(absences.is_doubtful(each, self._cluster.now) for each in members)
 
+    def _has_current_definitions(self):
+        """Return whether slow disks and connections have let the controller's changes through."""
+        nodes = (self._client.node, self._cluster.nodes[self._cluster.register.controller])
+        own, newest = (each.node.cluster.commits.log.applied_version for each in nodes)
+        return own.is_same(newest)
+
     def _act_or_judge(self):
         if self._client.is_closed():
             return
         if self._acted_version is None:
-            self._acted_version = self._version
-            self.act(self._client.channel)
+            if self._has_current_definitions():
+                self._acted_version = self._version
+                self.act(self._client.channel)
         elif self._acted_version == self._version and self._client.got(Basic.ConsumeOk):
             self._acted_version = -1
             self._has_lost = len(self._client.got(Message)) < len(KEYS)
@@ -90,3 +97,35 @@ class HashPartner(Successor):
         channel.send(Basic.Consume(queue=self._own, no_ack=True))
         for key in KEYS:
             channel.publish(b"job", exchange=self._name, key=key)
+
+
+class Standby:
+    """Keeps trying to replace an exclusive consumer, whose node is not that of the queue."""
+
+    def __init__(self, cluster, random, name):
+        self._cluster, self._name = cluster, f"one.{name}"
+        home, other = random.sample(cluster.up(), 2)
+        self._standby = Client(home, Queue.Declare(queue=self._name, durable=True))
+        cluster.advance(0.5)
+        self._active = Client(other, Basic.Consume(queue=self._name, exclusive=True))
+        cluster.advance(0.5)
+        self._tried_at, self._has_been_absent = 0.0, False
+
+    def step(self):
+        cluster, standby = self._cluster, self._standby
+        self._has_been_absent |= self._active.node.name not in cluster.register.members
+        if cluster.now < self._tried_at + NOTICE_S or standby.got(Basic.ConsumeOk):
+            return
+        self._tried_at = cluster.now
+        with paused(cluster):
+            if standby.node.is_up:
+                standby.close()
+                self._standby = Client(
+                    standby.node, Basic.Consume(queue=self._name, exclusive=True)
+                )
+
+    def check(self):
+        for close in self._active.got(Connection.Close):
+            assert self._has_been_absent or "was taken" not in close.reply_text, close.reply_text
+        self._standby.close()
+        self._active.close()
