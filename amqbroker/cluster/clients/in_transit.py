@@ -6,7 +6,7 @@ has acknowledged their packet, and requeues them if the peer has closed the clie
 
 If the connection breaks first, the peer begins the next one with the last position that it has
 seen, and only the later deliveries are requeued. Without that report, all of them are requeued when
-the peer's reservation ends (reservations.py), or when one of their queues gets a new consumer.
+the peer's reservation ends (reservations.py), or when their queue gets a new consumer.
 """
 
 from __future__ import annotations
@@ -111,12 +111,8 @@ class InTransit(ExternalHolder):
 
     def requeue_interrupted(self, queue: Queue) -> None:
         """Stop waiting for the reports that concern a queue."""
-        if not (self.interrupted and queue in self._counts):
-            return
-        for node, client_id in list(self._batches):
-            batches = self._batches.get((node, client_id), deque())
-            if any(entry.line.queue is queue for batch in batches for entry in batch.entries):
-                self.end_interruption(node)
+        if self.interrupted and (entries := self._take(queue, only_interrupted=True)):
+            queue.requeue(entries, failed=False, is_attempt=False)
 
     def _requeue(self, keys: list[tuple[str, int]]) -> None:
         by_queue: dict[int, list[QueueEntry]] = {}
@@ -139,10 +135,15 @@ class InTransit(ExternalHolder):
         return self._counts.get(queue, 0)
 
     def surrender(self, queue: Queue) -> list[QueueEntry]:
+        return self._take(queue, only_interrupted=False)
+
+    def _take(self, queue: Queue, *, only_interrupted: bool) -> list[QueueEntry]:
         found: list[QueueEntry] = []
         if queue not in self._counts:
             return found
-        for batches in self._batches.values():
+        for (node, _), batches in self._batches.items():
+            if only_interrupted and node not in self.interrupted:
+                continue
             for batch in batches:
                 found += [each for each in batch.entries if each.line.queue is queue]
                 batch.entries = [each for each in batch.entries if each.line.queue is not queue]

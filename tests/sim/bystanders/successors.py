@@ -2,6 +2,7 @@
 
 from pamqp.commands import Basic, Connection, Exchange, Queue
 
+from amqbroker.cluster.clients.reservations import RESERVATION_TIMEOUT_S
 from tests.sim.bystanders.client import Client, paused
 from tests.support.peer import Message
 
@@ -107,25 +108,56 @@ class Standby:
         home, other = random.sample(cluster.up(), 2)
         self._standby = Client(home, Queue.Declare(queue=self._name, durable=True))
         cluster.advance(0.5)
-        self._active = Client(other, Basic.Consume(queue=self._name, exclusive=True))
+        self._consume = Basic.Consume(queue=self._name, exclusive=True)
+        self._active = Client(other, self._consume)
         cluster.advance(0.5)
+        self._began_at, self._processes = cluster.now, [each.node for each in cluster.up()]
         self._tried_at, self._has_been_absent = 0.0, False
 
     def step(self):
-        cluster, standby = self._cluster, self._standby
-        self._has_been_absent |= self._active.node.name not in cluster.register.members
-        if cluster.now < self._tried_at + NOTICE_S or standby.got(Basic.ConsumeOk):
-            return
-        self._tried_at = cluster.now
-        with paused(cluster):
-            if standby.node.is_up:
+        cluster, standby, active = self._cluster, self._standby, self._active
+        self._has_been_absent |= active.node.name not in cluster.register.members
+        if standby.got(Basic.ConsumeOk):
+            is_active = active.got(Basic.ConsumeOk) and not active.got(Basic.Cancel)
+            assert not (is_active and self._is_reserved()), f"{self._name} has two consumers"
+        elif cluster.now > self._tried_at + NOTICE_S and standby.node.is_up:
+            self._tried_at = cluster.now
+            with paused(cluster):
                 standby.close()
-                self._standby = Client(
-                    standby.node, Basic.Consume(queue=self._name, exclusive=True)
-                )
+                self._standby = Client(standby.node, self._consume)
+
+    def _is_reserved(self):
+        cluster = self._cluster
+        return (
+            not (self._has_been_absent or self._active.is_closed())
+            and self._processes == [each.node for each in cluster.up()]
+            and cluster.now < self._began_at + RESERVATION_TIMEOUT_S
+        )
 
     def check(self):
         for close in self._active.got(Connection.Close):
             assert self._has_been_absent or "was taken" not in close.reply_text, close.reply_text
         self._standby.close()
         self._active.close()
+
+
+class Scheduler:
+    """Holds a Celery task of another node's unreplicated queue, and must not get a second copy."""
+
+    def __init__(self, cluster, random, name):
+        self._name = f"one.{name}"
+        home, other = random.sample(cluster.up(), 2)
+        self._owner = Client(home, Queue.Declare(queue=self._name, durable=True))
+        task = Basic.Properties(headers={"task": "t", "lang": "py", "eta": "2100-01-01T00:00:00"})
+        self._owner.channel.publish(b"task", key=self._name, properties=task)
+        cluster.advance(0.5)
+        self._worker = Client(other, Basic.Consume(queue=self._name))
+        cluster.advance(0.5)
+
+    def step(self):
+        """Do nothing, because the task is never due."""
+
+    def check(self):
+        assert len(self._worker.got(Message)) <= 1, f"the worker of {self._name} got a second copy"
+        self._owner.close()
+        self._worker.close()
