@@ -223,7 +223,10 @@ def test_a_worker_can_republish_its_job_once_before_acknowledging_it(node, is_tr
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("is_transactional", [False, True])
-def test_republishing_many_held_jobs_takes_linear_work(is_transactional):
+def test_republishing_many_held_jobs_takes_linear_work(is_transactional, monkeypatch):
+    # The audit lists all unacknowledged messages after every turn.
+    monkeypatch.setattr("tests.support.transports.audit_after_turn", lambda _: None)
+
     def lines_run(count):
         node = MemoryNode()
         ch = declare(node)
