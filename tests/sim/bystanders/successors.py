@@ -141,21 +141,22 @@ class Standby:
         self._active.close()
 
 
-class Scheduler:
+class TaskHolder:
     """Holds a Celery task of another node's unreplicated queue, and must not get a second copy."""
 
     def __init__(self, cluster, random, name):
         self._name = f"one.{name}"
         home, other = random.sample(cluster.up(), 2)
         self._owner = Client(home, Queue.Declare(queue=self._name, durable=True))
-        task = Basic.Properties(headers={"task": "t", "lang": "py", "eta": "2100-01-01T00:00:00"})
+        eta = random.choice((None, "2100-01-01T00:00:00"))
+        task = Basic.Properties(headers={"task": "t", "lang": "py", "eta": eta})
         self._owner.channel.publish(b"task", key=self._name, properties=task)
         cluster.advance(0.5)
         self._worker = Client(other, Basic.Consume(queue=self._name))
         cluster.advance(0.5)
 
     def step(self):
-        """Do nothing, because the task is never due."""
+        """Do nothing, because the worker never starts the task."""
 
     def check(self):
         assert len(self._worker.got(Message)) <= 1, f"the worker of {self._name} got a second copy"
