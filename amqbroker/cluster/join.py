@@ -16,11 +16,10 @@ from amqbroker.cluster.replication.publish_numbers import INCARNATION_MASK
 from amqbroker.cluster.replication.repair import discard_records
 from amqbroker.cluster.replication.replacements import former_ids
 from amqbroker.core.broker import Broker
-from amqbroker.core.definitions import encoding
-from amqbroker.core.definitions.encoding import KeyReader
 from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.queues.replication.placement import REMOTE_LEADER, SOLE_REPLICA
 from amqbroker.runtime.timers import TimerTarget
+from amqbroker.store.journal.local_records import local_records
 from amqbroker.store.recovery.replay import Recovered
 
 # The interval of the cluster's periodic work, such as failure detection.
@@ -67,7 +66,7 @@ def join(
 ) -> tuple[Cluster, ClusterGateway]:
     """Turn a recovered broker into a cluster node."""
     broker_definitions, host = BrokerDefinitions(broker), BrokerHost(broker)
-    records = _local_records(broker)
+    records = local_records(broker.journal.definitions)
     if last_ran_older_release(records):
         discard_records(broker, list(records))
     log = DefinitionLog.recover(broker_definitions, records, recovered.has_journal_damage())
@@ -90,12 +89,3 @@ def join(
             gateway.failover.queue_recovered(queue)
     Ticker(broker, gateway)
     return cluster, gateway
-
-
-def _local_records(broker: Broker) -> dict[str, bytes]:
-    """Return the node-local records in the journal, by name."""
-    return {
-        KeyReader(key).name(): value
-        for key, value in broker.journal.definitions.items()
-        if key[:1] == encoding.NODE_KIND
-    }

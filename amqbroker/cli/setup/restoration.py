@@ -23,6 +23,7 @@ from amqbroker.cli.setup import encryption, services
 from amqbroker.cli.setup.files import SetupError
 from amqbroker.cli.setup.peers import ANSWER_TIMEOUT_S, CONNECT_TIMEOUT_S
 from amqbroker.cluster.cluster import REGISTER_RECORD
+from amqbroker.cluster.definitions.log import stored_entries
 from amqbroker.cluster.membership.coordinator import CoordinatorError
 from amqbroker.cluster.membership.node_id import IDS_RECORD
 from amqbroker.cluster.membership.register import Member, Register, RegisterError, decode
@@ -46,7 +47,7 @@ from amqbroker.store.horizon_seal import SEAL_NAME
 from amqbroker.store.io import swap
 from amqbroker.store.io.files import DirectoryLock, RealDisk, lock_holder
 from amqbroker.store.io.open_file import sync_all
-from amqbroker.store.journal.local_records import local_key
+from amqbroker.store.journal.local_records import local_key, local_records
 from amqbroker.store.recovery.inspect import inspect_directory
 from amqbroker.wire.tables import decode_table
 
@@ -174,12 +175,26 @@ def _verify(backup: Path, staged: Path, config: Config, options: Options) -> Reg
     return decode(record, 0) if record and config.cluster.name else None
 
 
+def _newest_definitions(stored: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Apply the pending changes, as the restored node will. They may have been committed."""
+    definitions = dict(stored)
+    for entry in stored_entries(local_records(stored)):
+        if entry.is_snapshot:
+            definitions = {}
+        for change in entry.decode():
+            if change.value is None:
+                definitions.pop(change.key, None)
+            else:
+                definitions[change.key] = change.value
+    return definitions
+
+
 def _require_all_queues(definitions: Mapping[bytes, bytes]) -> None:
     """Refuse to replace the other nodes' data with a backup that lacks their queues."""
     unpacker, own, lacking = Unpacker(definitions.get(local_key(IDS_RECORD), b"")), set(), []
     while unpacker.has_more():
         own.add(unpacker.text())
-    for key, value in definitions.items():
+    for key, value in _newest_definitions(definitions).items():
         if own and (reader := KeyReader(key)).kind == QUEUE_KIND:
             table: Any = decode_table(value)
             holders = table["mirrors"]["in_sync"] if "mirrors" in table else [table.get("leader")]

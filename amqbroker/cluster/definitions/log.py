@@ -204,6 +204,22 @@ class Definitions:
         """
 
 
+def stored_entries(records: dict[str, bytes]) -> list[LogEntry]:
+    """Return the pending entries among a node's local records, in order."""
+    pending: list[LogEntry] = []
+    for name, value in records.items():
+        if name.startswith(PENDING_RECORD_PREFIX):
+            unpacker = Unpacker(value)
+            version = read_version(unpacker)
+            is_snapshot = unpacker.number() == 1
+            changes = read_changes(unpacker.blob())
+            # Drop transient definitions, which do not survive a restart.
+            durable = pack_changes([each for each in changes if not each.is_transient])
+            pending.append(LogEntry(version, durable, is_snapshot))
+    pending.sort(key=_version_key)
+    return pending
+
+
 @final
 class DefinitionLog:
     """One node's log: the applied version and the pending changes."""
@@ -234,17 +250,7 @@ class DefinitionLog:
 
         After damage, the definitions are kept only if they match the checksum of their version.
         """
-        pending: list[LogEntry] = []
-        for name, value in records.items():
-            if name.startswith(PENDING_RECORD_PREFIX):
-                unpacker = Unpacker(value)
-                version = read_version(unpacker)
-                is_snapshot = unpacker.number() == 1
-                changes = read_changes(unpacker.blob())
-                # Drop transient definitions, which do not survive a restart.
-                durable = pack_changes([each for each in changes if not each.is_transient])
-                pending.append(LogEntry(version, durable, is_snapshot))
-        pending.sort(key=_version_key)
+        pending = stored_entries(records)
         applied = (
             read_version(Unpacker(records[VERSION_RECORD])) if VERSION_RECORD in records else NONE
         )

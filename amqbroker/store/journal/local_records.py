@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
@@ -18,6 +19,15 @@ def local_key(name: str) -> bytes:
     """Return the journal key of the node-local record with this name."""
     encoded = name.encode()
     return LOCAL_KIND + bytes([len(encoded)]) + encoded
+
+
+def local_records(definitions: Mapping[bytes, bytes]) -> dict[str, bytes]:
+    """Return the node-local records among a journal's definitions, by name."""
+    return {
+        key[2 : 2 + key[1]].decode("utf-8", "surrogateescape"): value
+        for key, value in definitions.items()
+        if key[:1] == LOCAL_KIND
+    }
 
 
 def write_local_record(

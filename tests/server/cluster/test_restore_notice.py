@@ -4,11 +4,14 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
+from pamqp.commands import Queue
 
 from amqbroker.cli import main
 from amqbroker.cli.setup import restoration
 from amqbroker.cli.setup.files import SetupError
 from amqbroker.cluster.membership.register import Member, Register
+from tests.support.cluster import access
+from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.processes import run
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
@@ -86,3 +89,16 @@ def test_a_backup_is_foreign_only_with_another_id_and_other_addresses():
         restoration._require_same_cluster(register("east", "east:1"), present)
     with pytest.raises(SetupError, match="another cluster"):
         restoration._require_same_cluster(register("east", "east:1"), register("west", "west:1"))
+
+
+def test_a_backup_lacks_another_nodes_queue_even_if_its_declaration_is_pending():
+    cluster = MemoryCluster("ab", front="b")
+    controller = cluster.register.controller
+    (follower,) = cluster.nodes.keys() - {controller}
+    ch, node = access.channel(cluster, controller), access.broker(cluster, follower)
+    cluster.is_busy = True
+    ch.send(Queue.Declare(queue="elsewhere", durable=True))
+    while not node.cluster.cluster.commits.log.pending_entries:
+        cluster.turn()
+    with pytest.raises(SetupError, match="replica of queue 'elsewhere'"):
+        restoration._require_all_queues(node.journal.definitions)
