@@ -42,7 +42,7 @@ def limit_chains(context: ssl.SSLContext, intermediates_max: int, *, needs_issue
                     reason = f"its chain is longer than tls.intermediates_max ({intermediates_max})"
             if reason:
                 error = ssl.SSLCertVerificationError(reason)
-                error.verify_message = reason
+                error.reason, error.verify_message = "CERTIFICATE_VERIFY_FAILED", reason
                 raise error
             accepted[digest] = None
             accepted.move_to_end(digest)
