@@ -309,6 +309,7 @@ OTHERS: Settings = {
     "cluster.name": "shop",
     "cluster.node": "a",
     "cluster.copies": 2,
+    "cluster.ephemeral_disk": True,
     "cluster.founder": "a",
     "cluster.zone": "east",
     "cluster.rebalance_bytes_per_second": 100_000,

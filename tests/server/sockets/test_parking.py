@@ -196,6 +196,9 @@ async def parked(node, channels):
         for ch in channels:
             await sockets.attach(listener, ch)
     assert [each.parked is None for each in sockets.connections].count(True) == 1
+    # The setup bypassed the runner, and its work must not count towards the test's first turn.
+    sockets.runner.end_turn()
+    await sockets.runner.wait_turn()
     async with asyncio.timeout(15):
         try:
             yield sockets
