@@ -298,7 +298,10 @@ def test_an_iteration_notices_one_round_of_resets(run):
     indirect=["run"],
 )
 @pytest.mark.parametrize("ending", ["eof", "reset", "connection.close", "channel.close"])
-def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_max, monkeypatch):
+@pytest.mark.parametrize("is_turn_busy", [False, True])
+def test_clients_that_end_together_get_no_requeued_messages(
+    run, ending, work_max, is_turn_busy, monkeypatch
+):
     """Such a delivery would count as an attempt, and be lost without acknowledgements."""
     # Compiled code ignores this, and collects all events at once.
     monkeypatch.setattr(parking, "EVENTS_PER_POLL", CALLS_PER_ROUND + 1)
@@ -310,6 +313,9 @@ def test_clients_that_end_together_get_no_requeued_messages(run, ending, work_ma
 
     async def test():
         async with parked(node, channels) as sockets:
+            if is_turn_busy:
+                # The first close is then deferred to the end of the turn.
+                node.broker.budget.charge(10 * work_max)
             for index, far in enumerate(sockets.ends[:-1]):
                 if ending == "reset":
                     sockets.reset(index)
