@@ -21,6 +21,7 @@ from amqbroker.runtime import log
 from amqbroker.sessions.access import token_renewal
 from amqbroker.sessions.flow.read_ahead import has_orphaned_backlog
 from amqbroker.sessions.monitoring import events, problems
+from amqbroker.text.redaction import without_url_passwords
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
 from amqbroker.wire.tables import decode_table
@@ -213,13 +214,14 @@ def _handle_open(client: Client, frame: Frame) -> None:
     client.send(0, m.create_method(m.ConnectionOpenOk, [""]))
     hello = client.hello
     assert hello is not None
+    name = hello.connection_name and without_url_passwords(hello.connection_name)
     balancer = client.login.load_balancer
     fields = {} if client.tls is None else {"tls": client.tls.version, "cipher": client.tls.cipher}
     client.broker.log(
         log.INFO,
         f"connection {client.name} opened: user '{client.user.name}', vhost '{vhost.name}', "
         f"client {hello.product or 'unknown'} {hello.version}".rstrip()
-        + (f", name '{hello.connection_name}'" if hello.connection_name else "")
+        + (f", name '{name}'" if name else "")
         + (f", {client.tls.version} with {client.tls.cipher}" if client.tls else "")
         + (f", through load balancer {balancer}" if balancer else ""),
         connection=client.name,

@@ -33,6 +33,22 @@ def test_a_pipelined_handshake_waits_for_the_password_check(node: MemoryNode) ->
     peer.expect(Connection.OpenOk)
 
 
+@pytest.mark.parametrize(
+    ("name", "logged"),
+    [
+        ("amqp://ann:s3cret@mq/", "amqp://ann:***@mq/"),
+        ("worker of amqps://ann:s3cret@mq", "worker of amqps://ann:***@mq"),
+        ("reset-password:mail", "reset-password:mail"),
+    ],
+)
+def test_the_log_hides_the_password_of_a_url_in_a_connection_name(node, name, logged):
+    peer = _greeted(node)
+    peer.log_in(properties={"connection_name": name})
+    peer.tune_ok()
+    peer.open()
+    assert f", name '{logged}'" in node.log_lines[-1]
+
+
 def test_a_client_is_paused_while_its_password_is_checked(node: MemoryNode) -> None:
     peer = _greeted(node)
     node.paused = True
