@@ -185,10 +185,11 @@ class Broker:
     def restart(self, view, *, clean, marks_max=None):
         """Model a restart: only durable queues and messages survive.
 
-        A crash also makes waiting dead letters ready. It marks the delivered messages, and at most
-        `marks_max[name]` waiting ones.
+        Waiting dead letters become ready after a crash, or if their target was not durable. A crash
+        marks the delivered messages, and at most `marks_max[name]` waiting ones.
         """
         waiting = [e for e in self.letters if clean and (e.target is None or e.target.durable)]
+        still_dead = [letter.message for letter in waiting]
         self.channels, self.letters = [], []
         self.queues = {name: queue for name, queue in self.queues.items() if queue.durable}
         for queue in self.queues.values():
@@ -216,7 +217,7 @@ class Broker:
                 message.redelivered |= clean and message.state == DEAD_LETTERING
                 message.offered = True
                 if not self._stays_delayed(message) and message.state != SCHEDULED:
-                    if message.state == DEAD_LETTERING and not clean:
+                    if message.state == DEAD_LETTERING and message not in still_dead:
                         queue.revive(message)
                     else:
                         message.state, message.has_slot = WAITING, False

@@ -519,7 +519,7 @@ class Queue:
         return scheduled != self.having(SCHEDULED)
 
     def revive(self, message):
-        """Undo a death after a crash. A task is rescued if its first worker has arrived since."""
+        """Undo a death at a restart. A task is rescued if its first worker has arrived since."""
         message.state, message.has_slot, content = WAITING, False, message.content
         if (
             message in self.tasks()
