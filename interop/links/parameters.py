@@ -23,10 +23,14 @@ def pull(local, remote, **keys):
     return push(local, remote, **{"src_uri": remote.uri, "dest_uri": local.local_uri, **keys})
 
 
-def federate(local, remote, pattern="^x$", apply_to="exchanges", **keys):
-    """Federate the matching objects from `remote`, and return the status of a running link."""
-    check(local.put("federation-upstream", "up", _value({"uri": remote.uri, **keys})))
-    check(local.policy({"federation-upstream": "up"}, pattern, apply_to))
+def federate(local, remote, pattern="^x$", apply_to="exchanges", name="up", **keys):
+    """Federate the matching objects from `remote`, and return the status of a running link.
+
+    RabbitMQ also restarts the links of other virtual hosts whose upstream has this name, and those
+    miss the messages published meanwhile.
+    """
+    check(local.put("federation-upstream", name, _value({"uri": remote.uri, **keys})))
+    check(local.policy({"federation-upstream": name}, pattern, apply_to))
     return until(lambda: local.links("running"))[0]
 
 

@@ -109,7 +109,7 @@ def test_messages_wait_and_bindings_catch_up_while_the_link_is_down(local, remot
 def test_two_exchanges_that_federate_each_other_do_not_loop(local, middle):
     subscribe(local, middle)
     federate(local, middle, max_hops=5)
-    federate(middle, local, max_hops=5)
+    federate(middle, local, name="back", max_hops=5)
     local.publish("k", ["a"], "x")
     middle.publish("k", ["b"], "x")
     for site in (local, middle):
@@ -120,7 +120,7 @@ def test_two_exchanges_that_federate_each_other_do_not_loop(local, middle):
 def test_message_makes_one_hop_by_default(local, middle, remote):
     subscribe(local, middle)
     federate(middle, remote)
-    federate(local, middle)
+    federate(local, middle, name="middle")
     remote.publish("k", exchange="x")
     middle.take("q")
     assert local.settles_at("q", 0)
@@ -130,7 +130,7 @@ def test_bindings_and_messages_make_two_hops_if_allowed(local, middle, remote):
     subscribe(local)
     middle.exchange()
     federate(middle, remote)
-    federate(local, middle, max_hops=2)
+    federate(local, middle, name="middle", max_hops=2)
     [binding] = until(remote.bindings)
     assert [hop["hops"] for hop in binding["arguments"]["x-bound-from"]] == [1, 2]
     remote.publish("k", exchange="x")

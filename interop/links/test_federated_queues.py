@@ -47,7 +47,7 @@ def test_two_queues_that_federate_each_other_serve_the_side_with_a_consumer(loca
     for site in (local, middle):
         site.queue("q")
     federate(local, middle, "^q$", "queues")
-    federate(middle, local, "^q$", "queues")
+    federate(middle, local, "^q$", "queues", name="back")
     local.publish("q", ["a"])
     assert middle.consume("q", 1, QUIET_S, **{"x-priority": -1}) == []
     assert local.count("q") == 1
