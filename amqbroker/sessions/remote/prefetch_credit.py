@@ -203,12 +203,17 @@ class PrefetchCredit(TimerTarget):
 def _waiting_count(channel: Channel) -> i64:
     """Return the number of slots that the channel's waiting queues need for one turn each.
 
-    A no-ack consumer waits for a free slot, but leaves it to the next queue.
+    A no-ack consumer waits for a free slot, but leaves it to the next queue. So does a queue that
+    has dropped its messages since it stalled, for example because of a TTL of 0.
     """
     stalled = channel.stalled_queues
     if len(stalled) <= 1:
         return len(stalled)
-    spending = {int(each.queue.id) for each in channel.blocked_consumers if not each.no_ack}
+    spending = {
+        int(each.queue.id)
+        for each in channel.blocked_consumers
+        if not each.no_ack and each.queue.ready_count() > 0
+    }
     return max(len(spending.intersection(stalled)), 1)
 
 

@@ -68,6 +68,20 @@ def test_shares_stay_equal_if_acks_arrive_in_uneven_batches(leaders):
     assert all(abs(served[name] - 20) <= 2 for name in ("q0", "q1", "q2")), served
 
 
+@pytest.mark.parametrize("leaders", ["aba", "abb", "cac"])
+def test_a_queue_that_drops_its_messages_adds_nothing_to_the_share_of_its_node(leaders):
+    cluster = spread(leaders[:2], 25)
+    channel(cluster, leaders[2]).declare_queue("q2", arguments={"x-message-ttl": 0})
+    ch = worker(cluster, 1, 3)
+    (message,), served = items(ch), Counter()
+    for _ in range(24):
+        publish(cluster, "a", "q2", b"dropped")
+        ch.ack(message.tag)
+        (message,) = items(ch)
+        served[message.method.consumer_tag] += 1
+    assert served == {"q0": 12, "q1": 12}
+
+
 @pytest.mark.parametrize("name", ["q0", "q1", "q2"])
 def test_one_backlogged_queue_gets_the_whole_limit(name):
     cluster = spread("abc")
