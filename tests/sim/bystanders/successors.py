@@ -142,10 +142,13 @@ class Standby:
 
 
 class TaskHolder:
-    """Holds a Celery task of another node's unreplicated queue, and must not get a second copy."""
+    """Holds a Celery task of another node's unreplicated queue, and must not get a second copy.
+
+    It must keep the task, unless its own node is disturbed, ZooKeeper fails or a node restarts.
+    """
 
     def __init__(self, cluster, random, name):
-        self._name = f"one.{name}"
+        self._cluster, self._name = cluster, f"one.{name}"
         home, other = random.sample(cluster.up(), 2)
         self._owner = Client(home, Queue.Declare(queue=self._name, durable=True))
         eta = random.choice((None, "2100-01-01T00:00:00"))
@@ -154,11 +157,22 @@ class TaskHolder:
         cluster.advance(0.5)
         self._worker = Client(other, Basic.Consume(queue=self._name))
         cluster.advance(0.5)
+        self._processes, self._may_lose_task = [each.node for each in cluster.up()], False
 
     def step(self):
-        """Do nothing, because the worker never starts the task."""
+        cluster, node = self._cluster, self._worker.node
+        self._may_lose_task = (
+            self._may_lose_task
+            or self._processes != [each.node for each in cluster.up()]
+            or cluster.register_is_away
+            or node.name in cluster.hung
+            or node.name not in cluster.register.members
+        )
 
     def check(self):
+        assert self._may_lose_task or not self._worker.got(Basic.Cancel), (
+            f"{self._name} is requeued"
+        )
         assert len(self._worker.got(Message)) <= 1, f"the worker of {self._name} got a second copy"
         self._owner.close()
         self._worker.close()
