@@ -145,6 +145,7 @@ class TaskHolder:
     """Holds a Celery task of another node's unreplicated queue, and must not get a second copy.
 
     It must keep the task, unless its own node is disturbed, ZooKeeper fails or a node restarts.
+    It must be cancelled once its node knows that it was removed, and that the queue's node was not.
     """
 
     def __init__(self, cluster, random, name):
@@ -158,9 +159,23 @@ class TaskHolder:
         self._worker = Client(other, Basic.Consume(queue=self._name))
         cluster.advance(0.5)
         self._processes, self._may_lose_task = [each.node for each in cluster.up()], False
+        self._unaware_at = cluster.now
+
+    def _knows_of_requeue(self):
+        node, home = self._worker.node, self._owner.node
+        if not node.is_up or node.name in self._cluster.hung or self._worker.is_closed():
+            return False
+        register = node.node.cluster.election.register
+        members = () if register is None else register.members
+        is_connected = home.name in node.node.cluster.connections
+        return home.name in members and node.name not in members and not is_connected
 
     def step(self):
         cluster, node = self._cluster, self._worker.node
+        if not self._knows_of_requeue():
+            self._unaware_at = cluster.now
+        elif cluster.now > self._unaware_at + NOTICE_S:
+            assert self._worker.got(Basic.Cancel), f"the worker of {self._name} keeps a stale task"
         self._may_lose_task = (
             self._may_lose_task
             or self._processes != [each.node for each in cluster.up()]
