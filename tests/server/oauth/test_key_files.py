@@ -4,11 +4,16 @@ import jwt
 import pytest
 import trustme
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    PublicFormat,
+    load_pem_private_key,
+)
 
 from amqbroker.config.model import OAuth
 from amqbroker.server.oauth.key_files import KeyFileError, read_key_files
 from amqbroker.server.oauth.keys import SigningKeys
+from tests.support.auth.provider import signer
 
 
 def public_pem(key):
@@ -29,13 +34,14 @@ def keys_in(directory, pem):
     ],
 )
 def test_a_public_key_verifies_tokens(tmp_path, key, algorithm):
-    token = jwt.encode({"sub": "svc"}, key, algorithm, {"kid": "k"}).encode()
+    token = jwt.encode({"sub": "svc"}, signer(key, algorithm), algorithm, {"kid": "k"}).encode()
     assert keys_in(tmp_path, public_pem(key)).verify(token) == {"sub": "svc"}
 
 
 def test_a_certificate_verifies_tokens(tmp_path):
     authority = trustme.CA()
-    token = jwt.encode({"sub": "svc"}, authority.private_key_pem.bytes(), "ES256").encode()
+    key = load_pem_private_key(authority.private_key_pem.bytes(), None)
+    token = jwt.encode({"sub": "svc"}, signer(key, "ES256"), "ES256").encode()
     assert keys_in(tmp_path, authority.cert_pem.bytes()).verify(token) == {"sub": "svc"}
 
 

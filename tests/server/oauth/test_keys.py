@@ -11,6 +11,7 @@ from jwt.utils import base64url_encode
 
 from amqbroker.auth.tokens import TokenError, UnknownKeyError
 from amqbroker.server.oauth.keys import SigningKeys
+from tests.support.auth.provider import signer
 
 RSA = rsa.generate_private_key(65537, 2048)
 EC = ec.generate_private_key(ec.SECP256R1())
@@ -23,7 +24,7 @@ def published(key, algorithm="RS256", **fields):
 
 
 def signed(key, algorithm="RS256", claims=CLAIMS, **header):
-    return jwt.encode(claims, key, algorithm, header).encode()
+    return jwt.encode(claims, signer(key, algorithm), algorithm, header).encode()
 
 
 def unsigned(header, payload=b"{}"):
@@ -62,7 +63,9 @@ def forgeries():
         "header that is no object": unsigned([]) + b".AA",
         "empty signature": signed(RSA, kid="k").rpartition(b".")[0] + b".",
         "not base64": b"e.y.J",
-        "claims that are no object": jwt.PyJWS().encode(b"[]", RSA, "RS256").encode(),
+        "claims that are no object": jwt.PyJWS()
+        .encode(b"[]", signer(RSA, "RS256"), "RS256")
+        .encode(),
         "too large": signed(RSA, claims={"padding": "x" * 50_000}),
     }
 

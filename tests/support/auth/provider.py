@@ -20,6 +20,11 @@ EVERYTHING = "configure:*/* write:*/*/* read:*/*/*"
 API_ONLY = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
 
 
+def signer(key, algorithm):
+    """Return a private key in the form that every supported PyJWT signs with."""
+    return jwt.PyJWK(jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True), algorithm)
+
+
 class Issuer:
     """Signs tokens for the audience `rabbitmq` with its newest key."""
 
@@ -59,7 +64,9 @@ class Issuer:
 
     def token(self, *arguments, **changes):
         claims = self.claims(*arguments, **changes)
-        return jwt.encode(claims, self.key, "ES256", {"kid": f"key-{self.key_count}"})
+        return jwt.encode(
+            claims, signer(self.key, "ES256"), "ES256", {"kid": f"key-{self.key_count}"}
+        )
 
     def trust_on(self, broker):
         """Make an in-memory broker accept this issuer's tokens."""
