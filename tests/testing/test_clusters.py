@@ -87,9 +87,10 @@ def test_a_cluster_restarts_after_all_nodes_were_stopped() -> None:
     with cluster(nodes=2) as running:
         with channel(running, 1) as ch:
             ch.queue_declare("q", durable=True)
-        for node in range(2):
+        # The node that stops last may have removed the other one, which then cannot start alone.
+        for node in (1, 0):
             running.stop(node)
-        for node in range(2):
+        for node in (0, 1):
             running.start(node)
         with channel(running, 0) as ch:
             ch.queue_declare("q", passive=True)
