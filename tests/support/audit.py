@@ -12,7 +12,12 @@ READY_OWNERS = ("the ready list", "DueTasks", "SkippedMessages", "MessageGroups"
 def audit_after_turn(broker):
     """Audit a node, unless it is so large that this would make a test quadratic."""
     memory = broker.memory
-    is_small = len(broker.queues_by_id) <= 50 and len(broker.clients) <= 50
+    is_small = (
+        len(broker.queues_by_id) <= 50
+        and len(broker.clients) <= 50
+        # `queues_by_id` is empty outside a cluster.
+        and sum(len(vhost.queues) for vhost in broker.vhosts.values()) <= 200
+    )
     if is_small and memory.bytes < 300_000 and memory.evicted_unacked_count < 500:
         audit(broker)
 
