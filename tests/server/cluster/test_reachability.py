@@ -10,9 +10,10 @@ from kazoo.client import KazooClient
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.server.cluster.resolver import split_host
-from tests.support.cluster.processes import SECRET, run
+from tests.support.cluster.processes import SECRET, read_register, run
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.messages import PERSISTENT
+from tests.support.polling import wait_until
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.skipif(not is_installed(), reason="Debian's zookeeper is not installed")
@@ -53,12 +54,15 @@ def test_let_lead_does_not_give_up_the_messages_of_a_running_node(cluster):
     assert DIFFERS in run(a, "let_lead", "b", "--force", code=69)
 
 
-def test_take_over_finds_a_node_behind_a_closed_port_by_its_zookeeper_session(cluster):
+def test_take_over_finds_a_node_behind_a_closed_port_by_its_zookeeper_session(cluster, zookeeper):
     a = cluster.start("a")
     cluster.start("b").stop()
     a.channel().declare_queue("late", durable=True)
     a.stop()
-    cluster.start("a", address=f"127.0.0.1:{free_port()}")
+    closed = f"127.0.0.1:{free_port()}"
+    cluster.start("a", address=closed)
+    # A node can be ready before it has recorded its new address.
+    wait_until(lambda: closed in read_register(cluster, zookeeper), "the register has the address")
     b = cluster.start("b", wait=False)
     b.expect_log("nodes of the cluster: a;")
     said = run(b, "take_over", "--force", code=69)

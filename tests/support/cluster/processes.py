@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import contextmanager
 from itertools import count
 
 from click.testing import CliRunner
@@ -104,10 +105,24 @@ def run(node, *command, code=0):
     return done.output
 
 
-def delete_register(cluster, zookeeper):
-    """Delete the cluster's register, as if ZooKeeper had lost its disk."""
+@contextmanager
+def _zookeeper_client(zookeeper):
     client = KazooClient(zookeeper.hosts)
     client.start()
-    client.delete(f"/amqbroker/{cluster.name}")
-    client.stop()
-    client.close()
+    try:
+        yield client
+    finally:
+        client.stop()
+        client.close()
+
+
+def read_register(cluster, zookeeper):
+    """Return the text of the cluster's register."""
+    with _zookeeper_client(zookeeper) as client:
+        return client.get(f"/amqbroker/{cluster.name}")[0].decode()
+
+
+def delete_register(cluster, zookeeper):
+    """Delete the cluster's register, as if ZooKeeper had lost its disk."""
+    with _zookeeper_client(zookeeper) as client:
+        client.delete(f"/amqbroker/{cluster.name}")
