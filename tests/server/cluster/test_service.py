@@ -680,7 +680,10 @@ def test_the_quorum_critical_check_lists_the_queues_that_need_the_node(tmp_path)
 def pair(tmp_path_factory, zookeeper):
     """A two-node cluster that the following tests share."""
     with Processes(tmp_path_factory.mktemp("pair"), zookeeper) as cluster:
-        cluster.start_all("ab")
+        a, _ = cluster.start_all("ab")
+        # Startup lines follow the one that says "ready". A connection's line comes after them all.
+        a.connect().close()
+        a.expect_log("closed by the client")
         yield cluster
 
 
