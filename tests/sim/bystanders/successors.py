@@ -191,3 +191,47 @@ class TaskHolder:
         assert len(self._worker.got(Message)) <= 1, f"the worker of {self._name} got a second copy"
         self._owner.close()
         self._worker.close()
+
+
+class TwoWorkers:
+    """One Celery worker holds a task of a replicated queue, and another is idle.
+
+    If the second gets the task because the first one's node was removed, the first must be
+    cancelled. It must not be cancelled unless its node was removed.
+    """
+
+    def __init__(self, cluster, random, name):
+        self._cluster, self._name = cluster, name
+        first, second = random.sample(cluster.up(), 2)
+        self._owner = Client(random.choice(cluster.up()), Queue.Declare(queue=name, durable=True))
+        cluster.advance(0.5)
+        headers = {"task": "t", "lang": "py", "eta": random.choice((None, "2100-01-01T00:00:00"))}
+        task = Basic.Properties(headers=headers, delivery_mode=2)
+        self._owner.channel.publish(b"task", key=name, properties=task)
+        pidbox = f"one.{name}.celery.pidbox"
+        self._holder = Client(
+            first,
+            Queue.Declare(queue=pidbox, exclusive=True),
+            Basic.Consume(queue=pidbox, no_ack=True),
+            Basic.Consume(queue=name),
+        )
+        cluster.advance(0.5)
+        self._rival = Client(second, Basic.Consume(queue=name))
+        cluster.advance(0.5)
+        self._was_removed = self._is_stale = self._rival_has_task = False
+
+    def step(self):
+        is_removed = self._holder.node.name not in self._cluster.register.members
+        self._was_removed = self._was_removed or is_removed
+        if self._rival.got(Message) and not self._rival_has_task:
+            self._rival_has_task = True
+            self._is_stale = is_removed and bool(self._holder.got(Message))
+
+    def check(self):
+        is_cancelled = bool(self._holder.got(Basic.Cancel))
+        assert self._was_removed or not is_cancelled, f"the worker of {self._name} is cancelled"
+        assert not self._is_stale or is_cancelled or self._holder.is_closed(), (
+            f"two workers hold the task of {self._name}"
+        )
+        for client in (self._owner, self._holder, self._rival):
+            client.close()
