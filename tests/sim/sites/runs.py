@@ -70,6 +70,8 @@ class Run:
         while any(site.has_slow_disk() for site in self.sites.both):
             assert self.sites.now < end, "a node stays demoted without faults"
             self.sites.rest(5.0)
+        # A node that was reinstated in the last step has yet to rejoin the in-sync sets.
+        self.sites.rest(1.0)
 
     def _soon(self, fault):
         yield from self.sites.wait(self.random.random() * (self.scenario.faults_at_once - 1) / 2)
