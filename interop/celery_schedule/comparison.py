@@ -33,10 +33,14 @@ MAY_START_LATER: Final = "priority"
 Outcome = tuple[dict[str, int], float]
 
 
-def send_all(
-    apps: dict[str, Any], holders: dict[str, Program], due_at: float
-) -> dict[str, list[Any]]:
-    """Send all tasks. `holders` are the workers that receive them before they are due."""
+def has_prefetch_room(node: Any) -> bool:
+    """Return whether no channel has reached its prefetch limit."""
+    columns = ("global_prefetch_count", "messages_unacknowledged")
+    rows = json.loads(node.control("list_channels", *columns, "--json"))
+    return not any(0 < row[columns[0]] <= row[columns[1]] for row in rows)
+
+
+def send_all(node: Any, apps: dict[str, Any], due_at: float) -> dict[str, list[Any]]:
     results = defaultdict(list)
     with apps["classic"].connection() as connection:
         declare = connection.default_channel.queue_declare
@@ -45,12 +49,11 @@ def send_all(
                 case.options or {}
             )
             for _ in range(case.tasks):
+                # The task would expire in the queue if the worker were slow to raise its limit.
+                if "x-message-ttl" in (case.arguments or {}):
+                    wait_until(lambda: has_prefetch_room(node), "the worker can take a task")
                 results[name].append(apps[case.worker].send_task("act", [case.action], **options))
                 wait_until(lambda name=name: not declare(name, True)[1], "the task is held")
-                # A worker that gets two tasks while it raises its prefetch limit raises it
-                # again only after a second, and the next task would expire meanwhile.
-                if case.worker in holders:
-                    holders[case.worker].expect_log(f"{results[name][-1].id}. received")
     results["revoked"][0].revoke()
     assert time.time() < due_at - 1, "sending took too long"
     for name, offset_s in (("priority", -1), ("max_length", 0.1), ("reject_publish", 0.1)):
@@ -69,16 +72,14 @@ def run_side(command: str, has_option: bool) -> dict[str, Outcome]:
         if has_option:
             node.control("set_policy", "all", ".*", '{"schedule-header": "eta"}')
         directory = stack.enter_context(TemporaryDirectory())
-        apps, holders = {}, {}
+        apps = {}
         for name in ("quorum", "priority", "classic"):
             apps[name] = cases.make_app(node.uri, directory, name)
             worker = Program([sys.executable, "-m", cases.__name__, node.uri, directory, name])
             worker.start()
             stack.enter_context(closing(worker)).expect_log(" ready", timeout_s=60)
-            if not has_option and name != "quorum":
-                holders[name] = worker
         due_at = time.time() + LEAD_S
-        results = send_all(apps, holders, due_at)
+        results = send_all(node, apps, due_at)
         wait_until(results["priority"][-1].ready, "the backlog has run")
 
         def is_idle() -> bool:
