@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
@@ -29,6 +30,26 @@ REMEMBERED_LINK_ID = b"\x01" + bytes(range(16))
 # The suffix of a release's encrypted data directory, and the key of that directory.
 ENCRYPTED = "-encrypted"
 KEY = "1" * 64
+
+
+def released_lines(name: str) -> set[str]:
+    """Return the lines that any release has recorded in a file."""
+    return set((HERE / name).read_text().splitlines())
+
+
+def record_lines(name: str, lines: Iterable[str]) -> None:
+    """Add a release's lines to a file. Its diff then shows what the release newly promises."""
+    (HERE / name).write_text("\n".join(sorted({*released_lines(name), *lines})) + "\n")
+
+
+def as_json(value: object, depth: int = 3) -> str:
+    """Format recorded contents with one line for each definition or message."""
+    if not (depth and value and isinstance(value, dict | list)):
+        return json.dumps(value, ensure_ascii=False, sort_keys=True)
+    if isinstance(value, list):
+        return "[\n" + ",\n".join(as_json(item, 0) for item in value) + "\n]"
+    pairs = (f"{as_json(key)}: {as_json(value[key], depth - 1)}" for key in sorted(value))
+    return "{\n" + ",\n".join(pairs) + "\n}"
 
 
 def settings_for(release: str) -> dict[str, object]:

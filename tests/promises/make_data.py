@@ -9,7 +9,6 @@ Run this in a checkout of the release, with these tests copied to tests/promises
 
 from __future__ import annotations
 
-import json
 import shutil
 import sys
 import tarfile
@@ -39,6 +38,7 @@ from .data import (
     PASSWORDS,
     REMEMBERED_IDS,
     REMEMBERED_LINK_ID,
+    as_json,
     ask,
     contents,
     link_ids,
@@ -467,8 +467,7 @@ def record(release: str) -> None:
             packed.add(made, "data")
         with broker(data_dir=str(made), **settings) as running, connected(running) as channel:
             found = contents(running) | {"link_ids": link_ids(channel, "linked")}
-    text = json.dumps(found, ensure_ascii=False, indent=1, sort_keys=True)
-    (HERE / f"data-{release}.json").write_text(text + "\n")
+    (HERE / f"data-{release}.json").write_text(as_json(found) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,7 @@
 """The public interface, one line per item: commands, options, settings, columns and HTTP paths.
 
-Removing or changing a line can break users' scripts, files or code; adding one cannot. To record a
-release:
-
-    python -m tests.promises.surface > tests/promises/surface-VERSION.txt
+Removing or changing a line can break users' scripts, files or code; adding one cannot.
+`python -m tests.promises.surface` adds a release's new lines to surface.txt.
 """
 
 from __future__ import annotations
@@ -25,6 +23,7 @@ from amqbroker import cli, pytest_plugin, testing
 from amqbroker.api.routes import ROUTES
 from amqbroker.cli.client import ControlClient
 from amqbroker.config import Config, ConfigError, load
+from tests.promises.data import record_lines
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke
 
@@ -254,4 +253,4 @@ def metrics(text: str) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print("\n".join(surface()))
+    record_lines("surface.txt", surface())

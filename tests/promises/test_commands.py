@@ -1,20 +1,16 @@
 """Control commands keep the parameters, defaults and executing node of every release.
 
-Record a release with: python -m tests.promises.test_commands > tests/promises/commands-VERSION.txt
+`python -m tests.promises.test_commands` adds a release's new lines to commands.txt.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
 
 from amqbroker import testing
 from amqbroker.admin.commands.application import add_application_commands
-
-RELEASED = sorted(Path(__file__).parent.glob("commands-*.txt"))
+from tests.promises.data import record_lines, released_lines
 
 
 def command_facts() -> Iterator[str]:
@@ -32,10 +28,9 @@ def command_facts() -> Iterator[str]:
             yield f"{name} takes {spec.name}: {spec.type.description}{default}"
 
 
-@pytest.mark.parametrize("release", RELEASED, ids=lambda file: file.stem)
-def test_released_commands_are_unchanged(release: Path) -> None:
-    assert not set(release.read_text().splitlines()) - set(command_facts())
+def test_released_commands_are_unchanged() -> None:
+    assert not released_lines("commands.txt") - set(command_facts())
 
 
 if __name__ == "__main__":
-    print("\n".join(command_facts()))
+    record_lines("commands.txt", command_facts())
