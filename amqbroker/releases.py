@@ -12,8 +12,8 @@ from typing import Final
 
 from amqbroker.queue_options import ARGUMENTS, OPTIONS, STREAM
 
-# The oldest release (8 means 0.8) with which this one shares a cluster: always the previous one.
-OLDEST_PEER_RELEASE: Final = 8
+# The oldest release (9 means 0.9) with which this one shares a cluster: always the previous one.
+OLDEST_PEER_RELEASE: Final = 9
 
 # Each of the following is the first release that has the behaviour in its comment. They describe
 # stored data, so they stay when OLDEST_PEER_RELEASE passes them.
