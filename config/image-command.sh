@@ -21,4 +21,4 @@ gosu | su-exec)
 rabbitmq-server) if [ "$*" = -detached ]; then exec setsid --fork "$0"; fi ;;
 rabbitmqadmin) exec $python -m amqbroker.cli.rabbitmqadmin "$@" ;;
 esac
-exec $python -Pm amqbroker.cli.image $root "${0##*/}" "$@"
+exec $python -Pm amqbroker.operations.image $root "${0##*/}" "$@"

@@ -3,9 +3,8 @@
 `serve` (the default) and `check-config` are in serve.py. `journal` (journal.py) reads the data
 directory of a stopped node. `ctl` (ctl/) manages a running broker; its `status` and `backup` are
 also top-level commands. `rabbitmqctl` (rabbitmq/) imitates RabbitMQ's tools for existing scripts.
-`keys` (keys.py) manages the file of encryption keys. `translate-config` (translation/) converts
-RabbitMQ's configuration. `cluster` and `zookeeper` (setup/) set up machines, and `restore`
-(restore.py) gives one a backup.
+`keys` (keys.py) manages the file of encryption keys, and `restore` (restore.py) gives a machine a
+backup. `translate-config`, `cluster` and `zookeeper` are in the package `operations`.
 
 Exit codes are 0 for success, 1 for failure and 2 for an invalid option or configuration. Commands
 that connect to a broker use the codes in client.py. Errors are printed on standard error, never as
@@ -23,9 +22,11 @@ main.add_lazy_command("journal", "amqbroker.cli.journal", "journal_commands")
 main.add_lazy_command("keys", "amqbroker.cli.keys", "key_commands")
 main.add_lazy_command("ctl", "amqbroker.cli.ctl.group", "ctl")
 main.add_lazy_command("rabbitmqctl", "amqbroker.cli.rabbitmq.tool", "rabbitmqctl")
-main.add_lazy_command("translate-config", "amqbroker.cli.translation.command", "translate_config")
+main.add_lazy_command(
+    "translate-config", "amqbroker.operations.translation.command", "translate_config"
+)
 main.add_lazy_command("status", "amqbroker.cli.control", "status")
 main.add_lazy_command("backup", "amqbroker.cli.control", "backup")
 main.add_lazy_command("restore", "amqbroker.cli.restore", "restore")
-main.add_lazy_command("cluster", "amqbroker.cli.setup.commands", "cluster")
-main.add_lazy_command("zookeeper", "amqbroker.cli.setup.zookeeper", "zookeeper")
+main.add_lazy_command("cluster", "amqbroker.operations.setup.commands", "cluster")
+main.add_lazy_command("zookeeper", "amqbroker.operations.setup.zookeeper.server", "zookeeper")

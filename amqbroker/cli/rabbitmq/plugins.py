@@ -17,10 +17,10 @@ import click
 
 from amqbroker import __version__
 from amqbroker.cli.client import EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
-from amqbroker.cli.image.container import Container
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document
 from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
+from amqbroker.operations.image.container import Container
 
 FILE_NAME: Final = "enabled_plugins"
 # The image accepts these, because no client depends on them.

@@ -1,0 +1,239 @@
+"""Prepares a broker's start: chooses and checks its data directory, and gives up root's rights."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import click
+
+from amqbroker.cli.common import EXIT_USAGE, configured_data_dir, fail
+from amqbroker.cli.serve import SettingsReader, serve
+from amqbroker.config import ConfigError
+from amqbroker.operations.image.container import (
+    ACCEPT,
+    DATA_DIR,
+    DEFAULT_DATA_DIR,
+    START_EMPTY,
+    Container,
+    has_data,
+    say,
+)
+from amqbroker.operations.image.ignored import check_first_password, report_ignored_settings
+from amqbroker.operations.image.settings import read_settings
+from amqbroker.operations.image.sources import read_sources
+
+
+def prepare_start(
+    container: Container, arguments: Sequence[str]
+) -> tuple[Path, SettingsReader | None]:
+    """Return the data directory, and the source of the settings if they are RabbitMQ's, or exit."""
+    try:
+        options = serve.make_context("amqbroker", list(arguments)).params
+    except click.UsageError as error:
+        fail(EXIT_USAGE, error.format_message())
+    file, given = options["config_file"], options["data_dir"]
+    data = Path(given).expanduser() if given else _configured_directory(container, file)
+    if container.replaces_rabbitmq:
+        _read_secret_files(container)
+        if os.getuid() == 0:
+            _restart_as_rabbitmq(data)
+        check_data_settings(container, data)
+    elif not given:
+        _report_unused_volumes(container, data)
+    check_rabbitmq_data(container, data)
+    # A pipe may name another directory.
+    if file is None or os.path.isfile(file):
+        _check_writable(data)
+    # A second broker, such as one that tries a backup, must not divert the health checks.
+    if not given and not container.environ.get(DATA_DIR):
+        _link_data_dir(container, data)
+    if container.replaces_rabbitmq:
+        # The broker would report these as unknown.
+        os.environ.pop(ACCEPT, None)
+        os.environ.pop(START_EMPTY, None)
+        if file is None:
+            return data, partial(read_settings, container)
+    elif file is None:
+        report_ignored_settings(container)
+    check_first_password(container, file, data)
+    return data, None
+
+
+def _link_data_dir(container: Container, data: Path) -> None:
+    with suppress(OSError):
+        container.link().unlink()
+    try:
+        container.link().symlink_to(data.absolute())
+    except OSError:
+        if data != container.data_dir():
+            say(f"health checks and other commands need --data-dir {data}")
+
+
+def _configured_directory(container: Container, file: str | None) -> Path:
+    """Return the file's `data_dir`, unless that would leave existing data behind."""
+    data = container.data_dir()
+    if file is None or not os.path.isfile(file) or container.environ.get(DATA_DIR):
+        return data
+    os.environ[DEFAULT_DATA_DIR] = str(data)
+    try:
+        configured = configured_data_dir(file, None).resolve()
+    except ConfigError as error:
+        fail(EXIT_USAGE, *map(str, error.problems))
+    # A restart as another user must choose the same link.
+    os.environ[DEFAULT_DATA_DIR] = container.environ.get(DEFAULT_DATA_DIR, "")
+    if not has_data(data):
+        return configured
+    if not has_data(configured):
+        say(
+            f"data_dir in {file} is ignored, because {data} already has data: "
+            f"stop the broker, and move the contents of that directory to {configured}"
+        )
+    elif not configured.samefile(data):
+        fail(
+            EXIT_USAGE,
+            f"both {data} and {configured} (data_dir in {file}) have data: "
+            f"set {DATA_DIR} to the directory that the broker must use",
+        )
+    return data
+
+
+def _read_secret_files(container: Container) -> None:
+    """Replace each `_FILE` variable with the file's text, which perhaps only root can read."""
+    for name in ("RABBITMQ_DEFAULT_USER", "RABBITMQ_DEFAULT_PASS"):
+        if file := os.environ.pop(f"{name}_FILE", ""):
+            try:
+                value = Path(file).read_text().rstrip("\r\n")
+                if not value:
+                    raise ValueError(f"{file} is empty")
+                if (os.environ.get(name) or value) != value:
+                    raise ValueError(f"{name} has another value")
+                os.environ[name] = container.environ[name] = value
+            except (OSError, ValueError) as error:
+                fail(EXIT_USAGE, f"{name}_FILE: {error}: correct the file, or set only {name}")
+
+
+def _restart_as_rabbitmq(data: Path) -> None:
+    """Give the data directory to the user `rabbitmq`, and run this command again as that user."""
+    user = pwd.getpwnam("rabbitmq")
+    if user.pw_uid == 0:
+        return
+    # Some volumes forbid this but are usable, so _check_writable decides. Links are not followed,
+    # because an unprivileged user may have placed them.
+    with suppress(OSError):
+        if data.resolve() == data.absolute():
+            data.mkdir(0o700, parents=True, exist_ok=True)
+            for _, _, files, directory in os.fwalk(data):
+                for name in (".", *files):
+                    os.chown(
+                        name, user.pw_uid, user.pw_gid, dir_fd=directory, follow_symlinks=False
+                    )
+    try:
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+    except OSError as error:
+        fail(EXIT_USAGE, f"cannot give up root's rights: {error.strerror}: set `user: rabbitmq`")
+    # After setuid, a process cannot read all of /proc/self until it executes a program.
+    os.execv(sys.executable, sys.orig_argv)
+
+
+def _check_writable(data: Path) -> None:
+    existing = next(each for each in (data, *data.absolute().parents) if os.path.exists(each))
+    if not os.access(existing, os.W_OK | os.X_OK):
+        fail(
+            EXIT_USAGE,
+            f"user {os.getuid()} cannot write to the volume at {existing}: as root, run "
+            f"`mkdir -p {data} && chown -R {os.getuid()} {data} && chmod a+x {data.parent}` "
+            "in a container with this volume",
+        )
+
+
+def _report_unused_volumes(container: Container, data: Path) -> None:
+    for mount in container.mounts():
+        places = (container.rabbitmq_dir, container.root / "bitnami")
+        if any(map(mount.is_relative_to, places)) and not data.is_relative_to(mount):
+            say(f"the volume at {mount} is not used: mount the data volume at {container.own_dir}")
+
+
+def _data_settings(container: Container) -> dict[Path, str]:
+    """Return the directories in which RabbitMQ is told to store data, each with its source."""
+    places = {
+        mount: f"the volume at {mount}"
+        for mount in container.mounts()
+        if any(map(mount.is_relative_to, (container.mnesia_base, container.root / "bitnami")))
+    }
+    for entry in read_sources(container).find("RABBITMQ_(MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR)"):
+        places[Path(entry.value)] = f"{entry.where}: {entry.key}"
+    return places
+
+
+def check_data_settings(container: Container, data: Path) -> None:
+    """Exit if the data would be on another volume than RabbitMQ's, unless that was chosen."""
+    if container.environ.get(DATA_DIR) or data == container.own_dir or data != container.data_dir():
+        return
+    for place, source in _data_settings(container).items():
+        if any(place.is_relative_to(at) != data.is_relative_to(at) for at in container.mounts()):
+            fail(
+                EXIT_USAGE,
+                f"{source} is not used, so the data would be in {data}: mount the data volume at "
+                f"{container.rabbitmq_dir} instead, or name a directory with {DATA_DIR}",
+            )
+
+
+def _rabbitmq_nodes(container: Container) -> list[Path]:
+    """Return the directories of RabbitMQ's nodes, newest first. An unreadable one counts too."""
+    places = [container.mnesia_base]
+    if container.replaces_rabbitmq:
+        places += [container.root / "bitnami/rabbitmq/mnesia", *_data_settings(container)]
+    found = []
+    for place in filter(os.path.isdir, places):
+        if not os.access(place, os.R_OK | os.X_OK) or any(
+            (place / name).exists() for name in ("rabbit_serial", "schema.DAT")
+        ):
+            found.append(place)
+        else:
+            found += sorted(filter(os.path.isdir, place.glob("*@*")))
+    nodes = [each for each in dict.fromkeys(found) if not each.name.endswith("-plugins-expand")]
+    return sorted(nodes, key=_started_at, reverse=True)
+
+
+def _started_at(node: Path) -> float:
+    # RabbitMQ rewrites this file at every start.
+    serial = node / "rabbit_serial"
+    return os.path.getmtime(serial if os.path.exists(serial) else node)
+
+
+def check_rabbitmq_data(container: Container, data: Path) -> None:
+    """Report RabbitMQ's data. The replacement image exits rather than start empty beside it."""
+    nodes = _rabbitmq_nodes(container)
+    if not nodes:
+        return
+    text = f"RabbitMQ's users, queues and messages in {nodes[0]} are neither read nor changed"
+    if len(nodes) > 1:
+        text += f", nor are those of {len(nodes) - 1} older nodes"
+    advice = "to move them, use config/migrate-volume.yaml (docs/MOVING.md, A container's volume)"
+    if not container.replaces_rabbitmq:
+        say(f"{text}: {advice}")
+    elif has_data(data):
+        with suppress(OSError):
+            used_at = max(each.lstat().st_mtime for each in data.iterdir())
+            if _started_at(nodes[0]) > used_at:
+                say(f"warning: RabbitMQ has run since amqbroker last did. {text}: {advice}")
+    elif has_data(unfinished := Path(f"{data}.partial")):
+        fail(
+            EXIT_USAGE,
+            f"a migration is unfinished, and {unfinished} may have the only copy of some messages: "
+            "run config/migrate-volume.yaml again, to finish it or to roll it back",
+        )
+    elif container.environ.get(START_EMPTY, "").lower() not in ("true", "yes", "1"):
+        fail(
+            EXIT_USAGE,
+            f"{text}: {advice}. To start without them, and with the initial password, "
+            f"set {START_EMPTY}=true",
+        )

@@ -1,0 +1,1 @@
+"""Tests of the programs that run around a broker."""

@@ -1,0 +1,95 @@
+"""The replacement image leaves no data behind unnoticed."""
+
+import os
+
+import pytest
+
+from amqbroker.operations.image.__main__ import check_join
+from amqbroker.operations.image.container import Container
+from amqbroker.operations.image.start import (
+    _link_data_dir,
+    check_data_settings,
+    check_rabbitmq_data,
+)
+
+HOME = "/var/lib/rabbitmq"
+SERIAL = f"{HOME}/mnesia/rabbit@mq/rabbit_serial"
+
+
+@pytest.mark.parametrize(
+    ("file", "variables"),
+    [
+        (SERIAL, {}),
+        (SERIAL, {"AMQBROKER_START_EMPTY": "false"}),
+        ("/data/rabbit@mq/schema.DAT", {"RABBITMQ_MNESIA_BASE": "~/data"}),
+        (f"{HOME}/node/rabbit_serial", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
+        (f"{HOME}/node/schema.DAT", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
+    ],
+)
+def test_an_empty_start_beside_rabbitmqs_data_needs_consent(container, capsys, file, variables):
+    made = container({file: ""}, **variables)
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "AMQBROKER_START_EMPTY=true" in capsys.readouterr().err
+    made.environ["AMQBROKER_START_EMPTY"] = "true"
+    check_rabbitmq_data(made, made.data_dir())
+
+
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_newer_data_of_rabbitmq_causes_a_warning(container, capsys, is_newer):
+    ours = f"{HOME}/amqbroker/definitions"
+    made = container({SERIAL: "", ours: ""})
+    os.utime(made.root / (ours if is_newer else SERIAL)[1:], (0, 0))
+    check_rabbitmq_data(made, made.data_dir())
+    assert ("RabbitMQ has run since" in capsys.readouterr().err) == is_newer
+
+
+@pytest.mark.parametrize(
+    ("mount", "script", "named"),
+    [
+        ("/bitnami/rabbitmq", "", "/bitnami/rabbitmq is not used"),
+        (f"{HOME}/mnesia/rabbit@mq", "", "rabbit@mq is not used"),
+        ("/data", "MNESIA_DIR=~/data/node", "rabbitmq-env.conf:1"),
+    ],
+)
+def test_an_unused_data_volume_is_refused(container, capsys, mount, script, named):
+    made = container({"rabbitmq-env.conf": script}, [HOME, mount])
+    with pytest.raises(SystemExit, match="2"):
+        check_data_settings(made, made.data_dir())
+    assert named in capsys.readouterr().err
+
+
+def test_a_refusal_names_the_node_that_ran_last(container, capsys):
+    stale = SERIAL.replace("@mq", "@0aaa")
+    made = container({stale: "", SERIAL: ""})
+    os.utime(made.root / stale[1:], (0, 0))
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "rabbit@mq are neither" in capsys.readouterr().err
+
+
+def test_an_unfinished_migration_forbids_an_empty_start(container, capsys):
+    files = {SERIAL: "", f"{HOME}/amqbroker.partial/definitions": ""}
+    made = container(files, AMQBROKER_START_EMPTY="true")
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "only copy" in capsys.readouterr().err
+
+
+def test_serving_alone_after_a_failed_join_needs_consent(container):
+    made = container({"/dev/shm/other": ""})
+    for command in ("start_app", "join_cluster", "status"):
+        check_join(made, [command], is_start=False)
+    with pytest.raises(SystemExit, match="2"):
+        check_join(made, ["start_app"], is_start=False)
+    made.environ["AMQBROKER_ACCEPT"] = "join_cluster"
+    check_join(made, [], is_start=True)
+
+
+def test_another_default_directory_has_its_own_broker(container, tmp_path):
+    main = container({"/dev/shm/other": ""})
+    second = Container(main.root, {"AMQBROKER_DEFAULT_DATA_DIR": str(tmp_path / "second")})
+    _link_data_dir(main, tmp_path / "main")
+    assert second.running_data_dir() == tmp_path / "second"
+    _link_data_dir(second, second.data_dir())
+    assert main.running_data_dir() == tmp_path / "main"
