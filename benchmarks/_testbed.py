@@ -15,8 +15,8 @@ import trustme
 from _broker import Installed, build_amqload, median, run_amqload
 from load.run_workloads import listeners
 
-from interop.beside import brokers
-from interop.beside.installed import in_prefix
+from interop.rabbitmq_comparison import brokers
+from interop.rabbitmq_comparison.installed import in_prefix
 from tests.support.ports import free_port
 
 # The names of the brokers in results.

@@ -45,7 +45,7 @@ from cluster import ask, cluster
 from load.run_workloads import WORKLOADS, listeners
 from pamqp import commands
 
-from interop.beside.brokers import NoBrokerError, rabbitmq_cluster
+from interop.rabbitmq_comparison.brokers import NoBrokerError, rabbitmq_cluster
 from tests.support.client import Client, publish
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.process import BrokerProcess

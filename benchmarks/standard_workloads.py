@@ -34,8 +34,8 @@ from cluster import cluster
 from headers_topics_tls import BACKLOG
 from load.run_workloads import WORKLOADS, listeners, rss_mib
 
-from interop.beside.brokers import rabbitmq_cluster
-from interop.beside.installed import in_prefix
+from interop.rabbitmq_comparison.brokers import rabbitmq_cluster
+from interop.rabbitmq_comparison.installed import in_prefix
 from tests.support.cluster.zookeeper import is_installed
 
 HEADINGS = {

@@ -89,8 +89,8 @@ def measure_cpu(bench: Bench) -> list[Row]:
     with bench.home() as home, bench.installed.broker(home) as ours, ExitStack() as stack:
         targets = [Target(str(bench.installed), ours.port, [ours.pid])]
         if options.rabbitmq:
-            from interop.beside import brokers
-            from interop.beside.installed import in_prefix
+            from interop.rabbitmq_comparison import brokers
+            from interop.rabbitmq_comparison.installed import in_prefix
 
             node = brokers.rabbitmq("", False, installed=in_prefix(options.rabbitmq.resolve()))
             port = stack.enter_context(node).address.port

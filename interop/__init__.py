@@ -1,1 +1,1 @@
-"""The interoperability suite, which runs third-party clients through a common checklist."""
+"""The suites that test the broker with third-party software. `make help` lists them."""

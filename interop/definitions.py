@@ -19,9 +19,9 @@ from typing import Any, Final
 import pika
 
 from interop import broker
-from interop.beside import brokers
-from interop.beside.definitions import USERS
 from interop.clients.python.address import Address
+from interop.rabbitmq_comparison import brokers
+from interop.rabbitmq_comparison.definitions import USERS
 
 Document = dict[str, list[dict[str, Any]]]
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from amqbroker.cli.client import ControlClient, result_or_raise
-from interop.beside import brokers
 from interop.cluster import NAMES, three_nodes
+from interop.rabbitmq_comparison import brokers
 from tests.support.polling import FailedError, wait_until
 from tests.support.ports import free_port
 from tests.support.process import BrokerProcess

@@ -18,7 +18,9 @@ def main() -> int:
     """Run the checks and return the exit code."""
     (client,) = (each for each in load() if each.folder == Path(__file__).resolve().parent)
     parser = argparse.ArgumentParser(prog="python -m interop.celery_page")
-    parser.add_argument("--uri", help="ignored; `python -m interop` passes it to every client")
+    parser.add_argument(
+        "--uri", help="ignored; `python -m interop.clients` passes it to every client"
+    )
     parser.add_argument("--prefix", help="ignored, like --uri")
     parser.add_argument("--only", nargs="+", choices=client.checks, metavar="CHECK")
     options = parser.parse_args()

@@ -19,7 +19,7 @@ from kombu.exceptions import OperationalError
 from amqbroker import testing
 from interop.catalog import SUITE
 from interop.celery_page.project import URL, WAIT_S, Project, files_of, kill
-from interop.tutorial.reader import ADDRESS, follow
+from interop.tutorials.reader import ADDRESS, follow
 from tests.support.ports import free_port
 
 PAGE: Final = SUITE.parent / "docs" / "CELERY.md"

@@ -8,7 +8,9 @@ from interop.celery_schedule.comparison import compare
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python -m interop.celery_schedule", description=__doc__)
-    parser.add_argument("--uri", help="ignored; `python -m interop` passes it to every client")
+    parser.add_argument(
+        "--uri", help="ignored; `python -m interop.clients` passes it to every client"
+    )
     parser.add_argument("--prefix", help="ignored, like --uri")
     parser.add_argument("--broker", default=broker.DEFAULT_COMMAND, help="default: %(default)s")
     command = parser.parse_args().broker

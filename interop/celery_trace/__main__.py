@@ -89,7 +89,9 @@ def retries_and_dead_letter() -> None:
 def main() -> int:
     """Run the check and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m interop.celery_trace")
-    parser.add_argument("--uri", help="ignored; `python -m interop` passes it to every client")
+    parser.add_argument(
+        "--uri", help="ignored; `python -m interop.clients` passes it to every client"
+    )
     parser.add_argument("--prefix", help="ignored, like --uri")
     parser.add_argument("--only", nargs="+", help="ignored, because there is one check")
     parser.parse_args()

@@ -11,10 +11,10 @@ from tempfile import TemporaryDirectory
 from typing import Final, Generic, TypeVar
 
 from interop import broker
-from interop.beside import brokers
-from interop.beside.installed import in_prefix, reference
 from interop.clients.python.address import Address
 from interop.management.api import Api
+from interop.rabbitmq_comparison import brokers
+from interop.rabbitmq_comparison.installed import in_prefix, reference
 from tests.support.ports import free_port
 from tests.support.process import BrokerProcess
 

@@ -11,9 +11,9 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pika
 
 from interop import broker
-from interop.beside import brokers
-from interop.beside.installed import in_prefix
 from interop.clients.python.address import Address
+from interop.rabbitmq_comparison import brokers
+from interop.rabbitmq_comparison.installed import in_prefix
 from tests.support.ports import free_port
 
 

@@ -14,10 +14,10 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from interop import broker
-from interop.beside import brokers
-from interop.beside.installed import SYSTEM
-from interop.management import beside, browser, flower, pictures, scenarios, tool
+from interop.management import browser, comparison, flower, pictures, scenarios, tool
 from interop.management.api import Api
+from interop.rabbitmq_comparison import brokers
+from interop.rabbitmq_comparison.installed import SYSTEM
 from tests.support.ports import free_port
 
 
@@ -53,12 +53,12 @@ def compare(command: str, port: int) -> list[str]:
     ):
         address = theirs.address
         uri = f"amqp://guest:guest@{address.host}:{address.port}/%2F"
-        found = beside.run(Api(their_port), Api(port), (uri, ours.uri))
+        found = comparison.run(Api(their_port), Api(port), (uri, ours.uri))
     print(f"side by side: {len(found)} differences that are not listed")
     return found
 
 
-PARTS: Final = ("tool", "flower", "page", "beside")
+PARTS: Final = ("tool", "flower", "page", "comparison")
 
 
 def main() -> int:
@@ -85,7 +85,7 @@ def main() -> int:
             problems += use_flower(command, port, directory)
         if "page" in parts:
             use_page(command, port)
-        if "beside" in parts:
+        if "comparison" in parts:
             problems += compare(command, port)
     print("\n".join(problems))
     return 1 if problems else 0

@@ -20,7 +20,6 @@ from typing import Any, Final
 
 import pika
 
-from interop.beside.brokers import Node
 from interop.clients.python.address import Address
 from interop.links import servers
 from interop.links.proxy import Proxy
@@ -29,6 +28,7 @@ from interop.migration import load, tasks
 from interop.migration.command import TIMEOUT_S, running
 from interop.migration.gate import Gate
 from interop.migration.rollback import check_rollback
+from interop.rabbitmq_comparison.brokers import Node
 from tests.support.process import BrokerProcess
 
 TASK_COUNT: Final = 100

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from interop.beside.brokers import Node
 from interop.links.servers import Server
+from interop.rabbitmq_comparison.brokers import Node
 from tests.support.process import BrokerProcess
 
 #: The longest time to wait for each step. A million messages take minutes on a slow machine.

@@ -1,1 +1,1 @@
-"""Tests with RabbitMQ's command-line tools, and with third-party tools that call them."""
+"""Wrapper scripts for RabbitMQ's command-line tools, and the recorder of their output."""

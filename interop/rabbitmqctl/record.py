@@ -14,7 +14,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from interop.beside.brokers import Node, rabbitmq
+from interop.rabbitmq_comparison.brokers import Node, rabbitmq
 
 FILE: Final = Path(__file__).parents[2] / "tests" / "cli" / "rabbitmq" / "recorded.txt"
 NAMES: Final = FILE.with_name("known.txt")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from interop.beside.__main__ import report_retries
-from interop.beside.catalogue import Scenario
-from interop.beside.compare import Comparison, Seen, decide
+from interop.rabbitmq_comparison.__main__ import report_retries
+from interop.rabbitmq_comparison.catalogue import Scenario
+from interop.rabbitmq_comparison.compare import Comparison, Seen, decide
 
 
 def attempts(results):

@@ -1,0 +1,1 @@
+"""Ansible's RabbitMQ modules, run against `amqbroker rabbitmqctl`."""

@@ -1,0 +1,1 @@
+"""Puppet's RabbitMQ module, run against `amqbroker rabbitmqctl`."""
