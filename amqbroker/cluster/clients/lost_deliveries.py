@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, final
 
-from amqbroker.cluster.membership.absences import GRACE_RELEASE
 from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packing import Packer
@@ -95,12 +94,11 @@ class LostDeliveries:
     def connection_established(self, node: str) -> None:
         unseen = self._unseen_by(node)
         listed = unseen.listed_position = int(self._journal.position)
-        if self._nodes.release_of(node) >= GRACE_RELEASE:
-            for recipient, position in unseen.recipients.items():
-                self._report(node, position, recipient[0], recipient[1], b"")
-            for position, key, body in unseen.replies:
-                self._report(node, position, 0, key, body)
-            self._report(node, END_OF_LIST, 0, "", b"")
+        for recipient, position in unseen.recipients.items():
+            self._report(node, position, recipient[0], recipient[1], b"")
+        for position, key, body in unseen.replies:
+            self._report(node, position, 0, key, body)
+        self._report(node, END_OF_LIST, 0, "", b"")
         unseen.recipients = {each: min(at, listed) for each, at in unseen.recipients.items()}
         unseen.replies = deque([(min(at, listed), key, body) for at, key, body in unseen.replies])
 

@@ -226,7 +226,7 @@ class Deletions:
     def on_delete_request(self, node: str, unpacker: Unpacker) -> None:
         """Handle another node's request to delete a queue."""
         queue_id, term = unpacker.number(), unpacker.number()
-        self._delete(queue_id, node, term, unpacker.has_more() and unpacker.number() != 0)
+        self._delete(queue_id, node, term, unpacker.number() != 0)
 
     def _delete(self, queue_id: i64, node: str, term: i64, is_unused: bool = False) -> None:
         """Delete a queue at the request of `node`, if this node is the controller."""

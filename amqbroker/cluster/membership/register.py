@@ -98,7 +98,6 @@ class Register:
         # The ids of the nodes whose data a restore of the cluster has superseded.
         self.superseded: list[str] = []
         # The earlier versions, as runs of (first count, last count, the controller's incarnation).
-        # A controller older than 0.9 drops them.
         self.history: list[tuple[int, int, int]] = []
 
     def encode(self) -> bytes:
