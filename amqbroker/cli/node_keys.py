@@ -128,10 +128,9 @@ class NodeKeys:
 
     def loaded_keys(self) -> dict[str, bool]:
         """Return whether the running broker uses each key that it has loaded, first key first."""
-        keys = request_in(self.path, "status").get("encryption_keys", [])
+        keys = request_in(self.path, "status")["encryption_keys"]
         assert isinstance(keys, list), keys
-        # Brokers before 0.5.0 do not report which keys are in use.
-        return {key["id"]: key.get("in_use", True) for key in keys}
+        return {key["id"]: key["in_use"] for key in keys}
 
 
 def _encrypted_bytes(path: Path) -> dict[str, int]:

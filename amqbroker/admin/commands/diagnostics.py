@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
-from typing import Annotated, Final, final
+from typing import Final, final
 
 from amqbroker.admin.commands.plaintext import plaintext_nodes
 from amqbroker.admin.commands.queues import checked_count
 from amqbroker.admin.commands.remote_guest import admits_remote_guest
 from amqbroker.admin.findings import current_conditions, current_findings
-from amqbroker.admin.registry import Commands, On, Rows, Since
+from amqbroker.admin.registry import Commands, On, Rows
 from amqbroker.admin.searching import run_search
 from amqbroker.core.broker import Broker
 from amqbroker.management.actions import find_queue
@@ -54,7 +54,7 @@ class DiagnosticCommands:
         disk: bool = False,
         vhosts: Sequence[str] = (),
         name: str | None = None,
-        extended: Annotated[bool, Since(9)] = False,
+        extended: bool = False,
     ) -> Rows:
         """List the queues of this node that need attention.
 
@@ -97,7 +97,7 @@ class DiagnosticCommands:
         vhosts: Sequence[str] = (),
         name: str | None = None,
         user: str = "",
-        extended: Annotated[bool, Since(9)] = False,
+        extended: bool = False,
     ) -> Rows:
         """List the recent problems of clients. The selection is that of `list_findings`.
 

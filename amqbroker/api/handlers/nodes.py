@@ -209,8 +209,7 @@ async def overview(api: Api, request: Request) -> Response:
 
 def _use_minute_samples(request: Request, nodes: dict[str, Item], found: Item) -> None:
     """Replace the overview's samples with per-minute samples, for a time range over an hour."""
-    # Nodes running an older version report no per-minute samples.
-    series = sum_series([facts["minutes"] for facts in nodes.values() if facts.get("minutes")])
+    series = sum_series([facts["minutes"] for facts in nodes.values()])
     series["deliver_get"] = total_deliveries(series)
     use_minute_samples(request, series, found["message_stats"], "msg_rates")
     use_minute_samples(request, series, found["queue_totals"], "lengths")
@@ -238,7 +237,7 @@ def _format_node(name: str, facts: Item) -> Item:
         "os_pid": facts["os_pid"],
         "uptime": int(facts["uptime_s"] * 1000),
         "processors": facts["processors"],
-        "ledger": facts.get("ledger"),
+        "ledger": facts["ledger"],
         "mem_used": facts["memory_bytes"],
         "mem_limit": facts["memory_limit_bytes"],
         "mem_alarm": facts["memory_alarm"],
@@ -365,7 +364,7 @@ def _alarms(nodes: dict[str, Item]) -> list[Item]:
 def _check_faults(nodes: dict[str, Item]) -> None:
     """Raise 503 if one of these nodes needs a restart."""
     for name, facts in nodes.items():
-        if facts.get("fault"):
+        if facts["fault"]:
             raise health_check_error(f"node {name}: {facts['fault']}")
 
 

@@ -92,10 +92,7 @@ def queue_length_stats(series: Item, request: Request) -> Item:
 
 
 def add_message_totals(sizes: Item, totals: list[Item]) -> Item:
-    """Add the message totals that have no time series to the queue lengths in `sizes`.
-
-    `totals` holds the nodes' reports. A node running an older version may omit some totals.
-    """
+    """Add the message totals that have no time series to the queue lengths in `sizes`."""
     for name in TOTALS:
         sizes[name] = sum(each.get(name, 0) for each in totals)
     sizes["messages"] += sizes["messages_delayed"] + sizes["messages_dead_lettering"]
@@ -105,7 +102,7 @@ def add_message_totals(sizes: Item, totals: list[Item]) -> Item:
 
 def vhost_totals(nodes: Iterable[Item], vhosts: list[str]) -> list[Item]:
     """Return the message totals that each node reports for each of these virtual hosts."""
-    return [facts.get("vhost_totals", {}).get(name, {}) for facts in nodes for name in vhosts]
+    return [facts["vhost_totals"].get(name, {}) for facts in nodes for name in vhosts]
 
 
 def requested_intervals(request: Request) -> int:
@@ -165,7 +162,7 @@ def _counter_samples(series: Item, name: str) -> list[int]:
 
 
 def sum_series(nodes: list[Item]) -> Item:
-    """Add up the time series of several nodes, allowing for counters that older versions lack."""
+    """Add up the time series of several nodes, whose releases may have different counters."""
     total: Item = dict(nodes[0]) if nodes else {}
     for node in nodes[1:]:
         for name in node:

@@ -109,8 +109,7 @@ def renew_cluster(force: bool) -> None:
     The command first asks the other nodes. It does nothing if they still have a ZooKeeper with the
     list, or, unless --force is given, if they may have newer data.
     """
-    # Brokers before 0.6.0 do not know the argument.
-    result = request("renew_cluster", force=True) if force else request("renew_cluster")
+    result = request("renew_cluster", force=force)
     print_info("this node is now the controller; the other nodes will follow it")
     print_warnings(result.get("warnings"))
 
@@ -135,8 +134,7 @@ def rebalance(dry_run: bool, leaders_only: bool, no_wait: bool, cancel: bool) ->
     if dry_run:
         print_rows(*request_rows("plan_rebalance", leaders_only=leaders_only))
         return
-    # Brokers before 0.6.0 take no such argument, and report only `moved`.
-    result = request("rebalance", leaders_only=True) if leaders_only else request("rebalance")
+    result = request("rebalance", leaders_only=leaders_only)
     print_info(f"queue leaders to be moved: {result['moved']}")
     print_warnings(result.get("warnings"))
     if result.get("zone_moves"):

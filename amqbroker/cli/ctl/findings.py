@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import click
 
-from amqbroker.cli.client import EXIT_UNAVAILABLE, BrokerError, missing_nodes, request_rows
+from amqbroker.cli.client import EXIT_UNAVAILABLE, missing_nodes, request_rows
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.output import (
     escape_controls,
@@ -42,9 +42,10 @@ def list_findings(vhost: str, notes: bool) -> None:
     explains the kinds. For `poison` and `unacknowledged`, `reason` is a filter for
     search_messages. Exits with 69 if a node could not be checked.
     """
-    rows = _fetch_extended("list_findings", vhost=vhost, disk=True)
+    rows = _fetch("list_findings", vhost=vhost, disk=True, extended=True)
     rows += link_findings(_fetch("list_links", vhost=vhost))
-    findings, counts = summarize(rows, _client_rows(vhost), notes=notes)
+    client_rows = _fetch("list_client_problems", vhost=vhost, extended=True)
+    findings, counts = summarize(rows, client_rows, notes=notes)
     for each in findings:
         each.update(
             age_s=round(each["oldest_message_s"]), client=each["client"] or each["connection"]
@@ -71,26 +72,6 @@ def _table_row(finding: Finding) -> list[object]:
     if len(finding["reason"]) > 60 and " " in finding["reason"]:
         finding = {**finding, "reason": shorten(finding["reason"], 60, placeholder=" ...")}
     return [finding[name] for name in COLUMNS]
-
-
-def _fetch_extended(command: str, **arguments: Any) -> list[Finding]:
-    try:
-        return _fetch(command, **arguments, extended=True)
-    except BrokerError as error:
-        # An older broker does not know the argument.
-        if error.code != "bad-argument":
-            raise
-        return _fetch(command, **arguments)
-
-
-def _client_rows(vhost: str) -> list[Finding]:
-    try:
-        return _fetch_extended("list_client_problems", vhost=vhost)
-    except BrokerError as error:
-        # These mean that this node or another runs a release without the command.
-        if error.code not in ("unknown-command", "refused"):
-            raise
-        return []
 
 
 def _fetch(command: str, **arguments: Any) -> list[Finding]:

@@ -228,7 +228,6 @@ def peek(
     name: str,
 ) -> None:
     """Show a queue's messages without affecting them."""
-    # Older brokers reject these arguments even if they are empty.
     given = {"state": state, "offset": offset, "where": combine_filters(where, headers) or None}
     filters: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
     print_messages(

@@ -86,7 +86,7 @@ def summarize(
 
 
 def _normalized(row: Finding) -> Finding:
-    """Add the severity and the columns that an older node lacks, and hide passwords."""
+    """Add the severity and the columns that links and client problems lack, and hide passwords."""
     row = row | {name: row.get(name) or blank for name, blank in kinds.EXTENSIONS.items()}
     row |= {name: without_url_passwords(row[name]) for name in ("name", "reason", "advice")}
     severity = kinds.severity(row["kind"], row["reason"], row["name"])
@@ -117,12 +117,8 @@ def add_up(known: Finding, row: Finding) -> None:
 
 def merge_client_rows(rows: Iterable[Finding]) -> list[Finding]:
     """Add up the client problems that several nodes report, and return the latest first."""
-    found = list(map(_normalized, rows))
-    # An age depends on when its node was asked, but older nodes report nothing better.
-    has_times = all(row.get("latest_ms") is not None for row in found)
-    found.sort(key=lambda row: -row["latest_ms"] if has_times else row["oldest_message_s"])
     merged: dict[tuple[str, ...], Finding] = {}
-    for row in found:
+    for row in sorted(map(_normalized, rows), key=lambda row: -row["latest_ms"]):
         key = tuple(row[name] for name in ("kind", "vhost", "object", "name", "user", "reason"))
         known = merged.setdefault(key, row)
         if known is not row:

@@ -1,6 +1,6 @@
 """The text of every finding, as ctl, the API, the web UI and a test's report show it.
 
-It depends only on a finding's columns, so it also covers the findings of older nodes. A template
+It depends only on a finding's columns, so it also covers the findings of other nodes. A template
 is `summary | advice`. `{n:noun}` is the count with its noun, and a part in brackets is omitted if
 the reason is empty. A node's own advice (advice.py) replaces that of the template.
 """

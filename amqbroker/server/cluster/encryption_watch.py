@@ -61,8 +61,7 @@ class EncryptionWatch:
         except ManagementError:
             return  # the peer is unreachable, and is asked again
         assert isinstance(status, dict), status
-        # Releases before 0.4 have neither encryption nor this field.
-        self._is_encrypted[node] = bool(status.get("encryption_keys"))
+        self._is_encrypted[node] = bool(status["encryption_keys"])
         self._incarnations[node] = incarnation
 
     def _log_change(self) -> None:

@@ -74,8 +74,8 @@ spec:
             periodSeconds: 30
             timeoutSeconds: 10
           {{- if $isCluster }}
-          # A rollout does not wait for a pod that is down. The previous release's image lacks the option, and exits with 64.
-          lifecycle: {preStop: {exec: {command: [sh, -c, "amqbroker ctl drain --wait-for-spare 280 || { test $? = 64 && amqbroker ctl drain; }"]}}}
+          # A rollout does not wait for a pod that is down.
+          lifecycle: {preStop: {exec: {command: [amqbroker, ctl, drain, --wait-for-spare, "280"]}}}
           {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/amqbroker}

@@ -10,7 +10,7 @@ from amqbroker.queues.statistics import reasons
 
 
 def row(kind, **fields):
-    """Return a row as a node of the previous release sends it."""
+    """Return a row without the columns that `extended` adds."""
     return dict(zip(kinds.COLUMNS, (kind, "", "n", 2, *kinds.NO_DETAILS), strict=True)) | fields
 
 

@@ -31,7 +31,7 @@ const TABS = [
   {
     id: "overview",
     label: "Overview",
-    // A queue has no ledger while it is down, or while its leader runs an older version.
+    // A queue has no ledger while it is down.
     render: async (data, _resource, query) => [
       trafficCharts(data.message_stats, data, query, await fetchHistory(query, data.vhost, data.name)),
       data.ledger && ledgerCard(data),
@@ -126,15 +126,13 @@ async function existingQueue(vhost, name, query) {
 }
 
 function queueStats(data) {
-  // Nodes of version 0.3 report no consumer capacity.
-  const hasCapacity = data.consumers > 0 && typeof data.consumer_capacity === "number";
   return stats([
     ...(isStream(data) ? streamStats(data) : stateStats(data)),
     ["Size", bytes(data.message_bytes), !isStream(data) && "Ready messages only"],
     [
       "Consumers",
       number(data.consumers),
-      hasCapacity && `${Math.round(data.consumer_capacity * 100)}% consumer capacity`,
+      data.consumers > 0 && `${Math.round(data.consumer_capacity * 100)}% consumer capacity`,
     ],
   ]);
 }

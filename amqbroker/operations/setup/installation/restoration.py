@@ -31,7 +31,6 @@ from amqbroker.core.names import queue_resource
 from amqbroker.operations.setup.files import SetupError
 from amqbroker.operations.setup.installation import encryption, services
 from amqbroker.operations.setup.installation.peers import ANSWER_TIMEOUT_S, CONNECT_TIMEOUT_S
-from amqbroker.releases import release_of
 from amqbroker.server.cluster import namespaces
 from amqbroker.server.cluster.credentials import PeerCredentials, load_credentials
 from amqbroker.server.cluster.handshake import PROBE_ID, PeerHandshake
@@ -278,10 +277,6 @@ async def _replace_register(
     value = notice._replace(superseded=sorted(superseded)).encode()
     if not await zookeeper.write(value, found.version + 1 if found else 1):
         raise CoordinatorError("another process is changing the cluster's member list")
-    for each in members:
-        if each.number and each.name != notice.node_name and release_of(each.version) < 9:
-            text = "upgrade it before you start it, or it rejoins with its present data"
-            click.echo(f"warning: {each.name} last ran {each.version}: {text}", err=True)
 
 
 def _ids(register: Register) -> list[str]:
