@@ -10,6 +10,8 @@ from enum import Enum, auto
 from operator import attrgetter
 from typing import Final, Generic, NamedTuple, TypeVar, final
 
+from amqbroker.management.schema import Schema
+
 T = TypeVar("T")
 
 # The metric families of /metrics/detailed that contain queue gauges.
@@ -43,6 +45,7 @@ class Column(Generic[T]):
     `since` is the first minor release that has the column. Older nodes are not asked for the
     column, and their rows contain null instead. The other options apply to queues only:
 
+    - `schema`: the type and description of the HTTP API's field of the same name, if it has one.
     - `leader_only`: only the queue's leader knows the value, so the value is hidden while the
       leader is down.
     - `is_individual`: the value may differ between idle queues that are otherwise alike. The other
@@ -56,6 +59,7 @@ class Column(Generic[T]):
         self,
         name: str,
         getter: Callable[[T], object] | str,
+        schema: Schema | None = None,
         *,
         since: int = 0,
         leader_only: bool = False,
@@ -69,6 +73,7 @@ class Column(Generic[T]):
         self.getter: Callable[[T], object] = (
             attrgetter(getter) if isinstance(getter, str) else getter
         )
+        self.schema = schema
         self.since = since
         self.leader_only = leader_only
         self.is_individual = is_individual

@@ -19,6 +19,22 @@ LISTS = """\
 With a page number, a list is returned as a [Page](#page). The broker may sort the whole list for
 each page, so fetch a long list in one request.
 """
+# The order in which the page lists the fields of a queue. Other fields follow.
+QUEUE_ORDER = """
+vhost name type state durable auto_delete exclusive arguments policy operator_policy
+effective_policy_definition messages messages_ready messages_blocked messages_delayed
+messages_unacknowledged messages_dead_lettering messages_scheduled messages_details
+messages_ready_details messages_unacknowledged_details message_bytes message_bytes_ready
+message_bytes_blocked message_bytes_delayed message_bytes_unacknowledged
+message_bytes_dead_lettering message_bytes_scheduled oldest_message_s oldest_blocked_s
+oldest_delayed_s oldest_unacknowledged_s oldest_dead_lettering_s oldest_scheduled_s messages_grouped
+messages_dlx message_bytes_dlx messages_ram messages_ready_ram messages_unacknowledged_ram
+message_bytes_ram messages_paged_out message_bytes_paged_out memory unreadable_times deduplicated
+ledger message_stats consumers consumer_details consumer_capacity consumer_utilisation
+exclusive_consumer_tag single_active_consumer_tag node in_sync leader members online slave_nodes
+synchronised_slave_nodes recoverable_slaves first_offset last_offset segments messages_overtaken
+incoming deliveries
+""".split()  # noqa: SIM905
 
 
 def render():
@@ -42,7 +58,12 @@ def render():
     for name, schema in sorted(document["components"]["schemas"].items()):
         yield f"### {name}"
         yield schema["description"]
-        yield _fields("field", schema)
+        yield _fields("field", _in_order(schema, QUEUE_ORDER) if name == "Queue" else schema)
+
+
+def _in_order(schema, names):
+    fields = schema["properties"]
+    return {"properties": {name: fields[name] for name in [*names, *fields]}}
 
 
 def _requests_by_summary(document, section):

@@ -9,8 +9,8 @@ from typing import Final
 from amqbroker.api.http import JSON, Item
 from amqbroker.api.openapi import inputs, objects
 from amqbroker.api.openapi.operations import SECTIONS, USERS_SECTION, Operation
-from amqbroker.api.openapi.schema import NAMED, described, text
 from amqbroker.api.routes import ROUTES, Handler
+from amqbroker.management.schema import NAMED, described, text
 
 INTRODUCTION: Final = """\
 Requests use basic authentication or an OAuth 2 bearer token. Each request needs a user tag:

@@ -9,7 +9,7 @@ from amqbroker.api.handlers import messages, nodes, queues
 from amqbroker.api.handlers.connections import DEFAULT_CLOSE_REASON
 from amqbroker.api.listings.lists import PAGE_SIZE, PAGE_SIZE_MAX
 from amqbroker.api.openapi import objects
-from amqbroker.api.openapi.schema import (
+from amqbroker.management.schema import (
     alike,
     choice,
     closed,

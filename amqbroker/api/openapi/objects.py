@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from amqbroker.api.openapi.schema import (
+from amqbroker.management.definitions.export import SECTIONS
+from amqbroker.management.links import STATES as LINK_STATES
+from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
+from amqbroker.management.listings.state_columns import COUNT_COLUMN_BY_STATE
+from amqbroker.management.listings.statistics import MESSAGE_COUNT_INDEXES
+from amqbroker.management.schema import (
     Fields,
     alike,
     choice,
@@ -22,14 +27,6 @@ from amqbroker.api.openapi.schema import (
     texts,
     typed,
 )
-from amqbroker.management.definitions.export import SECTIONS
-from amqbroker.management.links import STATES as LINK_STATES
-from amqbroker.management.listings.state_columns import (
-    AGE_COLUMN_BY_STATE,
-    BYTES_COLUMN_BY_STATE,
-    COUNT_COLUMN_BY_STATE,
-)
-from amqbroker.management.listings.statistics import MESSAGE_COUNT_INDEXES
 from amqbroker.queues.state_names import STATES
 from amqbroker.runtime.traffic import CHURN_COUNTERS
 
@@ -74,22 +71,18 @@ _RATE: Final = named(
     ),
     **alike("avg avg_rate", number("Over the samples.")),
 )
-_MESSAGE_STATS: Final = table(
-    "Counters such as `publish`, `deliver_get`, `ack` and `redeliver`, each with a rate in "
-    "`NAME_details`. It may be absent until there is traffic.",
-    additionalProperties={"anyOf": [integer(), _RATE]},
-)
+_COLUMNS: Final = {column.name: column.schema for column in QUEUE_COLUMNS if column.schema}
+_MESSAGE_STATS: Final = _COLUMNS["message_stats"]
 _LENGTHS: Final = {
-    "messages": integer("The messages in all states."),
-    "messages_ready": integer("Ready and blocked messages."),
-    **dict.fromkeys(COUNT_COLUMN_BY_STATE.values(), integer("The messages in that state.")),
+    **{name: _COLUMNS[name] for name in ("messages", "messages_ready")},
+    **{name: _COLUMNS[name] for name in COUNT_COLUMN_BY_STATE.values()},
     **{f"{name}_details": _RATE for name in MESSAGE_COUNT_INDEXES},
 }
 _CHURN: Final = {
     **dict.fromkeys(CHURN_COUNTERS, integer("Since the start.")),
     **{f"{name}_details": _RATE for name in CHURN_COUNTERS},
 }
-_LEDGER: Final = named(
+named(
     "Ledger",
     "Where the messages of a queue went.",
     since=integer("The start of the counts, in Unix milliseconds."),
@@ -172,50 +165,17 @@ CHANNEL: Final = named(
 QUEUE: Final = named(
     "Queue",
     "A queue or a stream. While it is `down`, it has no statistics.",
-    **_IDENTITY,
-    type=text("`classic`, `quorum` or `stream`."),
-    state=text("`running`, `paused`, or `down` if it has no leader."),
-    **alike("durable auto_delete exclusive", flag()),
-    arguments=table(),
-    **alike("policy operator_policy", nullable(text("The name of the one that applies."))),
-    effective_policy_definition=table("Both policies, merged."),
-    **_LENGTHS,
-    **alike("message_bytes message_bytes_ready", integer("Body bytes of `messages_ready`.")),
-    **dict.fromkeys(BYTES_COLUMN_BY_STATE.values(), nullable(integer("Body bytes in that state."))),
-    oldest_message_s=number("The age of the oldest ready or blocked message, in seconds."),
-    **dict.fromkeys(
-        AGE_COLUMN_BY_STATE.values(),
-        nullable(number("The age of the oldest message in that state.")),
-    ),
-    messages_grouped=integer("An alias of `messages_blocked`."),
-    **alike("messages_dlx message_bytes_dlx", integer("RabbitMQ's names for `dead_lettering`.")),
-    **alike(
-        "messages_ram messages_ready_ram messages_unacknowledged_ram message_bytes_ram",
-        integer("In memory."),
-    ),
-    **alike("messages_paged_out message_bytes_paged_out", integer("On disk only.")),
-    memory=integer("The bytes of memory that the queue uses."),
-    unreadable_times=nullable(integer("The messages whose schedule header was unreadable.")),
-    deduplicated=integer("The duplicates that were dropped."),
-    ledger=_LEDGER,
-    message_stats=_MESSAGE_STATS,
-    consumers=integer(),
-    consumer_details=_CONSUMERS,
-    **alike(
-        "consumer_capacity consumer_utilisation",
-        number("The fraction of time in which the queue can deliver immediately."),
-    ),
-    **alike("exclusive_consumer_tag single_active_consumer_tag", nullable(text())),
+    **_COLUMNS,
+    # The fields that `format_queue` derives from columns.
+    message_bytes_ready=_COLUMNS["message_bytes"],
+    message_bytes_paged_out=_COLUMNS["messages_paged_out"],
+    **alike("messages_ready_ram messages_unacknowledged_ram", _COLUMNS["messages_ram"]),
     node=text("The node of the leader."),
-    in_sync=texts("Replicated queues: the nodes whose replicas are in sync."),
-    leader=text("Quorum queues and streams: the same as `node`."),
-    **alike("members online", texts("Quorum queues and streams: all and running replicas.")),
     **alike(
         "slave_nodes synchronised_slave_nodes recoverable_slaves",
         texts("Replicated classic queues: the mirrors."),
     ),
-    **alike("first_offset last_offset segments", nullable(integer("Streams only."))),
-    messages_overtaken=integer("Streams: removed by retention before a consumer received them."),
+    consumer_details=_CONSUMERS,
     **_for_rabbitmq("incoming deliveries"),
 )
 QUEUE_OPTION: Final = named(

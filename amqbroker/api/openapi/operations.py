@@ -21,8 +21,8 @@ from amqbroker.api.handlers import (
 from amqbroker.api.handlers.queue_options import queue_options
 from amqbroker.api.http import Item
 from amqbroker.api.openapi import inputs, objects
-from amqbroker.api.openapi.schema import Fields, flag, integer, list_of, record, table, text, texts
 from amqbroker.api.routes import Handler
+from amqbroker.management.schema import Fields, flag, integer, list_of, record, table, text, texts
 
 
 @dataclass(frozen=True)
