@@ -11,10 +11,8 @@ more, one at a time. Both millisecond columns show the total CPU time of all nod
 from __future__ import annotations
 
 import json
-import os
 import sys
 import time
-from pathlib import Path
 from typing import Any
 
 from _broker import Installed, machine_line, parser_of, table
@@ -29,16 +27,11 @@ from tests.support.process import BrokerProcess
 QUEUES = "500,10000,20000"
 ARGUMENTS = {"x-queue-type": "quorum"}
 IMPORT_S = 600.0
-TICK_S = 1 / os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(nodes: list[BrokerProcess]) -> float:
     """Return the total CPU time of the nodes, in seconds."""
-    ticks = 0
-    for node in nodes:
-        fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks * TICK_S
+    return sum(node.cpu_s() for node in nodes)
 
 
 def import_queues(node: BrokerProcess, first: int, end: int) -> None:
