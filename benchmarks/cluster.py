@@ -53,7 +53,8 @@ from pamqp import base, commands
 from amqbroker.cli.client import ControlClient
 from tests.support.client import OPEN_STEPS, PROTOCOL_HEADER, Client, method, publish
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
-from tests.support.process import START_S, BrokerProcess
+from tests.support.polling import WAIT_S
+from tests.support.process import BrokerProcess
 
 NAMES = "abc"
 # The nodes of the publishers and the consumers, as indexes into NAMES. The queues are on node 0.
@@ -102,7 +103,7 @@ class Cluster:
         """Wait until every node knows all the others."""
         shown = f"nodes of the cluster: {', '.join(NAMES[: len(self.nodes)])};"
         for node in self.nodes:
-            node.expect_log(shown, timeout_s=START_S)
+            node.expect_log(shown, timeout_s=WAIT_S)
 
 
 @contextmanager

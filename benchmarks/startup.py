@@ -30,9 +30,9 @@ from _broker import (
 )
 
 from tests.support.client import Client
-from tests.support.polling import wait_until
+from tests.support.polling import WAIT_S, wait_until
 from tests.support.ports import free_port
-from tests.support.process import READY, START_S
+from tests.support.process import READY
 from tests.support.sockets import answers
 
 RETRY_S = 0.001
@@ -50,7 +50,7 @@ def start_once(installed: Installed, folder: Path, expected: int, end: int) -> t
     broker = installed.broker(folder, port)
     broker.start()
     try:
-        wait_until(lambda: broker.check() or answers(port), "the broker answers", START_S, RETRY_S)
+        wait_until(lambda: broker.check() or answers(port), "the broker answers", WAIT_S, RETRY_S)
         answered = time.monotonic() - broker.started_at
         broker.expect_log(READY)
         if expected:

@@ -9,9 +9,9 @@ from __future__ import annotations
 import gc
 import math
 import os
-import threading
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from importlib.machinery import EXTENSION_SUFFIXES
 from importlib.metadata import version
 from pathlib import Path
@@ -21,9 +21,10 @@ from hypothesis import HealthCheck, settings
 from pamqp import encode
 
 import amqbroker
+from amqbroker.auth import passwords
 
 pytest.register_assert_rewrite("tests.support")
-pytest_plugins = ["tests.support.fixtures", "tests.support.markers"]
+pytest_plugins = ["tests.support.fixtures", "tests.support.timeouts"]
 
 # Hypothesis must not judge by the clock: a busy machine would fail a deterministic test.
 UNTIMED = {"deadline": None, "suppress_health_check": [HealthCheck.too_slow]}
@@ -39,6 +40,11 @@ WORKERS_MAX = 16
 
 # Tests create many objects and little cyclic garbage, so frequent collections only cost time.
 gc.set_threshold(50_000)
+
+# Every new cluster hashes the same passwords with the same salts, which takes twice as long as the
+# rest of its formation.
+passwords.hash_secret = cache(passwords.hash_secret)
+passwords.verify_secret = cache(passwords.verify_secret)
 
 # The tests' clients encode tables with pamqp, whose version 3 fails on integers from -128 to -1.
 if version("pamqp").startswith("3."):
@@ -127,19 +133,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
     line = f"Skipped {len(reasons)}"
     if zookeeper := sum("zookeeper" in reason for reason in reasons):
         line += f", {zookeeper} for lack of ZooKeeper (apt install zookeeper default-jre-headless)"
-    reporter.write_line(f"{line}; `make test ARGS=-rs` lists the reasons.")
-
-
-@pytest.fixture(autouse=True)
-def _no_leaked_threads() -> Iterator[None]:
-    """Fail a test that leaks a thread, which would slow down all later tests."""
-    before = set(threading.enumerate())
-    yield
-    for each in set(threading.enumerate()) - before:
-        module = getattr(getattr(each, "_target", None), "__module__", None) or ""
-        if module.startswith("tests."):
-            each.join(5.0)
-            assert not each.is_alive(), f"{each.name} has not ended"
+    reporter.write_line(f"{line}; ARGS=-rs lists the reasons.")
 
 
 @pytest.fixture(scope="module")

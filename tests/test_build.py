@@ -119,6 +119,7 @@ def test_a_failure_of_mypyc_ends_only_a_required_compilation(script, mypyc, reas
         script.extensions()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("compiler", "reason"),
     [

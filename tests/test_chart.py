@@ -18,6 +18,7 @@ from amqbroker import __version__, cli
 from amqbroker.admin.commands import maintenance
 from amqbroker.config import load, unknown_variables
 from tests.support.documents import ROOT
+from tests.support.polling import WAIT_S
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("helm"), reason="Helm is not installed")
@@ -236,5 +237,5 @@ def test_a_real_broker_refuses_a_reader_who_deletes_a_queue(tmp_path, host):
 
 def test_a_real_broker_does_not_start_in_another_namespace(tmp_path):
     command, _ = pod_command(render(), tmp_path, namespace="drill")
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=15)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=WAIT_S)
     assert (done.returncode, "namespace apps, but runs in drill" in done.stderr) == (2, True)

@@ -20,7 +20,7 @@ from amqbroker.cli.client import ControlClient
 from amqbroker.config import load, unknown_variables
 from tests.support.cluster.replicas import QUORUM
 from tests.support.documents import blocks
-from tests.support.polling import wait_until
+from tests.support.polling import WAIT_S, wait_until
 from tests.support.ports import free_port
 
 CONFIG = Path(__file__).parent.parent / "config"
@@ -67,13 +67,15 @@ def test_a_drained_node_fails_only_the_readiness_probe():
     def statuses():
         for kind in ("startupProbe", "livenessProbe", "readinessProbe"):
             assert container[kind]["httpGet"]["port"] == "metrics"
-            with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=10)) as connection:
+            with closing(
+                http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_S)
+            ) as connection:
                 connection.request("GET", container[kind]["httpGet"]["path"])
                 yield connection.getresponse().status
 
     with testing.broker(management={"metrics_listeners": [f"127.0.0.1:{port}"]}) as running:
         assert list(statuses()) == [200, 200, 200]
-        with ControlClient(Path(running.config.data_dir), 10) as control:
+        with ControlClient(Path(running.config.data_dir), WAIT_S) as control:
             control.ask("drain", {})
         assert list(statuses()) == [200, 200, 503]
 
@@ -83,6 +85,7 @@ def test_the_termination_grace_period_exceeds_the_drain_timeouts():
     assert pod("amqbroker")["terminationGracePeriodSeconds"] > longest_s
 
 
+@pytest.mark.nightly
 def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
     caplog.set_level(logging.INFO, "amqbroker")
     disk_works, sync = threading.Event(), os.fdatasync
@@ -92,11 +95,11 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
         def slow_sync(descriptor):
             path = Path(f"/proc/self/fd/{descriptor}").readlink()
             if path.is_relative_to(mirror) and os.fstat(descriptor).st_size > 2_000_000:
-                disk_works.wait(15)
+                disk_works.wait(WAIT_S)
             sync(descriptor)
 
         def ask(command):
-            with ControlClient(leader, 15) as control:
+            with ControlClient(leader, WAIT_S) as control:
                 return control.ask(command, {})["result"]
 
         policy = ["ctl", "--data-dir", str(leader), "set_policy", "ha", "", '{"ha-mode": "all"}']
@@ -123,14 +126,15 @@ def test_a_drain_waits_for_a_replica_that_is_catching_up(monkeypatch, caplog):
             assert len(connection.channel().basic_get("orders")[2]) == 3_000_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_revived", [False, True])
 def test_a_drain_reports_that_it_could_not_hand_over_a_queue(monkeypatch, is_revived):
-    monkeypatch.setattr(maintenance, "SUCCESSOR_CHECK_S", 15.0 if is_revived else 0.3)
+    monkeypatch.setattr(maintenance, "SUCCESSOR_CHECK_S", 3600 if is_revived else 0.3)
     with testing.cluster(2) as nodes, ThreadPoolExecutor(1) as pool:
         leader, mirror = (str(settings["data_dir"]) for settings in nodes._settings)
 
         def ask(node, command):
-            with ControlClient(Path(node), 15) as control:
+            with ControlClient(Path(node), WAIT_S) as control:
                 return control.ask(command, {})
 
         ask(mirror, "drain")

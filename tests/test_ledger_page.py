@@ -5,7 +5,12 @@ import re
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 from amqbroker.queues.statistics import reasons
+
+pytestmark = pytest.mark.long
+
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "amqbroker"
@@ -63,6 +68,7 @@ def reasons_in(source):
     return names
 
 
+@pytest.mark.nightly
 def test_the_page_lists_every_function_that_names_a_reason():
     listed = {key: set(re.findall(r"`(\w+)`", text)) for key, text in table("Counted").items()}
     named = {key: reasons_in(source) for key, source in functions().items()}

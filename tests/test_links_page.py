@@ -11,6 +11,9 @@ from tests.support.admin.ctl import invoke
 from tests.support.documents import ROOT, blocks
 from tests.support.polling import wait_until
 
+pytestmark = pytest.mark.long
+
+
 USERS, SHOVEL, FEDERATION, HOMES, OPERATIONS, REMOVAL = blocks(ROOT / "docs" / "LINKS.md", "sh")
 
 

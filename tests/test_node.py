@@ -246,6 +246,7 @@ def test_acks_are_journaled_after_the_configured_settle_delay() -> None:
     assert journal.position > written
 
 
+@pytest.mark.nightly
 def test_a_released_node_and_its_queues_are_garbage_collected() -> None:
     node = MemoryNode()
     channel = node.channel()

@@ -13,6 +13,7 @@ import pytest
 from amqbroker.testing import broker
 from tests.support.admin.ctl import invoke
 from tests.support.documents import ROOT, blocks, commands
+from tests.support.polling import WAIT_S
 
 PAGE = ROOT / "docs" / "ON_CALL.md"
 
@@ -68,7 +69,7 @@ def test_the_http_requests_find_and_replay_tasks(incident) -> None:
         *_, url, _, body = shlex.split(
             line.replace("HOST:15672", f"127.0.0.1:{incident.http_port}")
         )
-        with urlopen(Request(url, body.encode(), login), timeout=10) as response:
+        with urlopen(Request(url, body.encode(), login), timeout=WAIT_S) as response:
             responses.append(json.load(response))
     assert [found["queue"] for found in responses[0]["messages"]] == ["payments"]
     assert waiting_tasks(incident) == ["TASK_ID", "FAILED_ID"]

@@ -84,6 +84,7 @@ def ignored_failures(block: str, folder: Path) -> list[str]:
 BLOCKS = destructive_blocks()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", BLOCKS)
 def test_a_destructive_block_stops_at_each_failure(place: str, tmp_path: Path) -> None:
     assert ignored_failures(BLOCKS[place], tmp_path) == []

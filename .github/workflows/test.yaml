@@ -30,5 +30,4 @@ jobs:
           sudo apt-get update
           sudo apt-get install -y --no-install-recommends zookeeper default-jre-headless
       - run: make check test
-      # The nightly workflow runs the simulation and the model.
-      - run: make test-long ARGS="--ignore tests/sim --ignore tests/model --ignore tests/test_architecture.py"
+      - run: make test ARGS="-m 'long and not nightly' --ignore tests/test_architecture.py"

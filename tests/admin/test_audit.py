@@ -14,6 +14,7 @@ from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke
 from tests.support.history import MANAGEMENT, actions, events, threads_of
+from tests.support.polling import WAIT_S
 
 SECRET = "hunter-2"
 
@@ -36,7 +37,7 @@ def test_a_new_command_is_recorded_without_a_declaration(running):
 
 
 def request_in(running, command, **arguments):
-    with ControlClient(Path(running.config.data_dir), 10) as client:
+    with ControlClient(Path(running.config.data_dir), WAIT_S) as client:
         return client.ask(command, arguments)
 
 
@@ -48,6 +49,7 @@ def test_reading_and_mistakes_are_not_recorded(running):
     assert actions(running) == ["node_started"]
 
 
+@pytest.mark.long
 def test_no_event_contains_a_secret(running):
     api = Api(running)
     uri = f"amqp://ann:{SECRET}@127.0.0.1:{running.port}"

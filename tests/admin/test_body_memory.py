@@ -9,6 +9,7 @@ from amqbroker.admin import body_memory
 from amqbroker.cli.client import ControlClient
 from amqbroker.management import actions
 from tests.support.peer import Peer
+from tests.support.polling import WAIT_S
 from tests.support.sockets import SocketTransport
 
 COUNT, SIZE = 30, 100_000
@@ -18,7 +19,7 @@ COMMANDS = {"peek": {}, "get": {"ack": True}}
 @pytest.fixture
 def ask(monkeypatch, tmp_path):
     """Return a function that reads a queue of zero bytes, on a node with 10 MB of free memory."""
-    with testing.broker(data_dir=tmp_path) as broker, ControlClient(tmp_path, 18) as client:
+    with testing.broker(data_dir=tmp_path) as broker, ControlClient(tmp_path, WAIT_S) as client:
         total = broker._require_thread().runner.node.broker.alarms.memory_total_bytes
         monkeypatch.setattr(body_memory, "resident_bytes", lambda: total - 10_000_000)
         peer = Peer(SocketTransport(broker.host, broker.port))
@@ -35,6 +36,7 @@ def ask(monkeypatch, tmp_path):
         yield ask
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_refusal_changes_nothing_and_names_a_count_that_fits(ask, command):
     rows, response = ask(command, count=1000)
@@ -44,6 +46,7 @@ def test_a_refusal_changes_nothing_and_names_a_count_that_fits(ask, command):
     assert [len(ask(command, count=count)[0]) for _ in range(2)] == [count] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", COMMANDS)
 @pytest.mark.parametrize("shorter", [{"base64": True}, {"body_bytes_max": 10_000}])
 def test_a_request_is_judged_by_its_encoded_size(ask, command, shorter):

@@ -75,6 +75,7 @@ def test_a_move_completes_after_the_destination_node_stalls(cluster):
     assert (ch.get_bodies("in"), ch.get_bodies("out")) == ([], [b"1"])
 
 
+@pytest.mark.long
 def test_a_move_stops_when_the_destination_queue_is_deleted(cluster):
     ch = confirming(cluster)
     for _ in range(150):

@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from amqbroker.admin.coverage import recording_omissions, report_missing_nodes
 from amqbroker.testing import broker, cluster
 from tests.support.admin.api import Api
@@ -27,6 +29,7 @@ def test_a_record_has_the_omissions_of_its_own_block():
     assert (inner.nodes, outer.nodes) == ({"a"}, {"a", "b"})
 
 
+@pytest.mark.long
 def test_the_api_and_ctl_name_a_node_that_is_down():
     with cluster(3, management=MANAGEMENT) as nodes:
         port = nodes._nodes[0].wait().http_listeners[0]["port"]
@@ -50,6 +53,7 @@ def test_the_api_and_ctl_name_a_node_that_is_down():
             assert (done.exit_code, done.stderr.count(f"'{last['name']}' did not")) == (0, 1)
 
 
+@pytest.mark.long
 def test_only_a_monitoring_user_learns_of_omitted_virtual_hosts():
     with broker(management=MANAGEMENT) as running:
         api = Api(running)

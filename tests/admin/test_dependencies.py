@@ -27,6 +27,7 @@ def connect(running):
     return pika.BlockingConnection(pika.URLParameters(running.url))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "kind"),
     [
@@ -89,6 +90,7 @@ def test_an_occupied_http_port_is_a_finding():
             assert listeners[0] in findings(running)["listener_failed"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "arguments", "expected"),
     [

@@ -1,5 +1,7 @@
 """A cluster lists each queue exactly once, even during leader changes."""
 
+import pytest
+
 from amqbroker import testing
 from amqbroker.admin.queue_lists import QueueListMerger
 from amqbroker.admin.registry import Rows
@@ -34,6 +36,7 @@ def test_each_queue_is_listed_once():
     assert listed(asked, [row("twice")], columns=(), name="twice") == [["twice", 7]]
 
 
+@pytest.mark.long
 def test_a_queue_is_listed_as_down_while_its_leader_is_down_and_there_is_no_controller():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:

@@ -11,6 +11,7 @@ import pytest
 
 from amqbroker.api import bodies
 from amqbroker.api.bodies import BODY_BYTES_MAX
+from tests.support.polling import WAIT_S
 
 
 def compressed(data, window=16 + zlib.MAX_WBITS):
@@ -27,12 +28,12 @@ def bomb(mebibytes):
 
 
 def test_an_oversized_body_gets_413_before_it_is_fully_read(api):
-    with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
+    with socket.create_connection(("127.0.0.1", api.port), timeout=WAIT_S) as sock:
         head = f"PUT /api/queues/%2F/big HTTP/1.1\r\nHost: x\r\nAuthorization: {api.login}\r\n"
         sock.sendall(f"{head}Content-Length: {1 << 30}\r\n\r\n".encode())
         assert b" 413 " in sock.recv(1000)
     chunk = b"%x\r\n%s\r\n" % (1 << 20, bytes(1 << 20))
-    with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
+    with socket.create_connection(("127.0.0.1", api.port), timeout=WAIT_S) as sock:
         sock.sendall(f"{head}Transfer-Encoding: chunked\r\n\r\n".encode())
         for _ in range((BODY_BYTES_MAX >> 20) + 1):
             sock.sendall(chunk)
@@ -41,7 +42,7 @@ def test_an_oversized_body_gets_413_before_it_is_fully_read(api):
 
 def test_an_incomplete_login_body_times_out_with_408(api, monkeypatch):
     monkeypatch.setattr(bodies, "LOGIN_TIMEOUT_S", 0.1)
-    with socket.create_connection(("127.0.0.1", api.port), timeout=5) as sock:
+    with socket.create_connection(("127.0.0.1", api.port), timeout=WAIT_S) as sock:
         sock.sendall(b"POST /api/login HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nuser")
         assert b" 408 " in sock.recv(1000)
 
@@ -58,6 +59,7 @@ def test_a_compressed_body_is_decompressed(api, packing, window):
     assert api.get(name)["arguments"] == arguments
 
 
+@pytest.mark.long
 def test_oversized_decompressed_body_is_rejected(api):
     body = bomb((BODY_BYTES_MAX >> 20) + 1)
     assert api.ask("PUT", "queues/%2F/bomb", body, Content_Encoding="gzip")[0] == 413
@@ -77,6 +79,7 @@ def test_an_invalid_or_unsupported_compression_is_refused(api, body, packing, st
     assert (found, "reason" in answer) == (status, True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("port", ["api", "metrics"])
 def test_unauthenticated_body_is_not_decompressed(api, metrics_url, port):
     number = api.port if port == "api" else int(metrics_url.rpartition(":")[2])
@@ -89,7 +92,7 @@ def test_unauthenticated_body_is_not_decompressed(api, metrics_url, port):
     before = time.process_time()
     for _ in range(5):
         with (
-            socket.create_connection(("127.0.0.1", number), timeout=10) as sock,
+            socket.create_connection(("127.0.0.1", number), timeout=WAIT_S) as sock,
             suppress(ConnectionResetError),
         ):
             sock.sendall(b"%sContent-Length: %d\r\n\r\n%s" % (head, len(body), body))

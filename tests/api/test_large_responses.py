@@ -13,6 +13,7 @@ import pytest
 from amqbroker.api.large_responses import WAITING_MAX, ResponseSlot
 from amqbroker.api.pacing import SMALL_LIST_ITEMS_MAX, Pacer
 from tests.support.admin.api import Api
+from tests.support.polling import WAIT_S
 
 QUEUE_COUNT = SMALL_LIST_ITEMS_MAX + 500
 
@@ -34,6 +35,7 @@ def status_of(connection):
     return int(connection.recv(12)[-3:])
 
 
+@pytest.mark.nightly
 def test_large_responses_wait_for_a_slow_client_and_small_ones_do_not(api, metrics_url):
     with ExitStack() as stack:
         slow = stack.enter_context(scrape_without_reading(metrics_url))
@@ -46,13 +48,14 @@ def test_large_responses_wait_for_a_slow_client_and_small_ones_do_not(api, metri
         others.remove(refused)
         assert [api.ask("GET", path)[0] for path in ("queues", "bindings")] == [503, 503]
         assert api.get("queues?page=1")["total_count"] == QUEUE_COUNT
-        with urllib.request.urlopen(f"{metrics_url}/metrics", timeout=60) as response:
+        with urllib.request.urlopen(f"{metrics_url}/metrics", timeout=WAIT_S) as response:
             assert response.status == 200
         slow.close()
         [following] = select(others, [], [], 60)[0]
         assert status_of(following) == 200
 
 
+@pytest.mark.long
 def test_concurrent_large_lists_are_all_complete(api):
     with ThreadPoolExecutor() as pool:
         lists = list(pool.map(api.get, ["queues", "queues?sort=name", "bindings"]))

@@ -12,9 +12,11 @@ from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.auth.certificates import Authority
 from tests.support.auth.provider import API_ONLY
+from tests.support.polling import WAIT_S
 from tests.support.process import broker_process
 
 
+@pytest.mark.long
 def test_an_http_port_in_use_causes_only_a_warning(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -30,6 +32,7 @@ def test_an_http_port_in_use_causes_only_a_warning(tmp_path):
             assert process.stop() == 0
 
 
+@pytest.mark.long
 def test_startup_does_not_import_the_http_libraries():
     code = (
         "import sys, amqbroker.server.startup; "
@@ -56,7 +59,9 @@ def test_https_has_its_own_certificate_settings(tmp_path, amqp, https, admits_br
     def is_served(context):
         listeners = Api(running).get("overview")["listeners"]
         (port,) = (each["port"] for each in listeners if each["protocol"] == "https")
-        with closing(HTTPSConnection("127.0.0.1", port, context=context, timeout=10)) as browser:
+        with closing(
+            HTTPSConnection("127.0.0.1", port, context=context, timeout=WAIT_S)
+        ) as browser:
             try:
                 browser.request("GET", "/")
                 return browser.getresponse().status == 200

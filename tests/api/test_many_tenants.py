@@ -28,6 +28,9 @@ from amqbroker.testing import broker
 from tests.support.admin.api import Api
 from tests.support.client import publish
 
+pytestmark = pytest.mark.long
+
+
 # The first may access every virtual host, and the second all but "/".
 VIEWERS = {"guest": "administrator", "support": "monitoring"}
 SORTED_QUEUES = "queues?page=1&page_size=1&sort=consumers&sort_reverse=true"
@@ -121,8 +124,7 @@ def executed_lines(thread, listing):
     return count
 
 
-@pytest.mark.io
-@pytest.mark.long
+@pytest.mark.nightly
 def test_four_times_as_many_tenants_take_about_four_times_the_work(monkeypatch):
     # The number of pauses would depend on the machine's speed.
     monkeypatch.setattr(time_slices, "SLICE_S", 60)
@@ -133,7 +135,6 @@ def test_four_times_as_many_tenants_take_about_four_times_the_work(monkeypatch):
     assert not {name: factor for name, factor in growth.items() if factor > 4.5}
 
 
-@pytest.mark.io
 def test_a_user_of_many_virtual_hosts_sees_nothing_of_the_others():
     with tenants(SCANS_MAX + 2) as (thread, found):
         thread.call(partial(users.clear_permissions, thread.runner.node.broker, "t9", "support"))

@@ -10,6 +10,7 @@ import pytest
 
 from tests.api.queue_requests import publish
 from tests.support.admin.api import Api
+from tests.support.polling import WAIT_S
 
 NUMBER = (int, float)
 TOTALS = {"messages": int, "messages_ready": int, "messages_unacknowledged": int}
@@ -112,7 +113,7 @@ def used(running):
         channel.queue_declare("watched", durable=True)
         channel.basic_consume("watched", lambda ch, method, *_: ch.basic_ack(method.delivery_tag))
         publish(api, routing_key="watched")
-        connection.process_data_events(1)
+        connection.process_data_events(WAIT_S)
         yield connection
 
 

@@ -13,6 +13,7 @@ from amqbroker.api.pacing import Pacer
 from amqbroker.api.server import ITEMS_PER_PART, encode_in_slices
 from amqbroker.management.access.vhosts import delete_vhost
 from tests.support.admin.api import path
+from tests.support.polling import WAIT_S
 
 
 def test_a_wrong_password_gets_401_with_a_challenge_except_for_ajax(api):
@@ -107,11 +108,11 @@ def test_malformed_or_aborted_requests_log_no_traceback(api, metrics_url, caplog
     api.ask("POST", "definitions", {"queues": queues})
     port = int(metrics_url.rpartition(":")[2])
     for _ in range(3):
-        with socket.create_connection(("127.0.0.1", port), timeout=5) as client:
+        with socket.create_connection(("127.0.0.1", port), timeout=WAIT_S) as client:
             client.sendall(octets)
             while client.recv(100) and is_read:
                 pass
-    urllib.request.urlopen(f"{metrics_url}/metrics", timeout=5).close()
+    urllib.request.urlopen(f"{metrics_url}/metrics", timeout=WAIT_S).close()
     assert not [record for record in caplog.records if record.exc_info]
 
 

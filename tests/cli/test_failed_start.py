@@ -49,7 +49,7 @@ def test_await_startup_fails_after_a_failed_start(tmp_path, monkeypatch):
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         with pytest.raises(StartError), broker(data_dir=str(tmp_path), listeners=[address]):
             pass
-    words = ["ctl", "await_startup", "--data-dir", str(tmp_path), "--timeout", "5"]
+    words = ["ctl", "await_startup", "--data-dir", str(tmp_path), "--timeout", "120"]
     result = CliRunner().invoke(cli.main, words)
     assert result.exit_code == 70
     assert "has exited: see its log" in result.stderr

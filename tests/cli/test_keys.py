@@ -117,6 +117,7 @@ def test_a_key_is_kept_for_data_that_was_put_aside(tmp_path: Path, place: str) -
     assert f" in {place}\n" in result.stderr
 
 
+@pytest.mark.long
 def test_a_key_is_kept_while_a_segment_needs_it_even_if_its_header_is_damaged(
     tmp_path: Path,
 ) -> None:
@@ -162,6 +163,7 @@ def test_the_list_names_the_keys_of_a_backup(tmp_path: Path) -> None:
     assert missing.startswith(f"key {ONE} (not configured): ")
 
 
+@pytest.mark.long
 def test_a_running_broker_changes_its_key(tmp_path: Path) -> None:
     node = NodeFiles(tmp_path, 1)
     with node.broker() as process:

@@ -139,6 +139,7 @@ def test_an_unreadable_configuration_file_is_reported_in_one_line(tmp_path: Path
     )
 
 
+@pytest.mark.long
 def test_a_failure_to_write_the_output_is_reported_in_one_line() -> None:
     with open("/dev/full", "w") as full:
         result = subprocess.run(

@@ -1,5 +1,6 @@
 """How a memory or disk alarm on one node appears to the clients and logs of the others."""
 
+import pytest
 from pamqp.commands import Basic, Connection, Tx
 
 from tests.support.cluster.memory import MemoryCluster
@@ -19,6 +20,7 @@ def alarm_log_lines(cluster, node):
     return [line for line in cluster.nodes[node].log_lines if "publishers" in line]
 
 
+@pytest.mark.long
 def test_client_waiting_on_a_remote_full_disk_is_notified(cluster):
     """The queue is unreplicated, so clients stay blocked even after its node leaves the cluster."""
     channel(cluster, "b").declare_queue("q", durable=True)
@@ -79,6 +81,7 @@ def test_a_starting_node_learns_of_existing_alarms(cluster):
     assert ch.peer.expect(Connection.Blocked).reason == "low on memory"
 
 
+@pytest.mark.long
 def test_a_node_that_loses_cluster_membership_to_a_full_disk_blocks_all_its_clients(cluster):
     """The node has stopped reading from clients, so it cannot tell which of them publish."""
     ch = channel(cluster, "b")

@@ -25,6 +25,7 @@ def start_b_and_c(cluster):
     cluster.advance(10.0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish-dlx"])
 def test_dead_letters_wait_for_a_queue_below_min_in_sync(overflow):
     cluster = MemoryCluster()
@@ -50,6 +51,7 @@ def replicate(cluster, name):
     cluster.advance(3.0)
 
 
+@pytest.mark.long
 def test_an_at_most_once_dead_letter_is_dropped_below_min_in_sync():
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
@@ -101,6 +103,7 @@ def test_a_deposed_leader_releases_the_memory_of_a_refused_publish():
     at_rest.check_accounts(cluster)
 
 
+@pytest.mark.long
 def test_a_delayed_message_that_overflows_its_queue_is_not_dropped_below_min_in_sync():
     """The delayed message was already accepted, so it must wait for the dead-letter queue."""
     cluster = MemoryCluster()

@@ -1,5 +1,6 @@
 """Delayed messages are replicated and survive node failures."""
 
+import pytest
 from pamqp.commands import Exchange
 
 from amqbroker.exchanges.registry import make_exchange
@@ -13,6 +14,7 @@ def delay_queue_names(cluster, node):
     return {each.name for each in broker(cluster, node).vhosts["/"].delay_queues.values()}
 
 
+@pytest.mark.long
 def test_delayed_messages_survive_the_failure_of_two_nodes_of_three(cluster):
     declared(cluster, "a")
     ch = channel(cluster, "b")
@@ -42,6 +44,7 @@ def test_delayed_messages_survive_the_failure_of_two_nodes_of_three(cluster):
     assert message.properties.headers == {"x-delay": -41_000}
 
 
+@pytest.mark.long
 def test_a_due_message_waits_until_its_target_has_enough_replicas(cluster):
     declared(cluster, "a")
     ch = channel(cluster, "c")
@@ -90,6 +93,7 @@ def test_a_lost_delay_queue_is_recreated(cluster):
     assert lost.rules.message_ttl_ms in found
 
 
+@pytest.mark.long
 def test_a_delayed_exchange_from_a_standalone_node_gets_delay_queues(cluster):
     home = broker(cluster, "a")
     arguments = {"x-delayed-type": "direct"}
@@ -110,6 +114,7 @@ def test_a_delayed_exchange_from_a_standalone_node_gets_delay_queues(cluster):
     assert channel(cluster, "b").get_bodies("q") == [b"1"]
 
 
+@pytest.mark.long
 def test_a_message_in_its_last_second_survives_a_failover(cluster):
     ch = declare_later(channel(cluster, "b"))
     ch.confirm()
@@ -126,6 +131,7 @@ def test_a_message_in_its_last_second_survives_a_failover(cluster):
     assert channel(cluster, "c").get_bodies("q") == [b"1"]
 
 
+@pytest.mark.long
 def test_a_message_that_is_published_during_a_failover_keeps_its_delay(cluster):
     declare_later(channel(cluster, "a"))
     declared(cluster, "c", "replicated")

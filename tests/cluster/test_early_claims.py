@@ -10,6 +10,9 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 
+pytestmark = pytest.mark.long
+
+
 WORKERS = 12
 STEPS = 2
 

@@ -1,10 +1,14 @@
 """Each node's role in a replicated queue, starting when it gets its first mirrors."""
 
+import pytest
+
 from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.paging import small_memory
 from tests.support.messages import PERSISTENT
+
+pytestmark = pytest.mark.long
 
 
 def test_mirrors_added_to_an_unreplicated_queue_get_its_unacked_messages_and_dead_letters():

@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Tx
 
+from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.replicas import bodies, declared
 from tests.support.messages import PERSISTENT
@@ -37,7 +38,7 @@ def test_the_confirm_waits_for_the_last_queue(cluster):
     assert [bodies(cluster, node, "q6") for node in "abc"] == [[b"m"]] * 3
 
 
-@pytest.mark.parametrize("full", [("q2",), ("q6",), ("q2", "q6")])
+@long_after(1, "full", [("q2",), ("q6",), ("q2", "q6")])
 def test_refusals_before_and_after_the_last_turn_cause_one_nack(cluster, full):
     ch = publisher(cluster, full)
     ch.confirm()
@@ -46,6 +47,7 @@ def test_refusals_before_and_after_the_last_turn_cause_one_nack(cluster, full):
     assert [(type(item), item.delivery_tag) for item in items(ch)] == [(Basic.Nack, 1)]
 
 
+@pytest.mark.long
 def test_a_failover_between_two_queues_loses_nothing(cluster):
     ch = publisher(cluster)
     ch.confirm()

@@ -45,6 +45,7 @@ def test_mirrors_share_a_body_only_if_it_is_equal(cluster):
     assert len({id(each) for messages in stored for each in messages}) == 2
 
 
+@pytest.mark.long
 def test_the_fanout_waits_for_the_disk(cluster):
     cluster.nodes["a"].disk_is_slow = True
     cluster.publisher.publish(BODY * 4, exchange="amq.fanout")

@@ -7,6 +7,7 @@ import pytest
 from amqbroker.cluster.replication.replacements import BACKUP_WAIT_S
 from amqbroker.management.policies import set_policy
 from tests.sim import scripted
+from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.at_rest import check_placements
 from tests.support.cluster.memory import ClusterNode, MemoryCluster
@@ -110,6 +111,7 @@ def test_forgetting_a_node_without_a_backup_ends_the_wait_and_deletes_no_restore
     assert channel(cluster, "d").get_bodies("q") == [b"m"] * 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_forgotten", [False, True])
 def test_one_backup_of_a_node_can_be_restored_twice(is_forgotten):
     cluster = MemoryCluster(front="a")
@@ -207,7 +209,8 @@ def test_a_leader_forgotten_before_its_failure_is_detected_is_replaced():
     check_placements(cluster)
 
 
-@pytest.mark.parametrize(
+@long_after(
+    1,
     "play",
     [
         scripted.an_old_leader_returns_to_a_node_that_took_over,

@@ -1,5 +1,7 @@
 """Strict priorities in a cluster: policy changes, failovers, catch-ups and older nodes."""
 
+import pytest
+
 from amqbroker.management.policies import clear_policy, set_policy
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared, in_sync, kill_leader
@@ -14,6 +16,7 @@ def switch(cluster, is_on):
     cluster.advance(0.5)
 
 
+@pytest.mark.long
 def test_a_mirror_that_missed_the_switches_keeps_the_order_when_it_leads(cluster):
     ch = declared(cluster, "a")
     cluster.nodes["c"].stop()

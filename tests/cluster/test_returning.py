@@ -165,6 +165,7 @@ class Records(Definitions):
         pass
 
 
+@pytest.mark.long
 def test_a_segment_with_index_gaps_survives_role_changes(cluster):
     """The node writes the segment as the leader, restarts as a mirror, and then leads again."""
     mirrored(cluster, "b")

@@ -8,6 +8,7 @@ from amqbroker.queues.replication.placement import LEADER, OFFSETS_PER_RESERVATI
 from amqbroker.queues.streams.checkpoint import BODIES_ONLY
 from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.format.features import STREAMS
+from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.end_checks import check_accounts
@@ -343,7 +344,8 @@ def test_a_new_leader_delivers_inherited_messages_only_once_replicated(cluster, 
     assert reader.numbers() == [0, *resent]
 
 
-@pytest.mark.parametrize(
+@long_after(
+    2,
     ("committed", "is_in_segment", "restarts"),
     [([0, 1], False, False), ([0, 1], False, True), ([0, 1], True, True), ([], False, True)],
 )
@@ -380,6 +382,7 @@ def test_a_new_leader_drops_the_messages_after_an_unfinished_catch_up(
     assert contents(cluster, "a") == numbered([*committed, 2])
 
 
+@pytest.mark.long
 def test_a_returning_mirror_catches_up_with_retention_and_named_offsets(cluster):
     set_policy(cluster.administered, "/", "p", "^s$", {"max-age": "2s"}, 0, "streams")
     publish(channel(cluster, "b"), range(2))
@@ -531,6 +534,7 @@ def test_a_mirror_keeps_the_stream_messages_that_follow_one_its_leader_cannot_re
     assert contents(cluster, "a") == [(0, 0), (2, 98), (3, 2)]
 
 
+@pytest.mark.long
 def test_all_replicas_write_a_busy_stream_directly_and_a_mirror_catches_up_from_it(cluster):
     for name in "abc":
         write_directly(broker(cluster, name).memory, 1000)

@@ -105,6 +105,7 @@ def test_a_publish_nacked_by_the_new_leader_does_not_reappear(cluster):
     assert pause_leader_after_publish(cluster, QUORUM) == ([("Nack", 1)], None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("node", "bd")
 def test_a_confirm_waits_for_enough_replicas(node):
     """The queue's last mirror fails before it stores the message.
@@ -237,6 +238,7 @@ def test_a_publish_awaiting_replicas_is_confirmed_when_its_queue_is_deleted(node
     assert answers(ch) == [("Ack", 1)]
 
 
+@pytest.mark.long
 def test_a_member_that_restarts_without_the_register_is_removed_until_it_has_read_it():
     cluster = MemoryCluster()
     cluster.without_register = {"c"}

@@ -1,5 +1,6 @@
 """Cached routes must equal the routes that are computed from scratch, whatever the bindings."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ def topic_address(key):
     return b"\x09amq.topic" + bytes([len(key)]) + key.encode()
 
 
+@pytest.mark.long
 @given(
     st.lists(st.tuples(DESTINATIONS, keys("a", "b", "", "*", "#")), max_size=6),
     st.lists(keys("a", "b", "x", "y", "", "*"), max_size=8),

@@ -141,7 +141,7 @@ def test_flags_are_exact_only_if_planned(service):
     assert flags == [True, not service.is_planned]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("service", PLANNED, indirect=True)
 def test_the_last_checkpoint_lists_every_dead_letter(service):
     count, ch = CHECKPOINT_UNROUTABLE_MAX + 1, service.ch

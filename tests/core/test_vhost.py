@@ -182,6 +182,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(
     exchanges=st.lists(NEW_EXCHANGES, min_size=3, max_size=3),
     bindings=st.lists(BINDINGS, max_size=6),

@@ -11,6 +11,7 @@ from tests.support.process import broker_process
 CUSTOMERS, ORDERS = ("ann", "bob", "eve"), 6
 
 
+@pytest.mark.long
 def test_each_group_resumes_in_order_after_a_broker_kill(tmp_path):
     done = dict.fromkeys(CUSTOMERS, 0)
     for is_last in (False, True):

@@ -11,6 +11,7 @@ from tests.support.process import broker_process
 COUNT, DELIVERED = 1500, 300
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not os.access("/dev/shm", os.W_OK), reason="the seal needs /dev/shm")
 def test_a_kill_marks_only_the_head_of_a_backlog(tmp_path):
     with broker_process(tmp_path) as process:

@@ -13,6 +13,7 @@ COUNT = 5
 ARGUMENTS = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 3_600_000}
 
 
+@pytest.mark.long
 def test_a_kill_keeps_retry_delays_and_delivery_counts(tmp_path):
     for attempt in range(2):
         with broker_process(tmp_path) as process:

@@ -68,6 +68,7 @@ def test_key_placement_is_stable_across_releases() -> None:
     assert kinds == "BCCEBCCBBEEB"
 
 
+@pytest.mark.long
 @settings(max_examples=25, deadline=None)
 @given(bindings=BINDINGS.filter(bool), data=st.data())
 def test_key_placement_is_independent_of_binding_order_and_history(
@@ -83,6 +84,7 @@ def test_key_placement_is_independent_of_binding_order_and_history(
     assert owners(other) == expected
 
 
+@pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(bindings=BINDINGS.filter(bool), new=st.tuples(DESTINATIONS, WEIGHTS))
 def test_a_new_binding_moves_keys_only_to_its_own_destination(
@@ -100,6 +102,7 @@ def test_a_new_binding_moves_keys_only_to_its_own_destination(
         assert owners(exchange) == before
 
 
+@pytest.mark.long
 @settings(max_examples=15, deadline=None)
 @given(weights=st.lists(st.integers(1, 4), min_size=1, max_size=6), start=st.integers(0, 10**9))
 def test_keys_are_distributed_in_proportion_to_the_weights(weights: list[int], start: int) -> None:

@@ -92,6 +92,7 @@ def test_alarms_stops_and_crashes_are_recorded_across_restarts(running):
     assert ["after_crash" in event["details"] for event in starts] == [True, False, False]
 
 
+@pytest.mark.long
 def test_a_flood_evicts_no_important_event_and_stays_within_the_budget(tmp_path):
     budget = 256 * 1024
     with broker(data_dir=tmp_path, history={"event_bytes_max": budget}) as running:

@@ -71,6 +71,7 @@ def errors(tmp_path):
     errors.stop()
 
 
+@pytest.mark.long
 @needs_preloading
 @pytest.mark.parametrize(
     ("error", "calls"),

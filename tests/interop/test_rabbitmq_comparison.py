@@ -42,6 +42,7 @@ def run(*arguments: str) -> int:
     return comparison.main(arguments)
 
 
+@pytest.mark.long
 def test_scenarios_run_against_two_existing_brokers(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -50,6 +51,7 @@ def test_scenarios_run_against_two_existing_brokers(
     assert " scenarios and 0 walks in " in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_a_listed_difference_that_no_longer_occurs_fails(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -58,8 +60,7 @@ def test_a_listed_difference_that_no_longer_occurs_fails(
     assert f"{listed} is listed, yet differs no more" in capsys.readouterr().out
 
 
-@pytest.mark.long
-@pytest.mark.io
+@pytest.mark.nightly
 def test_random_walks_run_against_two_existing_brokers(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -68,6 +69,7 @@ def test_random_walks_run_against_two_existing_brokers(
     assert "0 scenarios and 3 walks in " in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_a_broker_without_the_definitions_is_reported(
     uris: tuple[str, str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -13,6 +13,7 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from amqbroker.cli.client import ControlClient
 from amqbroker.testing import Broker
+from tests.support.polling import WAIT_S
 
 HERE = Path(__file__).parent
 PASSWORDS = {"guest": "guest", "ann": "ann's", "md5": "old", "sha256": "old", "sha512": "old"}
@@ -60,7 +61,7 @@ def settings_for(release: str) -> dict[str, object]:
 def ask(running: Broker, command: str, **arguments: object) -> dict[str, object]:
     """Run a control command and return its result, including any streamed rows."""
     rows: list[list[object]] = []
-    with ControlClient(Path(running.config.data_dir), 10) as client:
+    with ControlClient(Path(running.config.data_dir), WAIT_S) as client:
         answer = client.ask(command, arguments, rows.extend)
     assert isinstance(answer.get("result"), dict), answer
     return {**answer["result"], "rows": rows}

@@ -26,6 +26,7 @@ from amqbroker.config import Config, ConfigError, load
 from tests.promises.data import record_lines
 from tests.support.admin.api import Api
 from tests.support.admin.ctl import invoke
+from tests.support.polling import WAIT_S
 
 PROJECT = Path(__file__).parents[2] / "pyproject.toml"
 NOT_SO = "?!"
@@ -204,7 +205,7 @@ def paths(value: object, path: str = "") -> Iterator[str]:
 
 def asked(running: testing.Broker) -> Iterator[str]:
     """Yield the commands of the control socket and the columns of list commands."""
-    with ControlClient(Path(running.config.data_dir), 10) as client:
+    with ControlClient(Path(running.config.data_dir), WAIT_S) as client:
         for name in client.ask("ping", {})["result"]["commands"]:
             yield f"control {name}"
             if not name.startswith("list_"):
@@ -238,7 +239,7 @@ def http(api: Api) -> Iterator[str]:
         ports = {each["protocol"]: each["port"] for each in api.get("overview")["listeners"]}
         for path in ("metrics", "metrics/per-object"):
             with urlopen(
-                f"http://127.0.0.1:{ports['http/prometheus']}/{path}", timeout=20
+                f"http://127.0.0.1:{ports['http/prometheus']}/{path}", timeout=WAIT_S
             ) as answer:
                 yield from (f"metric {path} {name}" for name in metrics(answer.read().decode()))
 

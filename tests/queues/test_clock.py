@@ -8,6 +8,7 @@ from pamqp.commands import Basic
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.clock import WallClock
+from tests.support.cases import long_after
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.peer import Peer
 from tests.support.queues.streams import Reader, declare, publish
@@ -149,7 +150,7 @@ def set_options(node, definition):
 
 
 @pytest.mark.parametrize("is_paged_out", [False, True])
-@pytest.mark.parametrize("expiration", [None, "100000"])
+@long_after(1, "expiration", [None, "100000"])
 def test_a_deadline_set_while_the_clock_was_ahead_does_not_block_expiry(
     node, ch, correct_clock, expiration, is_paged_out
 ):
@@ -234,6 +235,7 @@ def test_a_wrong_clock_does_not_shorten_earlier_deadlines(
     assert b"duplicate" not in bodies
 
 
+@pytest.mark.long
 def test_a_cluster_that_started_with_a_wrong_clock_recovers_after_a_restart():
     cluster = MemoryCluster()
 

@@ -202,6 +202,7 @@ def test_the_single_active_consumer_stays_active_until_cancelled(
         assert model.consumers.active_consumer is active
 
 
+@pytest.mark.long
 def test_round_robin_order_is_kept_across_turns(node: MemoryNode, ch: Channel) -> None:
     ch.declare_queue("q")
     tags = [ch.consume("q", tag, no_ack=True) for tag in ("a", "b")]

@@ -18,6 +18,7 @@ from amqbroker.queues.state_names import (
 from amqbroker.sessions.monitoring.sampling import SamplingPass
 from tests.queues.waiting.groups import declare, publish
 from tests.queues.waiting.retries import policy
+from tests.support.cases import long_after
 from tests.support.node import MemoryNode, core
 from tests.support.queues.moves import begin, finish
 from tests.support.queues.paging import PagingNode
@@ -135,7 +136,7 @@ each_node = pytest.mark.parametrize("make_node", [MemoryNode, on_disk])
 
 @each_node
 @each_state
-@pytest.mark.parametrize("operation", EFFECTS)
+@long_after(3, "operation", EFFECTS)
 def test_each_operation_has_the_documented_effect_on_each_state(operation, state, make_node):
     scene = Scene(make_node(), state, message_ttl=TTL_S * 1000)
     effect = EFFECTS[operation][STATES.index(state)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -138,6 +139,7 @@ class UnackedModel:
             assert len(self.unacked._entries) <= max(COMPACT_MIN, 2 * len(self.model))
 
 
+@pytest.mark.long
 @given(STEPS)
 def test_unacked_deliveries_match_a_dict(steps: list[tuple[int, str, float]]) -> None:
     model = UnackedModel()

@@ -21,6 +21,7 @@ from amqbroker.server import logs
 from tests.support.admin.control import ask, error_of
 from tests.support.node import MemoryNode, core
 from tests.support.peer import PROTOCOL_HEADER, Peer
+from tests.support.polling import WAIT_S
 from tests.support.process import broker_process
 
 SALT = "c29tZXNhbHRzb21lc2FsdA"
@@ -95,7 +96,7 @@ def test_control_socket_rejects_malicious_json(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         for name, fields in BOMBS.items():
             with socket.socket(socket.AF_UNIX) as client:
-                client.settimeout(10)
+                client.settimeout(WAIT_S)
                 client.connect(str(tmp_path / "data" / "control.sock"))
                 client.sendall(b'{"version": 1, ' + fields.encode() + b"}\n")
                 answer = json.loads(client.makefile("rb").readline())

@@ -16,6 +16,7 @@ from amqbroker.auth.passwords import hash_password, rabbit_hash, verify
 from amqbroker.core.broker import Broker
 from amqbroker.management.access import users
 from amqbroker.node import PeerInfo
+from tests.support.cases import long_after
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer
 
@@ -69,7 +70,8 @@ def test_remote_guest_certificate_login_is_rejected(node: MemoryNode, host: str)
     assert peer.expect(Connection.Close).reply_code == 403
 
 
-@pytest.mark.parametrize(
+@long_after(
+    9,
     ("user", "password"),
     [
         *(("argon", word) for word in ("", "argon", "argon-p", "argon-pw ", "Argon-pw")),

@@ -17,8 +17,12 @@ from pamqp.commands import Connection
 
 from amqbroker.store.disk import SOCKET_NAME
 from tests.support.peer import PROTOCOL_HEADER, Peer
+from tests.support.polling import WAIT_S
 from tests.support.process import BrokerProcess, broker_process
 from tests.support.sockets import SocketTransport
+
+pytestmark = pytest.mark.long
+
 
 ROOT = Path(__file__).parents[2]
 NOBODY = 65_534
@@ -42,7 +46,9 @@ def broker(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 def from_address(host: str, broker: BrokerProcess) -> socket.socket:
     """Connect from a local source address, and send a wrong password."""
-    raw = socket.create_connection((broker.host, broker.port), timeout=15, source_address=(host, 0))
+    raw = socket.create_connection(
+        (broker.host, broker.port), timeout=WAIT_S, source_address=(host, 0)
+    )
     raw.sendall(PROTOCOL_HEADER + WRONG)
     return raw
 
@@ -69,7 +75,7 @@ def test_failed_logins_do_not_block_other_clients(broker: BrokerProcess) -> None
     other = Peer(SocketTransport(broker.host, broker.port))
     other.greet()
     other.log_in("guest", "another")
-    assert other.expect(Connection.Close, timeout_s=5.0).reply_code == 403
+    assert other.expect(Connection.Close).reply_code == 403
     waiting = [raw for raw in attackers if not is_answered(raw)]
     assert waiting, "all were answered before the others: nothing was proven"
     for raw in attackers:
@@ -94,7 +100,7 @@ def test_guest_is_refused_from_a_non_loopback_address() -> None:
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=18,
+        timeout=WAIT_S,
         check=False,
     )
     assert done.stdout == "192.0.2.1 refused\n127.0.0.1 let in\n", done.stderr

@@ -81,6 +81,7 @@ def test_a_purge_restarts_a_queue_with_a_tampered_segment() -> None:
     assert channel.get_bodies("q") == [b"3"]
 
 
+@pytest.mark.long
 def test_dead_letters_wait_for_a_tampered_segment() -> None:
     node = MemoryNode()
     channel = node.channel()
@@ -94,6 +95,7 @@ def test_dead_letters_wait_for_a_tampered_segment() -> None:
     assert numbers(channel) == list(range(COUNT))
 
 
+@pytest.mark.long
 def test_a_tampered_segment_of_a_leader_is_repaired_from_a_mirror() -> None:
     cluster = MemoryCluster()
     small_memory(cluster)

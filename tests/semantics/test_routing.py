@@ -332,6 +332,7 @@ def test_consistent_hash_keeps_a_key_in_its_queue(bench: Bench) -> None:
     _assert_keys_keep_to_their_queues(bench, "x-consistent-hash", "1", "2")
 
 
+@pytest.mark.long
 @differs_on_reference(NO_PLUGIN)
 def test_consistent_hash_shares_follow_the_weights(bench: Bench) -> None:
     ch = bench.channel()

@@ -9,6 +9,7 @@ from pathlib import Path
 from threading import Event
 
 import pika
+import pytest
 from pika.adapters.blocking_connection import BlockingChannel
 from pika.exceptions import AMQPError
 
@@ -72,6 +73,7 @@ def ready(ch: Channel, queue: str) -> int:
     return ch.declare_queue(queue, passive=True).message_count or 0
 
 
+@pytest.mark.long
 def test_each_job_is_processed_exactly_once_across_broker_kills(tmp_path: Path) -> None:
     workshop = Workshop()
     with ThreadPoolExecutor(2) as pool:

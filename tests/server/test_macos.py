@@ -15,6 +15,7 @@ from amqbroker.server.resources import monitor
 from amqbroker.server.startup import raise_file_limit
 from amqbroker.store.io.open_file import sync_data
 from amqbroker.testing import broker
+from tests.support.polling import WAIT_S
 
 F_FULLFSYNC = 51
 
@@ -59,7 +60,7 @@ def test_confirms_use_f_fullfsync_and_ctl_works_with_a_long_socket_path(drive, t
         (journal,) = folder.glob("journal-*")
         assert drive.flushed[journal.stat().st_ino] > 10_000
         assert folder.stat().st_ino in drive.flushed
-        with ControlClient(folder, 10) as control:
+        with ControlClient(folder, WAIT_S) as control:
             assert "result" in control.ask("ping", {})
 
 

@@ -9,8 +9,12 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from tests.support.polling import wait_until
 from tests.support.process import broker_process
+
+pytestmark = pytest.mark.long
 
 
 def process_state(pid: int, data_dir: Path) -> dict[str, object]:

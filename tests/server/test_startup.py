@@ -23,6 +23,7 @@ from amqbroker.testing import broker
 from tests.support.process import broker_process
 
 
+@pytest.mark.long
 def test_too_low_a_file_limit_fails_startup_with_a_one_line_error(tmp_path: Path) -> None:
     """Below 12 files, even the event loop cannot start."""
     program = ["sh", "-c", 'ulimit -n 12; exec "$@"', "sh", sys.executable, "-m", "amqbroker"]
@@ -39,6 +40,7 @@ def test_too_low_a_file_limit_fails_startup_with_a_one_line_error(tmp_path: Path
     )
 
 
+@pytest.mark.long
 def test_an_address_in_use_fails_startup_with_a_one_line_error(tmp_path: Path) -> None:
     program = [sys.executable, "-m", "amqbroker", "--data-dir", str(tmp_path)]
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -51,6 +53,7 @@ def test_an_address_in_use_fails_startup_with_a_one_line_error(tmp_path: Path) -
     assert line.startswith(f"amqbroker: cannot listen on {address}: Address already in use")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("text", [None, "{", '{"queues": [{"name": "q", "vhost": "none"}]}'])
 def test_an_invalid_definitions_file_exits_with_the_config_error_status(
     tmp_path: Path, text: str | None
@@ -110,6 +113,7 @@ def test_a_failed_startup_releases_the_data_directory_lock(tmp_path: Path) -> No
             socket.create_connection((other.host, other.port)).close()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_sigterm_and_sigint_shut_the_broker_down_cleanly(
     tmp_path: Path, number: signal.Signals
@@ -171,6 +175,7 @@ ctypes.CDLL(None).malloc_stats()
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="arenas are a feature of glibc")
 def test_threads_allocate_from_the_arena_that_a_trim_shrinks() -> None:
     ended = subprocess.run(

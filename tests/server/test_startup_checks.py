@@ -49,6 +49,7 @@ def test_a_public_listener_with_the_default_guest_password_logs_a_warning(
     assert caplog.messages == ([warning] if warning else [])
 
 
+@pytest.mark.nightly
 def test_paused_shovel_leaves_its_source_alone_until_it_is_resumed(tmp_path):
     with broker_process(tmp_path / "source") as source:
         remote = source.channel()

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from amqbroker.server.systemd import notify_ready
+from tests.support.polling import WAIT_S
 from tests.support.process import broker_process
 
 
@@ -19,7 +20,7 @@ def test_systemd_is_notified_when_the_broker_is_ready(tmp_path_factory, monkeypa
     monkeypatch.setenv("NOTIFY_SOCKET", name)
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(name.replace("@", "\0"))
-        manager.settimeout(10)
+        manager.settimeout(WAIT_S)
         with broker_process(folder / "data"):
             assert manager.recv(100) == b"READY=1"
 
@@ -39,4 +40,4 @@ def test_signals_have_handlers_before_the_event_loop_runs(tmp_path):
     with subprocess.Popen(command) as process, open(config, "w"):
         process.send_signal(signal.SIGHUP)
         process.send_signal(signal.SIGTERM)
-        assert process.wait(10) == 0
+        assert process.wait(WAIT_S) == 0

@@ -4,6 +4,7 @@ import pytest
 
 from tests.sim.bad_disks import breaks as disk_breaks
 from tests.sim.breaks import BREAKS, find
+from tests.support.cases import nightly_after
 from tests.support.interpreted import needs_interpreted
 
 # The first seed to try for each break. A code change alters what a seed does, which can lengthen
@@ -106,8 +107,9 @@ def test_every_break_has_a_starting_seed():
     assert set(SEEDS) == set(BREAKS)
 
 
+@pytest.mark.long
 @needs_interpreted
-@pytest.mark.parametrize("name", SEEDS)
+@nightly_after(1, "name", SEEDS)
 def test_the_simulation_detects_each_broken_rule(name):
     seed, problem = find(name, range(SEEDS[name], SEEDS[name] + RUNS))
     assert problem, seed

@@ -3,8 +3,10 @@
 import pytest
 
 from tests.sim import broken_links
+from tests.support.cases import nightly_after
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.long
+@nightly_after(1, "seed", range(3))
 def test_no_ack_is_lost_when_peer_connections_break(seed):
     assert broken_links.play(seed) > 0

@@ -7,7 +7,11 @@ import pytest
 from tests.disabled_options import disable
 from tests.sim.features import runs
 from tests.sim.features.queues import CHANCES
+from tests.support.cases import nightly_after
 from tests.support.interpreted import needs_interpreted
+
+pytestmark = pytest.mark.long
+
 
 # The features whose absence a run detects: the broker's option, and the failure without it.
 # For the others, a run checks only that they break no guarantee.
@@ -20,7 +24,7 @@ DETECTED = {
 }
 
 
-@pytest.mark.parametrize("kind", runs.KINDS)
+@nightly_after(1, "kind", runs.KINDS)
 def test_queue_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 0) > 0
 
@@ -35,13 +39,14 @@ def play_with(feature, *seeds):
             run.play()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(4))
 def test_a_single_active_consumer_stays_alone_despite_failures(seed):
     play_with("single consumer", seed)
 
 
 @needs_interpreted
-@pytest.mark.parametrize("feature", DETECTED)
+@nightly_after(1, "feature", DETECTED)
 def test_a_run_detects_a_disabled_feature(feature, monkeypatch):
     option, failure = DETECTED[feature]
     disable(option, monkeypatch.setattr)

@@ -1,5 +1,7 @@
 """Simulated runs can be compared by their hashes."""
 
+import pytest
+
 from tests.sim import hashes, members
 
 
@@ -9,5 +11,6 @@ def hash_of(seed):
     return heard.hexdigest()
 
 
+@pytest.mark.long
 def test_a_run_hash_is_reproducible_and_depends_on_the_seed():
     assert hash_of(1) == hash_of(1) != hash_of(2)

@@ -1,10 +1,9 @@
 """Members agree on every acknowledged change despite failures, and recover afterwards."""
 
-import pytest
-
 from tests.sim.members import play
+from tests.support.cases import long_after
 
 
-@pytest.mark.parametrize("seed", range(10))
+@long_after(2, "seed", range(10))
 def test_members_agree_on_acknowledged_changes_and_recover_from_faults(seed):
     play(seed)

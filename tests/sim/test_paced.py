@@ -4,7 +4,10 @@ import pytest
 
 from tests.sim import fan_outs, paced
 
+pytestmark = pytest.mark.long
 
+
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(len(paced.KINDS)))
 def test_the_guarantees_hold_with_the_smallest_budget(seed):
     paced.play(seed)

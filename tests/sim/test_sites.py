@@ -3,8 +3,10 @@
 import pytest
 
 from tests.sim.sites import runs
+from tests.support.cases import nightly_after
 
 
-@pytest.mark.parametrize("kind", runs.KINDS)
+@pytest.mark.long
+@nightly_after(1, "kind", runs.KINDS)
 def test_link_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 2) > 0

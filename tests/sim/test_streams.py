@@ -4,9 +4,12 @@ import pytest
 
 from tests.sim import mixed
 from tests.sim.streams import runs
+from tests.support.cases import nightly_after
+
+pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("kind", runs.KINDS)
+@nightly_after(1, "kind", runs.KINDS)
 def test_stream_guarantees_hold_under_each_kind_of_failure(kind):
     assert runs.play(kind, 1) > 0
 

@@ -44,6 +44,7 @@ def fail_next_batch(*, is_killed: bool) -> FakeDisk:
     return disk
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
 def test_data_recovered_after_any_failed_fsync_survives_a_power_failure(is_killed: bool) -> None:
     """The workload syncs journal files, segments, snapshots and the mark file (`journal.last`)."""

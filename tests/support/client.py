@@ -16,11 +16,11 @@ from pamqp import base, commands, encode, frame
 from pamqp.common import FieldTable
 
 from tests.support.peer import PROTOCOL_HEADER
+from tests.support.polling import WAIT_S
 
 CHANNEL = 1
 FRAME_MAX = 131_072
 FRAME_HEAD = struct.Struct(">BHI")
-TIMEOUT_S = 60.0
 READ_BYTES = 1 << 18
 NOT_FOUND = 404
 
@@ -72,7 +72,7 @@ class Client:
         port: int,
         host: str = "127.0.0.1",
         tls: ssl.SSLContext | None = None,
-        timeout_s: float = TIMEOUT_S,
+        timeout_s: float = WAIT_S,
         heartbeat_s: int = 0,
     ) -> None:
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 
 import pytest
@@ -10,6 +11,19 @@ from tests.support.cluster.memory import MemoryCluster
 from tests.support.end_checks import check_end
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
+from tests.support.polling import WAIT_S
+
+
+@pytest.fixture(autouse=True)
+def _no_leaked_threads() -> Iterator[None]:
+    """Fail a test that leaks a thread, which would slow down all later tests."""
+    before = set(threading.enumerate())
+    yield
+    for each in set(threading.enumerate()) - before:
+        module = getattr(getattr(each, "_target", None), "__module__", None) or ""
+        if module.startswith("tests."):
+            each.join(WAIT_S)
+            assert not each.is_alive(), f"{each.name} has not ended"
 
 
 @pytest.fixture

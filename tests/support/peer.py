@@ -17,12 +17,12 @@ from pamqp import base, body, commands, frame, header, heartbeat
 from pamqp.common import FieldTable
 
 from tests.support.messages import Item, Message, check_close, show
+from tests.support.polling import WAIT_S
 
 T = TypeVar("T", bound=base.Frame)
 
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 # Only a failing test waits this long. A busy machine can stall a broker's fsync for seconds.
-WAIT_S = 20.0
 
 CAPABILITIES: FieldTable = {
     "publisher_confirms": True,

@@ -6,7 +6,9 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-WAIT_S = 30.0
+# The limit of every wait for something that must happen. It only ends a hang, so it is far above
+# the time that a slow, busy machine needs.
+WAIT_S = 120.0
 
 T = TypeVar("T")
 

@@ -15,13 +15,10 @@ from typing import IO, Any, Self
 
 from tests.support.fork_server import fork_server
 from tests.support.peer import Channel, Peer
-from tests.support.polling import FailedError
+from tests.support.polling import WAIT_S, FailedError
 from tests.support.program import Program
 from tests.support.sockets import SocketTransport
 
-# The first start of a test includes the fork server's imports, which are slow on a busy machine.
-START_S = 60.0
-CONTROL_S = 120.0
 READY = r" ready on \S+"
 
 
@@ -79,7 +76,7 @@ class BrokerProcess(Program):
 
     def await_ready(self) -> None:
         """Wait until the broker is ready, or set `failed`."""
-        self.failed = not self.await_log(READY, timeout_s=START_S)
+        self.failed = not self.await_log(READY)
 
     def start_serving(self) -> None:
         """Start the broker and wait until it is ready. Raise if it fails to start."""
@@ -87,7 +84,7 @@ class BrokerProcess(Program):
         self.await_ready()
         if self.failed:
             self.check()
-            raise FailedError(f"the broker is not ready after {START_S:g} s:\n{self.log_tail()}")
+            raise FailedError(f"the broker is not ready after {WAIT_S:g} s:\n{self.log_tail()}")
 
     def restart(self, *, kill: bool) -> None:
         """Stop or kill the broker, and start it again with the same command."""
@@ -119,7 +116,7 @@ class BrokerProcess(Program):
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=CONTROL_S,
+            timeout=WAIT_S,
         )
         if done.returncode:
             raise FailedError(f"amqbroker ctl {' '.join(arguments)}\n{done.stdout}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 
 from tests.support.peer import PROTOCOL_HEADER
+from tests.support.polling import WAIT_S
 
 
 class SocketTransport:
@@ -14,13 +15,13 @@ class SocketTransport:
 
     def __init__(self, host: str, port: int) -> None:
         self.closed = False
-        self._socket = socket.create_connection((host, port), timeout=5.0)
+        self._socket = socket.create_connection((host, port), timeout=WAIT_S)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def send(self, data: bytes) -> None:
         """Send bytes, unless the broker has closed the connection."""
         try:
-            self._socket.settimeout(5.0)
+            self._socket.settimeout(WAIT_S)
             self._socket.sendall(data)
         except OSError:
             self.closed = True

@@ -11,6 +11,7 @@ from pamqp.commands import Basic
 from amqbroker.testing import broker, cluster
 
 
+@pytest.mark.long
 def test_messages_and_totals_can_be_inspected_by_state(running, ch):
     retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 600_000}
     ch.declare_queue("states", durable=True, arguments={"x-group-header": "key", **retries})
@@ -34,6 +35,7 @@ def test_messages_and_totals_can_be_inspected_by_state(running, ch):
         running.messages("states", state="waiting")
 
 
+@pytest.mark.long
 def test_cluster_inspection_works_after_the_first_node_stops():
     with cluster(cluster={"copies": 3}) as nodes:
         with pika.BlockingConnection(pika.URLParameters(nodes.urls[0])) as connection:
@@ -79,6 +81,7 @@ def test_starting_a_broker_never_changes_the_process_umask(monkeypatch):
         os.umask(before)
 
 
+@pytest.mark.long
 def test_a_test_can_set_a_policy(running, ch):
     running.set_policy("short", "^limited$", {"max-length": 1}, apply_to="queues")
     ch.declare_queue("limited")

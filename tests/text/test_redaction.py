@@ -27,6 +27,7 @@ def test_passwords_in_uris_and_json_are_redacted(text: str, shown: str | None) -
     assert hidden == shown or (shown is None and "***" in hidden)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("unit", ["a", "://:", ".password"])
 def test_a_very_long_word_is_redacted_in_one_pass(unit):
     """A quadratic search would exceed the test's time limit by hours."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from librt.strings import BytesWriter
@@ -24,6 +25,7 @@ writes = st.binary(min_size=1, max_size=9).flatmap(
 )
 
 
+@pytest.mark.long
 @given(st.lists(st.lists(st.tuples(st.booleans(), writes))))
 def test_take_returns_all_written_data_once_and_in_order(
     rounds: list[list[tuple[bool, bytes]]],

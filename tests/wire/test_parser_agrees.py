@@ -85,6 +85,7 @@ def as_the_parser_reads(chunks: list[bytes]) -> list[tuple[object, ...]]:
     return found
 
 
+@pytest.mark.long
 @given(st.data())
 def test_the_parser_agrees_with_pamqp_on_any_stream_in_any_chunks(data: st.DataObject) -> None:
     stream = data.draw(conversations())

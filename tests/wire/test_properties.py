@@ -88,6 +88,7 @@ def test_decode_properties_returns_every_property_that_is_set(
     )
 
 
+@pytest.mark.long
 @given(properties.filter(lambda made: made.headers is None))
 def test_encode_header_produces_the_same_bytes_as_pamqp(made: commands.Basic.Properties) -> None:
     octets = header_of(made)
@@ -167,6 +168,7 @@ def test_a_non_utf8_property_is_accepted_and_decoded_with_replacements() -> None
     assert subject.decode_properties(octets) == {"user_id": "a\ufffd"}
 
 
+@pytest.mark.long
 @given(properties, st.none() | pamqp_tables.filter(bool))
 def test_replacing_the_headers_keeps_the_other_properties(
     made: commands.Basic.Properties, table: FieldTable | None
@@ -185,12 +187,14 @@ def test_replacing_reply_to_keeps_the_other_properties(
     assert subject.with_reply_to(octets, text) == with_values(made, reply_to=text)
 
 
+@pytest.mark.long
 @given(properties, st.sampled_from(sorted(TEXTS)))
 def test_removing_a_property_keeps_the_others(made: commands.Basic.Properties, name: str) -> None:
     changed = subject.without_property(header_of(made), TEXTS[name])
     assert changed == with_values(made, **{name: None})
 
 
+@pytest.mark.long
 @given(all_tables, st.dictionaries(keys, st.integers(0, 9), max_size=3), st.data())
 def test_with_edited_headers_adds_replaces_and_removes_entries(
     table: FieldTable, changes: FieldTable, data: st.DataObject
@@ -248,6 +252,7 @@ def test_encoding_an_invalid_property_raises_a_value_or_type_error(
         subject.encode_header(0, wrong)
 
 
+@pytest.mark.long
 @given(all_tables, st.lists(keys, max_size=3))
 def test_with_last_entries_moves_the_named_headers_to_the_end(
     table: FieldTable, moved: list[str]

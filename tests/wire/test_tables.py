@@ -93,6 +93,7 @@ def test_each_python_type_is_encoded_as_one_field_type(value: FieldValue, entry:
     assert encode_table({"k": value}) == table_of(entry)
 
 
+@pytest.mark.long
 @given(all_tables)
 def test_a_table_round_trips_through_its_encoding(table: FieldTable) -> None:
     octets = encode_table(table)
@@ -101,17 +102,20 @@ def test_a_table_round_trips_through_its_encoding(table: FieldTable) -> None:
     assert table_end(octets, 0, len(octets)) == len(octets)
 
 
+@pytest.mark.long
 @given(pamqp_tables)
 def test_pamqp_decodes_every_encoded_table(table: FieldTable) -> None:
     octets = encode_table(table)
     assert decode.field_table(octets) == (len(octets), table)
 
 
+@pytest.mark.long
 @given(pamqp_tables)
 def test_every_table_encoded_by_pamqp_is_decoded(table: FieldTable) -> None:
     assert decode_table(encode.field_table(table)) == table
 
 
+@pytest.mark.long
 @given(all_tables.filter(bool), st.data())
 def test_a_truncated_table_is_refused(table: FieldTable, data: st.DataObject) -> None:
     octets = encode_table(table)

@@ -11,15 +11,15 @@ import pytest
 from pamqp import commands
 
 from amqbroker.cli.client import ControlClient, try_ping
-from tests.support.polling import wait_until
+from tests.support.polling import WAIT_S, wait_until
 from tests.support.ports import free_port
-from tests.support.process import START_S, BrokerProcess, broker_process
+from tests.support.process import BrokerProcess, broker_process
 
 PERSISTENT = commands.Basic.Properties(delivery_mode=2)
 
 
 def ask(process: BrokerProcess, command: str) -> dict[str, object]:
-    with ControlClient(process.data_dir, START_S) as client:
+    with ControlClient(process.data_dir, WAIT_S) as client:
         return client.ask(command, {})
 
 
@@ -40,9 +40,10 @@ def stop_app(process: BrokerProcess) -> None:
 
 def start_app(process: BrokerProcess) -> None:
     assert ask(process, "start_app")["result"] == {}
-    wait_until(lambda: runs(process) is True, "the broker serves again", START_S)
+    wait_until(lambda: runs(process) is True, "the broker serves again", WAIT_S)
 
 
+@pytest.mark.long
 def test_stop_app_and_start_app_restart_the_broker_in_the_same_process(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     with broker_process(tmp_path / "data", listeners=[address]) as process:
@@ -55,7 +56,7 @@ def test_stop_app_and_start_app_restart_the_broker_in_the_same_process(tmp_path:
         stop_app(process)
         peer.expect_connection_close(320)
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((process.host, process.port), START_S)
+            socket.create_connection((process.host, process.port), WAIT_S)
 
         pid = process.pid
         start_app(process)
@@ -65,6 +66,7 @@ def test_stop_app_and_start_app_restart_the_broker_in_the_same_process(tmp_path:
         assert not channel.queue_exists("passing")
 
 
+@pytest.mark.long
 def test_a_stopped_broker_refuses_queue_commands_and_keeps_its_lock(tmp_path: Path) -> None:
     with broker_process(tmp_path / "data") as process:
         stop_app(process)
@@ -91,6 +93,7 @@ def test_a_stopped_broker_exits_cleanly_on_a_signal(tmp_path: Path) -> None:
         assert process.stop() == 0
 
 
+@pytest.mark.long
 def test_a_failed_start_app_can_be_retried(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     with broker_process(tmp_path / "data", listeners=[address]) as process:
@@ -105,6 +108,7 @@ def test_a_failed_start_app_can_be_retried(tmp_path: Path) -> None:
         process.connect()
 
 
+@pytest.mark.long
 def test_start_app_rereads_the_configuration(tmp_path: Path) -> None:
     file = tmp_path / "amqbroker.yaml"
     write(file, heartbeat_s=7)

@@ -30,6 +30,7 @@ def takeover_refusal(home):
     return raised.value.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_behind", [False, True])
 def test_take_over_refers_to_another_node_only_if_that_has_newer_definitions(cluster, is_behind):
     stop_in_turn(cluster, "c")

@@ -20,6 +20,7 @@ from tests.support.cluster.access import queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
+from tests.support.polling import WAIT_S
 from tests.support.process import BrokerProcess, broker_process
 
 QUEUE = {"vhost": "/", "name": "q"}
@@ -34,7 +35,7 @@ def process(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 def lease(process: BrokerProcess, **more: object) -> list[list[object]]:
     """Lease messages and return their rows. The last column is the token."""
-    return rows(process, "lease_messages", **QUEUE, **{"return_after_s": 60, **more})
+    return rows(process, "lease_messages", **QUEUE, **{"return_after_s": 3600, **more})
 
 
 def settle(process: BrokerProcess, outcome: str, *tokens: object) -> object:
@@ -68,6 +69,7 @@ def test_a_token_is_valid_only_for_its_queue(process: BrokerProcess) -> None:
     assert settle(process, "ack", token) == {"settled": 1, "unknown": []}
 
 
+@pytest.mark.long
 def test_a_lease_without_a_wait_returns_paged_out_messages(process: BrokerProcess) -> None:
     ch = process.channel()
     ch.confirm()
@@ -82,6 +84,7 @@ def test_a_lease_without_a_wait_returns_paged_out_messages(process: BrokerProces
     assert found == 3000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("wrong", "text"),
     [
@@ -110,20 +113,21 @@ def test_invalid_settlements_and_unknown_queues_are_refused(process: BrokerProce
     assert error_of(answer) == ("not-found", "there is no queue 'none' in vhost '/'")
 
 
+@pytest.mark.long
 def test_any_cluster_node_can_lease_and_settle_messages() -> None:
     with cluster(nodes=2) as nodes:
         folders = [Path(str(settings["data_dir"])) for settings in nodes._settings]
 
         def run(node: int, command: str, **more: object) -> list[list[object]]:
             found: list[list[object]] = []
-            with ControlClient(folders[node], 15) as client:
+            with ControlClient(folders[node], WAIT_S) as client:
                 answer = client.ask(command, {**QUEUE, **more}, found.extend)
             return found or [[answer.get("result", answer.get("error"))]]
 
         run(0, "declare_queue")
         for node in (0, 1):
             message = {"exchange": "", "routing_key": "q", "body_base64": ""}
-            with ControlClient(folders[node], 15) as client:
+            with ControlClient(folders[node], WAIT_S) as client:
                 client.ask("publish", {"vhost": "/", **message, "confirm": True})
             ((*_, token),) = run(node, "lease_messages", return_after_s=60, wait_s=9)
             settled = run(1 - node, "settle_messages", tokens=[token], outcome="ack")

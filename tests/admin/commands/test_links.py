@@ -4,6 +4,7 @@ import asyncio
 import json
 
 import pika
+import pytest
 
 from amqbroker.admin import registry
 from amqbroker.admin.commands.links import LinkCommands
@@ -17,6 +18,7 @@ from tests.support.node import MemoryNode
 from tests.support.polling import wait_until
 
 
+@pytest.mark.long
 def test_a_link_keeps_its_row_when_its_node_is_down():
     with cluster(3) as running:
         other = running._nodes[0]

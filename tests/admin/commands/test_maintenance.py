@@ -11,6 +11,7 @@ import pytest
 
 from amqbroker.cli.client import ControlClient
 from tests.support.auth.certificates import LOOPS, Authority, Running, running
+from tests.support.polling import WAIT_S
 
 
 @pytest.fixture(params=LOOPS)
@@ -25,13 +26,13 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Running]:
 @pytest.fixture
 def control(broker: Running, tmp_path: Path) -> Iterator[ControlClient]:
     """A client of the broker's control socket."""
-    with ControlClient(tmp_path / "data", 10) as client:
+    with ControlClient(tmp_path / "data", WAIT_S) as client:
         yield client
 
 
 def is_open(port: int) -> bool:
     try:
-        socket.create_connection(("127.0.0.1", port), timeout=30).close()
+        socket.create_connection(("127.0.0.1", port), timeout=WAIT_S).close()
     except ConnectionRefusedError:
         return False
     return True
@@ -49,7 +50,7 @@ def test_drain_closes_connections_and_listeners_until_revive(
     listening = control.ask("status", {})["result"]["listeners"]
     assert control.ask("drain", {})["result"] == {"connections": 1}
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker) as closed:
-        client.process_data_events(5)
+        client.process_data_events(WAIT_S)
     assert closed.value.reply_text == "CONNECTION_FORCED - Node was put into maintenance mode"
     assert [is_open(port) for port in ports] == [False, False]
     status = control.ask("status", {})["result"]

@@ -2,6 +2,8 @@
 
 import shutil
 
+import pytest
+
 from amqbroker import testing
 from tests.support.admin.api import Api
 from tests.support.admin.metrics import assert_firing, scrape
@@ -9,6 +11,7 @@ from tests.support.admin.metrics import assert_firing, scrape
 LISTENERS = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
 
 
+@pytest.mark.long
 def test_an_empty_key_source_is_reported(tmp_path):
     with testing.broker(management=LISTENERS, encryption={"key_file": ""}) as broker:
         api = Api(broker)

@@ -36,6 +36,7 @@ def test_list_commands_show_the_objects_that_clients_created(process: BrokerProc
     assert str(text).startswith("queues have no column 'size'")
 
 
+@pytest.mark.nightly
 def test_purge_queue_waits_for_the_requeues_of_a_closed_channel(tmp_path: Path) -> None:
     count = 20_000
     with broker_process(tmp_path / "data") as process:
@@ -98,6 +99,7 @@ def test_publish_reports_unroutable_and_invalid_messages(process: BrokerProcess)
     assert error_of(ask(process, "publish", **arguments))[0] == "bad-argument"
 
 
+@pytest.mark.nightly
 def test_get_and_peek_read_paged_out_messages(process: BrokerProcess) -> None:
     ch = process.channel()
     ch.declare_queue("q", durable=True)
@@ -127,6 +129,7 @@ def test_get_and_peek_read_paged_out_messages(process: BrokerProcess) -> None:
     )
 
 
+@pytest.mark.long
 def test_list_queues_returns_thousands_of_rows(process: BrokerProcess) -> None:
     ch = process.channel()
     for number in range(3000):
@@ -137,6 +140,7 @@ def test_list_queues_returns_thousands_of_rows(process: BrokerProcess) -> None:
     assert ch.queue_exists("last")
 
 
+@pytest.mark.long
 def test_close_all_connections_does_not_redeliver_to_the_connections_it_closes(process) -> None:
     channels = [process.channel() for _ in range(CLOSES_PER_TURN * 2 + 5)]
     arguments = {"x-queue-type": "quorum", "x-delivery-limit": 1}

@@ -367,6 +367,7 @@ def at(settings: object, path: str) -> object:
     return settings
 
 
+@pytest.mark.nightly
 def test_every_setting_is_reloaded_or_reported_as_needing_a_restart(tmp_path: Path) -> None:
     assert set(OTHERS) == {".".join(path) for path in environment_variables().values()}
     # An environment variable overrides the `data_dir` of a broker process.

@@ -1,11 +1,13 @@
 """The stream commands work through any node of a cluster, and their changes survive a failover."""
 
 import pika
+import pytest
 
 from amqbroker.testing import cluster
 from tests.support.admin.ctl import invoke
 
 
+@pytest.mark.long
 def test_stream_commands_work_on_a_node_that_is_not_the_leader():
     with cluster() as nodes:
         other = nodes._nodes[0]

@@ -24,6 +24,7 @@ def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     assert api.get("attention")["unchecked"] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("read", "expected"), [("^other$", ["", ""]), ("^q$", ["id:42", ""]), ("^amq", ["", "secret"])]
 )
@@ -120,6 +121,7 @@ def test_losses_rank_first_and_an_unlisted_queue_can_be_asked_for(own):
     assert api.get("attention?name=amq.fanout")["counts"] == {"unroutable": 1}
 
 
+@pytest.mark.long
 def test_another_users_address_needs_the_monitoring_tag(own):
     api, broker = own
     for user, tag in (("ann", "management"), ("bob", "management"), ("eve", "monitoring")):

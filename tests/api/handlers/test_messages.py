@@ -75,6 +75,7 @@ def test_rejected_messages_are_dead_lettered(api, queue):
     assert len(take(api, queue, "ack_requeue_false")) == 1
 
 
+@pytest.mark.long
 def test_a_move_transfers_all_messages_in_order(api, queue):
     api.put("queues/%2F/other", {"durable": True})
     for number in range(250):

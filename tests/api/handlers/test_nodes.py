@@ -14,6 +14,7 @@ from tests.support.admin.api import Api, path
 from tests.support.auth.certificates import Authority
 from tests.support.history import MANAGEMENT, pass_minutes
 from tests.support.node import MemoryNode
+from tests.support.polling import WAIT_S
 
 
 def test_the_overview_and_node_endpoints_report_totals_and_rates(api):
@@ -77,7 +78,7 @@ def test_a_new_cluster_name_appears_in_the_overview_and_metrics(api, metrics_url
     api.put("cluster-name", {"name": "east"})
     assert api.get("cluster-name") == {"name": api.get("overview")["cluster_name"]}
     assert api.get("cluster-name") == {"name": "east"}
-    with urllib.request.urlopen(f"{metrics_url}/metrics", timeout=5) as answer:
+    with urllib.request.urlopen(f"{metrics_url}/metrics", timeout=WAIT_S) as answer:
         assert 'rabbitmq_cluster="east"' in answer.read().decode()
 
 
@@ -99,7 +100,7 @@ def test_a_connection_is_listed_and_can_be_closed_with_a_reason(api):
     assert api.get(path("channels", f"{found['name']} (1)"))["number"] == 1
     assert api.ask("DELETE", place, X_Reason="moving node") == (204, None)
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker) as error:
-        connection.process_data_events(5)
+        connection.process_data_events(WAIT_S)
     assert "moving node" in error.value.reply_text
     assert api.ask("GET", place)[0] == 404
 

@@ -52,8 +52,10 @@ def test_queue_pages_are_filtered_and_sorted(many, query, found, counts):
 
 
 def test_a_paginated_queue_has_the_same_fields_as_in_the_full_list(many):
-    whole = many.get("queues/many")
-    assert many.get("queues/many?page=1")["items"] == whole
+    # The statistics can change between the two requests.
+    wait_until(
+        lambda: many.get("queues/many") == many.get("queues/many?page=1")["items"], "they agree"
+    )
     assert many.get("queues/many?page=1&disable_stats=true&columns=name")["items"][0] == {
         "name": "q0"
     }

@@ -190,6 +190,7 @@ def test_a_user_searches_and_changes_only_readable_objects(site):
             assert site.ask(f"{resource}/{action}", where="id:b")[0] == 401
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("path", "fields", "why"),
     [
@@ -232,6 +233,7 @@ def become_worker(site, name):
         site.channel.basic_consume(queue, print)
 
 
+@pytest.mark.long
 def test_any_node_searches_and_changes_the_whole_cluster():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with cluster(3, management=management) as nodes:
@@ -340,6 +342,7 @@ def test_an_event_names_the_messages_only_to_users_who_may_read_them(site):
         assert ("patient" in str(found), found[0]["details"]["withheld"]) == (False, ["where"])
 
 
+@pytest.mark.long
 def test_newer_than_spares_the_messages_from_before_a_failover():
     with cluster(3, management=MANAGEMENT) as nodes:
         port = nodes._nodes[0].wait().http_listeners[0]["port"]

@@ -14,6 +14,7 @@ from amqbroker.management.listings import listing, queue_ranking
 from amqbroker.management.listings.queue_item import QueueItem
 from tests.admin.health_requests import GUEST, get
 from tests.support.admin.api import Api
+from tests.support.polling import WAIT_S
 
 PAGE = "/api/queues?page=1"
 PAGE_SIZE = 7
@@ -67,6 +68,7 @@ def paged(api, query):
     return found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sort", STABLE_SORTS)
 def test_the_pages_add_up_to_the_whole_list(mixed, sort):
     for reverse, selection in product(("true", "false"), SELECTIONS):
@@ -121,7 +123,7 @@ def test_monitoring_requests_read_no_idle_queue_that_they_do_not_return(
 
     for module in (listing, queue_ranking, queue_values):
         monkeypatch.setattr(module, "QueueItem", item)
-    urllib.request.urlopen(f"{metrics_url}/metrics", timeout=5).close()
+    urllib.request.urlopen(f"{metrics_url}/metrics", timeout=WAIT_S).close()
     for path in ("overview", "consumers", "nodes", "vhosts"):
         api.get(path)
     assert read == []
@@ -133,6 +135,7 @@ def test_monitoring_requests_read_no_idle_queue_that_they_do_not_return(
     api.ask("DELETE", "vhosts/idle")
 
 
+@pytest.mark.long
 def test_a_page_is_sorted_by_the_values_of_all_nodes():
     management = {"listeners": ["127.0.0.1:0"], "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:

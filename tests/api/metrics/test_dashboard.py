@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.support.polling import WAIT_S
+
 DASHBOARD = Path(__file__).parents[3] / "config" / "grafana.json"
 PATHS = ("/metrics", "/metrics/detailed?family=queue_coarse_metrics&family=queue_metrics")
 # Prometheus adds these labels to what it reads.
@@ -46,7 +48,7 @@ def served(api, metrics_url):
     api.put("queues/%2F/shown", {})
     found = {}
     for path in PATHS:
-        with urllib.request.urlopen(metrics_url + path, timeout=5) as answer:
+        with urllib.request.urlopen(metrics_url + path, timeout=WAIT_S) as answer:
             families = text_string_to_metric_families(answer.read().decode())
         for family in families:
             for sample in family.samples:
@@ -76,6 +78,7 @@ def test_names_in_extracts_the_metrics_and_labels_of_a_query():
     assert found == ({"rabbitmq_a", "rabbitmq_b"}, {"vhost", "queue", "instance", "name"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("panel", PANELS, ids=lambda panel: panel["title"])
 def test_every_metric_and_label_of_a_panel_is_served(panel, served):
     for target in panel["targets"]:

@@ -35,6 +35,7 @@ def test_a_client_problem_is_explained_as_plain_text_and_is_no_failure(running):
     assert result.output.count("\\x1b[2J") == 2
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("form", FORMATS)
 def test_no_format_passes_control_characters_to_a_terminal_or_passwords(running, form, monkeypatch):
     monkeypatch.setattr(click.testing._NamedTextIOWrapper, "isatty", lambda _: True)

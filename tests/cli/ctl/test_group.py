@@ -54,6 +54,7 @@ def test_an_unknown_option_is_named_in_the_error() -> None:
     assert "--colour" in result.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("command", "text"),
     [

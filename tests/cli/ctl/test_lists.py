@@ -77,6 +77,7 @@ def test_an_unknown_column_or_vhost_is_reported(running: Broker) -> None:
     )
 
 
+@pytest.mark.long
 def test_shell_completion_offers_queue_vhost_and_user_names(running: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         for name in ("orders", "invoices", "orders.dead"):

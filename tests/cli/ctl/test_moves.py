@@ -51,6 +51,7 @@ def test_messages_move_to_another_queue(running: Broker) -> None:
     assert (count(running, "first"), count(running, "dead")) == (3, 1)
 
 
+@pytest.mark.long
 def test_a_move_in_the_background_is_listed_and_cancelled(running: Broker) -> None:
     begun = invoke(running, "move_messages", "dead", "first", "--rate", "1", "--no-wait")
     assert "list_moves" in begun.stdout, begun.stderr

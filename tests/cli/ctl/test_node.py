@@ -58,6 +58,7 @@ def test_an_invalid_disk_limit_exits_with_64(running: Broker) -> None:
         assert wrong.exit_code == 64, args
 
 
+@pytest.mark.long
 def test_stop_app_and_start_app_stop_and_restart_the_broker(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     with broker_process(folder, listeners=[f"127.0.0.1:{free_port()}"]) as process:

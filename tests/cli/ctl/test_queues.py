@@ -9,6 +9,7 @@ import pytest
 
 from amqbroker.testing import Broker
 from tests.support.admin.ctl import invoke
+from tests.support.polling import WAIT_S
 
 
 @pytest.fixture
@@ -65,13 +66,13 @@ def test_close_commands_disconnect_clients_with_a_reason(running: Broker) -> Non
     pid = invoke(running, "list_connections", "-s", "pid").stdout.strip()
     assert invoke(running, "close_connection", pid, "because").stdout == "connection closed\n"
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="because"):
-        first.sleep(5)
+        first.sleep(WAIT_S)
     second = pika.BlockingConnection(pika.URLParameters(running.url))
     assert invoke(running, "close_all_user_connections", "guest", "night").stdout == (
         "1 connection closed\n"
     )
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="night"):
-        second.sleep(5)
+        second.sleep(WAIT_S)
     assert invoke(running, "close_all_connections", "-p", "/", "x").stdout == (
         "0 connections closed\n"
     )

@@ -50,6 +50,7 @@ def test_offsets_are_set_listed_and_deleted(running):
         assert (result.exit_code != 0, reason in result.output) == (True, True), result.output
 
 
+@pytest.mark.long
 def test_peek_and_columns_cover_segments_and_the_journal(running):
     assert [int(each["payload"]) for each in rows(running, "peek", "log")] == list(range(COUNT))
     assert "x-stream-offset: 3" in invoke(running, "peek", "log", "--offset=3", "--count=1").stdout

@@ -54,6 +54,7 @@ OTHERWISE = ("rabbitmqctl import_definitions definitions.json",)
 WRONG_USE = 64
 
 
+@pytest.mark.nightly
 def test_output_and_exit_codes_match_the_rabbitmq_recording(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic, Queue
 
 from amqbroker.queues.statistics import reasons
+from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.replicas import declared
@@ -49,7 +50,7 @@ BODIES = [b"%02d" % number for number in range(12)]
 
 
 @pytest.mark.parametrize("limit", [{"x-max-length": 5}, {"x-max-length-bytes": 10}])
-@pytest.mark.parametrize("leader", "ab")
+@long_after(1, "leader", "ab")
 def test_dead_letters_wait_for_a_full_queue_with_a_local_or_remote_leader(leader, limit):
     cluster = MemoryCluster()
     declare_limited_target(cluster, leader, **limit)
@@ -64,6 +65,7 @@ def test_dead_letters_wait_for_a_full_queue_with_a_local_or_remote_leader(leader
     assert queue(cluster, "a").blocked_dead_letters() == 0
 
 
+@pytest.mark.long
 def test_delayed_messages_wait_for_a_full_remote_queue():
     cluster = MemoryCluster()
     declare_limited_target(cluster, "b", **{"x-max-length": 5})

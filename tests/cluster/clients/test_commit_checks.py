@@ -90,6 +90,7 @@ def test_a_commit_check_is_resent_to_the_new_leader_after_a_failover(is_full):
     assert (count(cluster, "debits"), count(cluster, "credits")) == (int(not is_full), 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("down_s", [0, 10])
 def test_a_commit_publishes_nothing_if_an_unreplicated_target_is_down(down_s):
     cluster = bank(credits=None)
@@ -163,6 +164,7 @@ def test_a_commit_after_a_failover_fails_only_if_its_delivery_timed_out(timeout_
     assert (count(cluster, "debits"), count(cluster, "credits")) == (is_late, not is_late)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("home", "bc")
 def test_a_commit_fails_if_its_delivery_was_reassigned_before_a_failover(home):
     """The new leader is the client's node in one case, and another node in the other."""

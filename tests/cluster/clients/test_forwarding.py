@@ -244,6 +244,7 @@ def test_a_publish_that_reaches_a_resigned_leader_is_not_nacked():
     assert answers(ch) == []
 
 
+@pytest.mark.long
 def test_a_mirror_forced_to_lead_accepts_a_resent_publish_that_it_had_discarded():
     """When the mirror is made leader, it has not caught up yet and no longer has the message."""
     cluster = MemoryCluster("abcd")

@@ -8,6 +8,8 @@ from amqbroker.cluster.membership.in_memory import InMemoryCoordinator, InMemory
 from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
+pytestmark = pytest.mark.long
+
 
 class InMemory:
     """Creates coordinators that share one in-memory store."""

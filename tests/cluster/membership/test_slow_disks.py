@@ -19,6 +19,7 @@ def traffic():
     return Traffic()
 
 
+@pytest.mark.long
 def test_a_slow_mirror_is_reported_and_leaves_the_in_sync_set():
     traffic = without_slow_mirror()
     cluster = traffic.cluster
@@ -32,6 +33,7 @@ def test_a_slow_mirror_is_reported_and_leaves_the_in_sync_set():
     assert [each.delivery_tag for each in items(traffic.ch)] == [traffic.count + 1]
 
 
+@pytest.mark.long
 def test_a_slow_mirror_keeps_receiving_messages_while_out_of_sync():
     traffic = without_slow_mirror()
     traffic.run(5)
@@ -39,10 +41,12 @@ def test_a_slow_mirror_keeps_receiving_messages_while_out_of_sync():
     assert queue(traffic.cluster, "a").placement.standby == ["c"]
 
 
+@pytest.mark.nightly
 def test_a_slow_mirror_rejoins_only_after_its_disk_recovers():
     scripted_mirrors.rejoin_after_recovery()
 
 
+@pytest.mark.long
 def test_a_mirror_that_is_slow_only_under_load_does_not_flap(traffic):
     slow_down(traffic.cluster.nodes["c"], 2.0, only_above_bytes=900)
     traffic.run(50)
@@ -73,6 +77,7 @@ def test_a_paused_process_is_not_mistaken_for_a_slow_disk(traffic):
     assert not traffic.logged(SLOW_TEXT)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", [{"min-in-sync": 3}, {"replication": "async"}])
 def test_a_slow_mirror_stays_in_sync_if_required_or_asynchronous(traffic, policy):
     set_policy(traffic.cluster.administered, "/", "p", "^q", policy)
@@ -82,6 +87,7 @@ def test_a_slow_mirror_stays_in_sync_if_required_or_asynchronous(traffic, policy
     assert traffic.logged(SLOW_TEXT) == 1
 
 
+@pytest.mark.long
 def test_no_mirror_leaves_the_in_sync_set_if_the_leaders_disk_is_slow_too(traffic):
     for node in "bc":
         slow_down(traffic.cluster.nodes[node], 1.5)
@@ -89,6 +95,7 @@ def test_no_mirror_leaves_the_in_sync_set_if_the_leaders_disk_is_slow_too(traffi
     assert traffic.history == ["abc"]
 
 
+@pytest.mark.nightly
 def test_a_slow_mirror_rejoins_the_in_sync_set_when_the_queue_has_too_few_replicas():
     traffic = without_slow_mirror()
     traffic.cluster.nodes["a"].stop()
@@ -102,6 +109,7 @@ def test_a_slow_mirror_rejoins_the_in_sync_set_when_the_queue_has_too_few_replic
     assert traffic.cluster.nodes["c"].has_on_disk(b"last")
 
 
+@pytest.mark.long
 def test_a_restarted_leader_learns_that_a_mirrors_disk_is_slow():
     traffic = without_slow_mirror()
     cluster = traffic.cluster

@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from tests.support.cluster.access import broker, channel
 from tests.support.cluster.memory import MemoryCluster
 
@@ -17,6 +19,7 @@ def check_loads(cluster):
         assert [loads.total(name) for name in "abc"] == [counted[name] for name in "abc"]
 
 
+@pytest.mark.long
 def test_leader_counts_follow_declarations_deletions_and_failovers():
     cluster = MemoryCluster()
     check_loads(cluster)

@@ -42,6 +42,7 @@ def test_locator_picks_the_node_with_fewest_leaders(cluster, arguments):
     assert found[0] == "b"
 
 
+@pytest.mark.long
 def test_random_locator_derives_the_leader_from_the_name(cluster):
     found = leaders(cluster, ANY, 20)
     assert set(found) == set("abc")

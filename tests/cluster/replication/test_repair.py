@@ -61,6 +61,7 @@ def test_a_mirror_copies_only_the_messages_of_its_damaged_segment(cluster):
     at_rest.check_copies(cluster)
 
 
+@pytest.mark.long
 def test_a_disk_that_keeps_failing_does_not_fill_up_with_damaged_files(cluster):
     for number in range(6, 6 + REPAIRS_WITH_KEPT_FILES + 2):
         find_damage(cluster, "a")

@@ -41,6 +41,7 @@ def dependent_queues(cluster, node, **how):
     return sorted(queue.name for queue in found)
 
 
+@pytest.mark.long
 def test_a_lagging_replica_and_its_recovery_are_each_logged_once(cluster):
     cluster.nodes["c"].stop()
     cluster.advance(8.0)
@@ -57,6 +58,7 @@ def test_a_lagging_replica_and_its_recovery_are_each_logged_once(cluster):
     ]
 
 
+@pytest.mark.long
 @pytest.mark.interpreted
 def test_check_that_spans_several_ticks_counts_every_queue(cluster, monkeypatch):
     monkeypatch.setattr("amqbroker.cluster.replication.reports.QUEUES_PER_TICK", 1)
@@ -66,6 +68,7 @@ def test_check_that_spans_several_ticks_counts_every_queue(cluster, monkeypatch)
     assert line.startswith("3 queues led by this node have had no in-sync replica")
 
 
+@pytest.mark.long
 def test_queues_with_too_few_replicas_are_logged_in_one_line(cluster):
     for node in "ac":
         cluster.nodes[node].stop()

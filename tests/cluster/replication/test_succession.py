@@ -4,6 +4,7 @@ import pytest
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.disk_faults import (
     HEAL_S,
@@ -51,6 +52,7 @@ def test_acknowledged_messages_do_not_return_from_a_reverted_replica():
     assert contents(cluster, "c") == []
 
 
+@pytest.mark.long
 def test_replicas_of_a_priority_queue_are_compared_across_all_priorities():
     """Mirror `a` joins after some high-priority messages were consumed.
 
@@ -99,7 +101,8 @@ def test_a_replica_whose_disk_reverts_to_when_it_had_been_removed_is_not_chosen_
     assert contents(cluster, "c") == [0, 1, 2]
 
 
-@pytest.mark.parametrize(
+@long_after(
+    1,
     ("definition", "waits"),
     [
         ({"ha-params": ["node-a", "node-b", "node-c"]}, True),

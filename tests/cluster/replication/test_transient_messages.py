@@ -12,6 +12,7 @@ from amqbroker.queues.replication.transient_messages import SYNC_BYTES
 from amqbroker.queues.waiting.due_times import PAGE_INDEXES
 from amqbroker.store.format.segment_file import SegmentWriter
 from amqbroker.store.journal.journal import Journal
+from tests.support.cases import nightly_after
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
@@ -72,7 +73,8 @@ class Application:
                     ch.send(Basic.Reject(message.tag, requeue=True))
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.long) for n in (1, 2, 3))])
+@pytest.mark.long
+@nightly_after(1, "seed", range(4))
 @pytest.mark.parametrize("name", OPTIONS)
 def test_messages_from_before_the_policy_survive(name, seed):
     cluster, random = MemoryCluster(), Random(f"{name} {seed}")
@@ -108,6 +110,7 @@ def test_messages_from_before_the_policy_survive(name, seed):
         assert not any(line.log.backlog.segments for line in queue(cluster, node.name).lines())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit_memory", [small_memory, without_memory])
 def test_a_schedule_from_before_the_policy_survives_a_failover(limit_memory):
     cluster = MemoryCluster()

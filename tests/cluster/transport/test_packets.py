@@ -10,6 +10,7 @@ from amqbroker.cluster.transport.packing import Packer, PacketError, Unpacker
 messages = st.lists(st.tuples(st.integers(1, 255), st.binary(max_size=50)), max_size=5)
 
 
+@pytest.mark.long
 @given(st.lists(messages, max_size=4), st.data())
 def test_packets_are_reassembled_in_order_from_any_fragmentation(turns, data):
     sent = b""

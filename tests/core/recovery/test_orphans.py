@@ -151,6 +151,7 @@ def test_an_unreplicated_queue_adopts_its_orphaned_deduplication_ids():
     assert channel(cluster, "b").get_bodies("q") == [b"2"]
 
 
+@pytest.mark.long
 def test_a_replicated_stream_adopts_orphaned_messages_without_offset_gaps():
     cluster = make_cluster()
     publish(declare(cluster, "b", {"x-queue-type": "stream"}), range(3), name="q")
@@ -165,6 +166,7 @@ def test_a_replicated_stream_adopts_orphaned_messages_without_offset_gaps():
     assert (reader.numbers(), reader.offsets()) == ([0, 1, 2, 3], [0, 1, 2, 3])
 
 
+@pytest.mark.long
 def test_a_replica_adopts_its_orphaned_messages_and_can_become_leader():
     cluster = make_cluster()
     set_policy(cluster.administered, "/", "ha", "^q", {"ha-mode": "all"})

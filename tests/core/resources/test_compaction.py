@@ -146,6 +146,7 @@ def test_compacting_an_old_file_leaves_queues_in_newer_files_in_memory(
     assert old not in journal.files_by_number or journal.files_by_number[old].live_count == 0
 
 
+@pytest.mark.long
 def test_a_long_tail_in_the_oldest_file_becomes_a_segment(node: MemoryNode, ch: Channel) -> None:
     journal = node.broker.journal
     journal.file_bytes_max = 20_000
@@ -162,6 +163,7 @@ def test_a_long_tail_in_the_oldest_file_becomes_a_segment(node: MemoryNode, ch: 
     assert ch.get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_a_dead_letter_queued_behind_evicted_dead_letters_does_not_block_compaction(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -196,6 +198,7 @@ def test_a_dead_letter_queued_behind_evicted_dead_letters_does_not_block_compact
     assert len(node._disk.files) < 10
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("file_bytes_max", [2000, 20_000], ids=["crowded", "sparse"])
 @pytest.mark.parametrize("arguments", [{}, {"x-message-deduplication": True}])
 def test_an_idle_message_does_not_block_compaction_on_mirrors(
@@ -257,6 +260,7 @@ def test_a_search_visits_a_few_queues_per_turn(node: MemoryNode, ch: Channel) ->
     assert all(node.queue(name).ready_count() == 1 for name in names)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("arguments", [{}, {"x-group-header": "g"}], ids=["unacked", "blocked"])
 def test_a_search_visits_a_large_holder_in_slices(
     node: MemoryNode, ch: Channel, arguments: FieldTable
@@ -321,6 +325,7 @@ def test_a_search_visits_the_dead_letters_that_wait_for_a_read_over_several_turn
     assert search.turn_count == 4
 
 
+@pytest.mark.long
 def test_queues_that_take_several_batches_to_page_out_are_not_also_rewritten(
     node: MemoryNode, ch: Channel
 ) -> None:

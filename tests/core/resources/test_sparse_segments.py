@@ -79,6 +79,7 @@ def test_long_retry_delays_keep_only_their_own_space(node, ch):
     assert [each.properties.headers["x-delivery-count"] for each in retried] == [1, 1, 1]
 
 
+@pytest.mark.long
 def test_mirrors_rewrite_their_segments_too():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **SCHEDULE)

@@ -12,6 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from amqbroker import cli, testing
 from amqbroker.management.listings.state_columns import STATE_COLUMNS
 from tests.support.admin.api import Api
+from tests.support.polling import WAIT_S
 
 MANAGEMENT = {"listeners": ["127.0.0.1:0"], "metrics_listeners": ["127.0.0.1:0"]}
 # Each state has a different message count and body size.
@@ -75,7 +76,7 @@ def ctl(api, *words):
 def metrics(api):
     listeners = api.get("overview")["listeners"]
     (port,) = (each["port"] for each in listeners if each["protocol"] == "http/prometheus")
-    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=10) as answer:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=WAIT_S) as answer:
         families = text_string_to_metric_families(answer.read().decode())
     return {sample.name: sample.value for family in families for sample in family.samples}
 
@@ -143,6 +144,7 @@ def test_purge_and_delete_report_the_number_of_removed_messages(api, path, count
     assert api.ask("DELETE", "queues/%2F/full/contents") == (204, None)
 
 
+@pytest.mark.long
 def test_state_requests_are_forwarded_to_the_leader():
     management = {**MANAGEMENT, "metrics_listeners": []}
     with testing.cluster(nodes=2, management=management) as nodes:

@@ -274,6 +274,7 @@ def test_escaped_text_is_found_and_a_compressed_body_is_reported(make_node, fiel
     assert outcome(text="x-gzip") == ([b"?"], [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("restarts", [False, True])
 def test_scheduled_messages_are_decoded_only_in_blocks_that_may_match(node, restarts) -> None:
     ch = declare(node)

@@ -10,6 +10,7 @@ import trustme
 
 from amqbroker.auth.passwords import verify
 from tests.operations.setup.generated import bundle, config, run, snapshot
+from tests.support.cases import long_after
 
 
 def test_a_new_cluster_is_secure_and_keeps_its_secrets():
@@ -32,8 +33,8 @@ def test_a_new_cluster_is_secure_and_keeps_its_secrets():
         assert Path("east", name).stat().st_mode & 0o077 == 0
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
+@long_after(
+    4,
     ("line", "refusal"),
     [
         ("init east a b c", "already exists"),

@@ -15,8 +15,7 @@ import pytest
 from tests.support.cluster.zookeeper import is_installed
 
 
-@pytest.mark.long
-@pytest.mark.io
+@pytest.mark.nightly
 @pytest.mark.skipif(not is_installed(), reason="needs ZooKeeper")
 def test_a_trial_cluster_survives_a_node_and_cleans_up():
     command = [sys.executable, "-m", "amqbroker", "cluster", "trial"]

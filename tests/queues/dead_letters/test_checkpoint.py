@@ -112,6 +112,7 @@ def test_a_new_leader_continues_from_the_checkpoint():
     assert ch.get_bodies("small") == BODIES
 
 
+@pytest.mark.long
 def test_pending_dead_letters_survive_target_deletion_and_failover():
     cluster = MemoryCluster()
     add_target(channel(cluster, "b"), "full", {**QUORUM, **FULL})

@@ -122,6 +122,7 @@ class DeathHistoryModel:
         return False
 
 
+@pytest.mark.nightly
 @given(
     all_tables,
     st.lists(st.tuples(QUEUES, REASONS, st.sampled_from([None, "é", "k2"])), min_size=1),
@@ -164,6 +165,7 @@ VALUES = st.sampled_from(
 )
 
 
+@pytest.mark.long
 @given(
     st.lists(
         st.tuples(
@@ -201,6 +203,7 @@ def test_the_caching_builder_builds_the_same_dead_letters_as_the_uncached_one(
             message = made.message
 
 
+@pytest.mark.long
 @given(all_tables.filter(lambda table: "x-death" not in table), st.booleans())
 def test_x_death_from_a_publisher_is_ignored_in_any_header_order(
     table: FieldTable, mark: bool

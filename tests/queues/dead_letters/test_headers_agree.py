@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -117,6 +118,7 @@ def published_message(random):
     return Message(1, encode_address(*random.choices(NAMES, k=2)), 0, header, b"", False)
 
 
+@pytest.mark.long
 @given(st.randoms(use_true_random=True))
 def test_repeated_deaths_give_the_bytes_of_the_reference(random):
     builder, message = DeadLetterBuilder(), published_message(random)

@@ -17,6 +17,7 @@ from tests.support.queues.paging import COUNT, fail_sector_read, numbers, press,
 FILES_MAX = 10
 
 
+@pytest.mark.long
 def test_rejected_evicted_messages_are_read_and_dead_lettered(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -67,6 +68,7 @@ def test_dead_letters_keep_the_order_of_their_rejects(node: MemoryNode, ch: Chan
     assert numbers(ch) == [500, 1000, 3]
 
 
+@pytest.mark.long
 def test_evicted_messages_over_the_delivery_limit_are_dead_lettered(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -75,6 +77,7 @@ def test_evicted_messages_over_the_delivery_limit_are_dead_lettered(
     assert numbers(ch) == [0, 1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_crash_restores_dead_letters_that_were_still_being_read(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -105,6 +108,7 @@ def assert_nothing_is_left(node: MemoryNode) -> None:
     assert (memory.evicted_unacked_count, memory.bytes, node._disk.segments) == (0, 0, {})
 
 
+@pytest.mark.nightly
 def test_a_deleted_queue_still_sends_its_dead_letters(node: MemoryNode, ch: Channel) -> None:
     reject_all_and_delete(node, ch, rejected(node, ch))
     assert numbers(ch) == list(range(COUNT))
@@ -120,6 +124,7 @@ def delete_while_the_target_is_full(node: MemoryNode, ch: Channel) -> None:
     assert node.broker.memory.evicted_unacked_count > 0
 
 
+@pytest.mark.long
 def test_a_deleted_queue_keeps_its_segments_while_the_target_is_full(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -128,6 +133,7 @@ def test_a_deleted_queue_keeps_its_segments_while_the_target_is_full(
     assert_nothing_is_left(node)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("clean", [True, False])
 def test_a_restart_removes_the_segments_that_a_deleted_queue_kept(
     node: MemoryNode, ch: Channel, clean: bool
@@ -138,6 +144,7 @@ def test_a_restart_removes_the_segments_that_a_deleted_queue_kept(
     assert_nothing_is_left(node)
 
 
+@pytest.mark.long
 def test_dead_letters_in_a_corrupt_block_are_skipped_and_counted_as_lost(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -155,6 +162,7 @@ def test_dead_letters_in_a_corrupt_block_are_skipped_and_counted_as_lost(
     assert node.broker.context.damage.lost_message_count == COUNT - len(found)
 
 
+@pytest.mark.long
 def test_dead_letters_missing_from_a_truncated_segment_are_counted_as_lost(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -170,6 +178,7 @@ def test_dead_letters_missing_from_a_truncated_segment_are_counted_as_lost(
     assert node.broker.context.damage.lost_message_count == COUNT - len(found)
 
 
+@pytest.mark.long
 def test_an_unreadable_dead_letter_is_lost_and_the_rest_are_routed(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -217,6 +226,7 @@ def test_a_message_whose_page_out_failed_is_dead_lettered_from_memory(
     assert node.queue("dead").ready_count() == 1
 
 
+@pytest.mark.long
 def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -246,6 +256,7 @@ def test_a_dead_letter_queued_behind_evicted_ones_does_not_pin_the_journal(
     assert len(broker.journal._files) < FILES_MAX
 
 
+@pytest.mark.long
 def test_a_nack_of_many_paged_out_messages_reads_each_about_once(
     node: MemoryNode, ch: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:

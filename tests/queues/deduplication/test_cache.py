@@ -14,6 +14,7 @@ from amqbroker.queues.deduplication import cache as deduplication
 from amqbroker.queues.deduplication.message_ids import digest_of
 from amqbroker.queues.rules.effective import Rules
 from tests.queues.deduplication.deduplicated import HEADER, ONCE, declare, ids_of, publish
+from tests.support.cases import long_after
 from tests.support.disk_nodes import SmallDiskNode
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode, core
@@ -459,7 +460,7 @@ class DeduplicationModel:
         self.node.advance(self.chance.choice((0, 0.5, 3)))
 
 
-@pytest.mark.parametrize("seed", range(12))
+@long_after(4, "seed", range(12))
 def test_the_deduplication_cache_matches_the_reference_model(seed: int) -> None:
     ids = DeduplicationModel(random.Random(seed))
     for _ in range(100):

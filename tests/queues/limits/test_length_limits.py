@@ -202,6 +202,7 @@ def test_a_purge_cancels_a_pending_overflow() -> None:
     assert ch.get_bodies("q") == [b"n4", b"n5"]
 
 
+@pytest.mark.long
 def test_a_requeue_overflow_larger_than_the_per_turn_limit_is_fully_dropped(ch: Channel) -> None:
     count = DROPS_PER_TURN + 10
     ch.declare_queue("q", arguments={"x-max-length": 5})
@@ -225,6 +226,7 @@ def test_a_byte_limit_is_enforced_after_a_restart() -> None:
     assert ch.get_bodies("q") == [b"2", b"3", b"4", b"ab"]
 
 
+@pytest.mark.long
 def test_overflow_drops_a_bounded_number_of_messages_per_turn(
     node: MemoryNode, ch: Channel
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from pamqp.common import FieldTable
 
 from amqbroker.queues.paging.memory import SMALL_READ_BYTES
@@ -90,6 +91,7 @@ def test_a_purge_settles_requeued_messages_that_were_evicted(node: MemoryNode, c
     assert len(node.channel().get_bodies("q")) == 1
 
 
+@pytest.mark.long
 def test_requeued_messages_from_segments_are_evicted_without_a_rewrite(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -108,6 +110,7 @@ def test_requeued_messages_from_segments_are_evicted_without_a_rewrite(
     assert ch.get_bodies("q") == bodies[1:]
 
 
+@pytest.mark.long
 def test_requeued_messages_that_were_never_paged_out_are_paged_out(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -119,6 +122,7 @@ def test_requeued_messages_that_were_never_paged_out_are_paged_out(
     assert node.channel().get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_unacked_messages_are_left_out_of_a_segment_of_requeued_ones(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -137,6 +141,7 @@ def test_unacked_messages_are_left_out_of_a_segment_of_requeued_ones(
     assert node.channel().get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_an_unacked_get_is_left_out_of_a_segment_of_requeued_messages(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -150,6 +155,7 @@ def test_an_unacked_get_is_left_out_of_a_segment_of_requeued_messages(
     assert node.channel().get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_paging_requeued_messages_skips_those_acked_in_the_same_turn(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -191,6 +197,7 @@ def test_a_purge_drops_evicted_messages_but_keeps_unacked_ones(
     assert node.queue("q").ready_count() == 5
 
 
+@pytest.mark.long
 def test_an_ack_in_the_turn_of_a_page_out_is_not_counted_against_the_segment(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -218,6 +225,7 @@ def test_an_ack_in_the_turn_of_a_page_out_is_not_counted_against_the_segment(
     assert node.channel().get_bodies("q") == bodies[-1:]
 
 
+@pytest.mark.long
 def test_a_pending_dead_letter_is_left_out_of_a_segment_of_requeued_messages(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -234,6 +242,7 @@ def test_a_pending_dead_letter_is_left_out_of_a_segment_of_requeued_messages(
     assert node.channel().get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_a_message_with_a_delivery_count_is_paged_out_after_a_restart(
     node: MemoryNode, ch: Channel
 ) -> None:
@@ -253,6 +262,7 @@ def test_a_message_with_a_delivery_count_is_paged_out_after_a_restart(
     assert node.channel().get_bodies("q") == bodies
 
 
+@pytest.mark.long
 def test_eviction_keeps_the_delivery_count_of_a_transient_message(
     node: MemoryNode, ch: Channel
 ) -> None:

@@ -28,6 +28,7 @@ def loaded_below(entries, cutoff):
     return [each for each in entries if each.index < cutoff and not each.message.is_evicted()]
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(
     st.lists(

@@ -72,6 +72,7 @@ def test_a_short_tail_is_not_paged_out() -> None:
     assert context.memory.spilling_lines == []
 
 
+@pytest.mark.long
 def test_half_of_an_overlong_tail_is_paged_out() -> None:
     context = QueueContext(make_memory())
     memory = context.memory
@@ -180,6 +181,7 @@ def test_threaded_reads_are_larger_only_while_memory_is_ample(reads: int, length
     assert memory.read_length() == length
 
 
+@pytest.mark.long
 def test_a_growing_backlog_is_written_to_segments_without_journaling(
     node: MemoryNode, ch: Channel
 ) -> None:

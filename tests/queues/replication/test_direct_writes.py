@@ -133,6 +133,7 @@ def test_messages_wait_for_space_on_a_full_disk():
     assert Reader(node.channel()).drain() == list(range(BUSY + 8))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_a_crash_at_any_disk_call_keeps_every_confirmed_message(is_encrypted):
     call, has_crashed = 0, True

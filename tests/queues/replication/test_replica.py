@@ -127,6 +127,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @given(STEPS, st.lists(st.integers(0, 60), unique=True, max_size=5), st.booleans())
 def test_a_promoted_mirror_delivers_exactly_the_replicated_messages(
     steps: list[tuple[str, int, int]], held: list[int], writes_directly: bool

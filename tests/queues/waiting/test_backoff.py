@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from amqbroker.exchanges.base import Table
 from amqbroker.queue_options import TIME_MS_MAX
 from amqbroker.queues.waiting.backoff import Backoff, read_backoff
+from tests.support.cases import long_after
 
 INTEGER_MAX = 2**63 - 1
 
@@ -111,7 +112,8 @@ def _read(arguments: Table, definition: Table) -> Backoff | None:
 
 @pytest.mark.parametrize("line_id", [1, 5 << 32, (1 << 63) - 1])
 @pytest.mark.parametrize("varies", ["index", "requeues"])
-@pytest.mark.parametrize(
+@long_after(
+    3,
     ("max_ms", "delay_ms", "shortest", "longest"),
     [
         (0, 1000, 1000, 1500),

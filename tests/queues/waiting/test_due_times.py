@@ -41,6 +41,7 @@ def test_a_crash_does_not_bring_back_a_delay_that_was_ended(node, ch):
     assert list(bodies(consumer(node))) == [b"a0"]
 
 
+@pytest.mark.long
 def test_a_handover_keeps_the_remaining_delay():
     cluster = MemoryCluster()
     ch, worker = declared(cluster, "b", **RETRIES), channel(cluster, "c")
@@ -66,6 +67,7 @@ def test_a_leader_that_restarts_and_leads_again_keeps_the_delay():
     assert list(bodies(worker)) == [b"a0"]
 
 
+@pytest.mark.nightly
 def test_a_failover_restores_many_delays_before_it_delivers_or_drops_anything():
     cluster = MemoryCluster()
     ch = declared(cluster, "b", **RETRIES, **{"x-max-length": 1})
@@ -97,6 +99,7 @@ def test_a_mirror_that_was_down_learns_the_delays():
     assert queue(cluster, "c").retrying_count() == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_purged", [False, True])
 def test_a_delay_survives_in_a_segment_that_has_lost_transient_messages(node, ch, is_purged):
     ch.declare_queue("q", durable=True, arguments=RETRIES)

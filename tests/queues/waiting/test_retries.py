@@ -55,6 +55,7 @@ def test_the_multiplier_makes_the_delays_grow_exponentially(node, ch):
         ch.reject(ch.must_get("q").tag)
 
 
+@pytest.mark.nightly
 def test_due_retries_are_requeued_in_batches(node, ch):
     count = 3 * SHARE
     fail(node, ch, count)

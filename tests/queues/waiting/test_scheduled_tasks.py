@@ -7,6 +7,7 @@ from amqbroker.management.policies import set_policy
 from tests.queues.waiting.groups import GROUPS
 from tests.queues.waiting.retries import RETRIES, consumer, policy
 from tests.support.admin.memory_command import Command
+from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared, kill_leader
 from tests.support.queues.paging import PagingNode, press
@@ -83,7 +84,8 @@ def test_an_overflow_spares_due_tasks(any_node):
 
 @pytest.mark.parametrize("has_worker", [False, True])
 @pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize(
+@long_after(
+    2,
     ("limit", "kept"),
     [(ONE, [b"-3"]), (TTL, []), (TTL | GROUPS, []), (TTL | {"x-max-priority": 3}, [])],
 )
@@ -195,6 +197,7 @@ def test_a_task_with_its_own_expiration_shields_no_other_message(node):
     assert counts(node.queue("q")) == (1, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", [TTL, TTL | GROUPS, ONE])
 def test_paged_out_due_tasks_keep_their_order(limit):
     node = PagingNode()

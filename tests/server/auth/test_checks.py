@@ -53,6 +53,7 @@ def by_command(running, name, password):
     return True
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("log_in", [over_amqp, over_http, by_command])
 def test_external_and_internal_users_log_in_only_with_valid_passwords(running, log_in):
     for password in ("wrong", "crash", "token:guest"):

@@ -95,6 +95,7 @@ def test_auth_requests_have_the_same_fields_as_in_rabbitmq(service, method):
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "response",
     ["deny", "allowed nobody", "", (500, "allow"), (302, "allow"), "allow " * RESPONSE_BYTES_MAX],
@@ -135,6 +136,7 @@ def test_the_service_never_sees_a_proxied_client_as_local(
     assert service.requests[-1][2]["ip"] == address
 
 
+@pytest.mark.long
 def test_a_hanging_service_delays_only_the_clients_that_wait_for_it(running, service):
     waiting, other = open_channel(running, "waiting"), open_channel(running, "other")
     service.hangs = lambda kind, fields: kind == "user" or fields["username"] == "waiting"
@@ -153,6 +155,7 @@ def test_a_hanging_service_delays_only_the_clients_that_wait_for_it(running, ser
         peer.drop()
 
 
+@pytest.mark.nightly
 def test_an_auth_service_timeout_refuses_the_command(service, caplog):
     with broker(auth={"http": service.settings(timeout_s=1)}) as started:
         ch = open_channel(started, "ann")
@@ -176,6 +179,7 @@ def test_an_unreachable_auth_service_is_logged_once_without_the_password(caplog)
     assert "hunter2" not in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_trusted", [True, False])
 def test_the_services_certificate_is_verified(tmp_path, is_trusted):
     authority = Authority(tmp_path)
@@ -276,6 +280,7 @@ def test_the_service_authorizes_the_name_in_a_client_certificate(service, tmp_pa
         assert not logs_in(started, "device", "")
 
 
+@pytest.mark.long
 def test_internal_users_can_be_switched_off(service, tmp_path):
     service.respond = lambda kind, fields: (
         "allow" if kind != "user" or fields.get("password") == "external" else "deny"

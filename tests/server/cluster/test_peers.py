@@ -12,6 +12,8 @@ from amqbroker.server.cluster.resolver import Resolver
 from tests.server.cluster.linked_nodes import Node, are_connected, until
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.long
+
 
 @asynccontextmanager
 async def running(*names, secrets=(b"secret", b"secret")):

@@ -7,7 +7,7 @@ import pytest
 
 from amqbroker.server.cluster.resolver import Resolver
 
-pytestmark = pytest.mark.io
+pytestmark = pytest.mark.long
 
 
 def test_the_last_address_is_used_until_a_lookup_finds_another():

@@ -49,7 +49,7 @@ def test_a_key_source_error_names_the_setting_but_reveals_no_key(
     assert KEY not in str(caught.value) + str(capfd.readouterr())
 
 
-@pytest.mark.parametrize("script", ["sleep 60; :", "exec >&-; sleep 60; :"])
+@pytest.mark.parametrize("script", ["sleep 3600; :", "exec >&-; sleep 3600; :"])
 def test_a_hanging_key_command_is_killed(script: str, tmp_path: Path) -> None:
     with pytest.raises(KeysUnavailableError, match=r"sh did not finish within 0\.05 s"):
         load_keys(Encryption(key_command=f"sh -c '{script}'"), tmp_path, timeout_s=0.05)
@@ -63,6 +63,7 @@ def test_a_missing_encryption_extra_names_the_install_command(
         load_keys(Encryption(keys=KEY), tmp_path)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("source", "value", "status"),
     [

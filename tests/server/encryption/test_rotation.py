@@ -6,6 +6,7 @@ import json
 import signal
 from pathlib import Path
 
+import pytest
 from pamqp.commands import Basic
 
 from amqbroker.cli.control import status_rows
@@ -28,6 +29,7 @@ def key_usage(process: BrokerProcess) -> dict[str, int]:
     return {key["id"]: key["bytes"] for key in ask(process, "status")["result"]["encryption_keys"]}
 
 
+@pytest.mark.long
 def test_no_encrypted_file_reveals_a_body_a_name_or_a_password_hash(tmp_path: Path) -> None:
     settings = {
         "encryption": {"keys": ONE.hex()},
@@ -69,6 +71,7 @@ def test_no_encrypted_file_reveals_a_body_a_name_or_a_password_hash(tmp_path: Pa
         assert restored.channel().get_bodies("secret queue") == bodies
 
 
+@pytest.mark.long
 def test_a_key_is_replaced_without_a_restart(tmp_path: Path) -> None:
     file = tmp_path / "keys"
     write_keys(file, ONE)
@@ -92,6 +95,7 @@ def test_a_key_is_replaced_without_a_restart(tmp_path: Path) -> None:
         assert process.channel().get_bodies("q") == [b"old"]
 
 
+@pytest.mark.long
 def test_damaged_encrypted_data_prevents_startup_unless_on_damage_is_skip(tmp_path: Path) -> None:
     data, encryption = tmp_path / "data", {"keys": ONE.hex()}
     with broker_process(data, encryption=encryption) as process:

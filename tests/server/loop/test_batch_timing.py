@@ -22,6 +22,7 @@ from amqbroker.server.loop.batch_timing import (
 from amqbroker.server.loop.runner import Runner
 from tests.server.empty_files import read_nothing
 from tests.support.node import MemoryNode
+from tests.support.polling import WAIT_S
 from tests.support.store.journal import make_message
 
 WRITE_S = 0.0003
@@ -119,7 +120,6 @@ def test_other_work_ends_the_wait(work):
     assert not traffic.wait.postpones(traffic.now)
 
 
-@pytest.mark.io
 def test_the_runner_writes_a_message_whose_acknowledgement_never_comes():
     traffic = Traffic()
     written = []
@@ -150,7 +150,7 @@ def test_the_runner_writes_a_message_whose_acknowledgement_never_comes():
         traffic.deliver()
         await turn(runner)
         traffic.now += WRITE_S
-        with anyio.fail_after(10):
+        with anyio.fail_after(WAIT_S):
             while len(written) == SCORE_MIN:
                 await runner.wait_turn()
         assert traffic.journal.synced_position < traffic.position

@@ -143,6 +143,7 @@ def test_collected_garbage_raises_no_alarm_although_the_allocator_keeps_it():
     assert not alarms.memory_is_low
 
 
+@pytest.mark.long
 def test_a_full_collection_frees_frozen_cycles(examined):
     cycles = [[] for _ in range(10_000)]
     for each in cycles:

@@ -40,6 +40,7 @@ from tests.server.empty_files import read_nothing
 from tests.support.interpreted import needs_interpreted
 from tests.support.node import MemoryNode
 from tests.support.peer import Peer
+from tests.support.polling import WAIT_S
 from tests.support.queues.paging import fill
 from tests.support.sockets import SocketTransport
 
@@ -57,9 +58,10 @@ def test_persistent_publishes_are_confirmed_and_retrievable_in_order(amqp_broker
         assert bodies == [str(number).encode() for number in range(20)]
 
 
+@pytest.mark.long
 @pytest.mark.amqp_broker(limits={"handshake_timeout_s": 1})
 def test_an_idle_connection_is_closed_after_the_handshake_timeout(amqp_broker: Broker) -> None:
-    with socket.create_connection((amqp_broker.host, amqp_broker.port), timeout=30) as client:
+    with socket.create_connection((amqp_broker.host, amqp_broker.port), timeout=WAIT_S) as client:
         assert client.recv(1) == b""
 
 
@@ -150,6 +152,7 @@ def test_a_burst_into_a_growing_backlog_briefly_postpones_the_batch(
     assert anyio.run(count_turns) == turns
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("has_backlog", "clients"), [(True, 1), (True, 2), (False, 1)])
 def test_journal_writes_block_the_event_loop_only_if_a_sole_client_publishes_to_a_backlog(
     has_backlog, clients
@@ -240,7 +243,7 @@ class BusyJob:
 
     def resume(self):
         if self._channel.prefetch_default:
-            self.was_answered = self.answered.wait(3)
+            self.was_answered = self.answered.wait(WAIT_S)
             self.ended.set()
             return
         end = time.monotonic() + 2 * SLOW_TURN_S
@@ -263,7 +266,7 @@ def test_a_reply_does_not_wait_for_the_deferred_work_of_a_busy_node(peers, monke
     ch.call(commands.Tx.Select(), commands.Tx.SelectOk)
     ch.qos(7)
     jobs[0].answered.set()
-    assert jobs[0].ended.wait(10)
+    assert jobs[0].ended.wait(WAIT_S)
     assert jobs[0].was_answered
 
 
@@ -274,7 +277,7 @@ def test_a_slow_password_check_does_not_block_other_clients(
     go = threading.Event()
 
     def slow_verify(stored: str | None, password: bytes) -> bool:
-        go.wait(10)
+        go.wait(WAIT_S)
         return verify(stored, password)
 
     other = peers.connect().open_channel()
@@ -348,7 +351,7 @@ def test_a_disk_read_triggered_by_another_read_starts_immediately() -> None:
         disk = node._disk
         edge = runner.Runner(node.node, lambda _batch, _done: None, no_thread, disk.read_at)
         edge.end_turn()
-        with anyio.fail_after(10):
+        with anyio.fail_after(WAIT_S):
             while not node.queue("dead").ready_count():
                 await edge.wait_turn()
 
@@ -383,7 +386,7 @@ def test_a_control_command_reports_a_failed_journal_write(
     with pika.BlockingConnection(pika.URLParameters(amqp_broker.url)) as connection:
         connection.channel().queue_declare("q", durable=True)
     monkeypatch.setattr(os, "writev", refuse)
-    with ControlClient(Path(amqp_broker.config.data_dir), 15) as client:
+    with ControlClient(Path(amqp_broker.config.data_dir), WAIT_S) as client:
         answer = client.ask("delete_queue", {"vhost": "/", "name": "q"})
         again = client.ask("delete_queue", {"vhost": "/", "name": "q"})
     text = "the change was made, but will not survive a restart: the disk is full"
@@ -457,7 +460,7 @@ def test_turns_continue_until_messages_that_are_on_disk_have_been_evicted():
     async def evict():
         made = runner.Runner(node.node, None, read_nothing, lambda *_: None, lambda: node.now)
         made.end_turn()
-        with anyio.fail_after(5):
+        with anyio.fail_after(WAIT_S):
             while memory.evicted_unacked_count < 200:
                 await made.wait_turn()
         made.halt()

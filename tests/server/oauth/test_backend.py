@@ -122,6 +122,7 @@ def test_an_external_users_connections_can_be_closed_by_name(running, trusted):
         connection.channel()
 
 
+@pytest.mark.long
 def test_token_permissions_apply_to_http_requests_forwarded_to_other_nodes(trusted):
     token = trusted.token("tag:management configure:*/mine* read:*/mine* write:*/amq.default")
     settings = {"auth": {"oauth": trusted.settings()}, "management": API_ONLY}

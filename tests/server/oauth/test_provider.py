@@ -12,6 +12,7 @@ from amqbroker.config.model import OAuth
 from amqbroker.server.oauth import provider as provider_module
 from amqbroker.server.oauth.provider import DISCOVERY_PATH, RETRY_INTERVAL_S, Provider
 from tests.support.auth.provider import Issuer
+from tests.support.polling import WAIT_S
 
 
 @pytest.fixture
@@ -72,11 +73,12 @@ def test_the_keys_survive_a_failed_download(issuer, caplog, status, body, reason
 
 def test_a_broker_without_keys_retries_soon_and_logs_once(issuer, monkeypatch, caplog):
     monkeypatch.setattr(provider_module, "FIRST_RETRY_INTERVAL_S", 0.0)
+    monkeypatch.setattr(provider_module, "RETRY_INTERVAL_S", 3600)
     issuer.overrides["/jwks_uri"] = (503, "")
     provider = Follower(issuer).provider
 
     async def outage():
-        with anyio.fail_after(RETRY_INTERVAL_S / 3):
+        with anyio.fail_after(WAIT_S):
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(provider.run)
                 while not provider.keys:
@@ -142,7 +144,7 @@ def test_a_changed_key_file_is_reloaded_without_contacting_the_provider(
 
     async def replace_file(text, is_noticed):
         file.write_text(text)
-        with anyio.fail_after(10):
+        with anyio.fail_after(WAIT_S):
             while not is_noticed():  # noqa: ASYNC110 - the provider signals no event
                 await anyio.sleep(0.001)
 

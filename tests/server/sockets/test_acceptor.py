@@ -86,6 +86,7 @@ def test_a_trusted_address_must_send_a_header(server):
     peer.drop()
 
 
+@pytest.mark.long
 def test_an_unfinished_header_times_out(caplog):
     with broker(listeners=LISTENERS, limits={"handshake_timeout_s": 1}) as started:
         peer = connect(started.port, b"PROXY TCP4 ")
@@ -114,6 +115,7 @@ def test_listings_show_the_proxied_address_after_listeners_are_resumed():
         peer.close()
 
 
+@pytest.mark.long
 def test_every_cluster_node_sees_the_proxied_client_address():
     with cluster(2, listeners=LISTENERS, users=USERS) as nodes:
         first, second = (int(url.rpartition(":")[2].partition("/")[0]) for url in nodes.urls)

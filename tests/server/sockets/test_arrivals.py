@@ -17,7 +17,7 @@ from amqbroker.testing import broker
 from tests.support.auth.certificates import Authority
 from tests.support.client import Client, publish
 
-pytestmark = [pytest.mark.io, pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs POLLRDHUP")
 
 # These times are in rounds.
 TIMEOUT, HANDSHAKE = 12, 4

@@ -98,6 +98,7 @@ def test_an_address_taken_between_bind_and_listen_fails_startup() -> None:
         asyncio.run(start(rival.getsockname()[1], rival))
 
 
+@pytest.mark.long
 def test_one_failed_listener_closes_all_listeners(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.create_server(("", 0)) as free:
         port = free.getsockname()[1]

@@ -10,6 +10,7 @@ from amqbroker import testing
 from amqbroker.management.parameters import clear_parameter, set_parameter
 from tests.support.auth.certificates import Authority
 from tests.support.links.sites import shovel_value
+from tests.support.polling import WAIT_S
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +40,7 @@ def outcome(broker, author="", **keys):
     async def attempt():
         value = shovel_value(**keys)
         runner.administer(lambda core: set_parameter(core, "/", "shovel", "s", value, author))
-        with anyio.fail_after(15):
+        with anyio.fail_after(WAIT_S):
             while not (found := runner.node.relay.statuses()) or found[0].state == "starting":
                 await runner.wait_turn()
         return found[0].state, found[0].reason
@@ -54,6 +55,7 @@ def _without_shovel(broker):
     thread.call(lambda: thread.runner.administer(lambda b: clear_parameter(b, "/", "shovel", "s")))
 
 
+@pytest.mark.long
 def test_a_shovel_moves_messages_over_tcp_and_tls(broker, authority, tmp_path):
     (tmp_path / "password").write_text("s3cret\n")
     certificate, key = authority.issue("maker")
@@ -69,10 +71,11 @@ def test_a_shovel_moves_messages_over_tcp_and_tls(broker, authority, tmp_path):
         channel = connection.channel()
         for body in bodies:
             channel.basic_publish("", "in", body)
-        deliveries = channel.consume("out", auto_ack=True, inactivity_timeout=15)
+        deliveries = channel.consume("out", auto_ack=True, inactivity_timeout=WAIT_S)
         assert [next(deliveries)[2] for _ in bodies] == bodies
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("uri", "reason"),
     [

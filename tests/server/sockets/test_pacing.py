@@ -81,6 +81,7 @@ async def attach(node, runner, channels):
     return ends
 
 
+@pytest.mark.nightly
 def test_clients_that_wait_for_their_cleanup_get_no_requeued_messages():
     """Such a delivery would count as an attempt, and be lost without acknowledgements."""
     node = MemoryNode()
@@ -107,6 +108,7 @@ def test_clients_that_wait_for_their_cleanup_get_no_requeued_messages():
     assert (queue.ready_count(), queue.line.ready.head().deliveries) == (1, 1)
 
 
+@pytest.mark.long
 def test_fewer_clients_are_cleaned_up_per_iteration_if_they_have_many_consumers():
     node = MemoryNode()
     channels = [node.channel() for _ in range(8)]
@@ -154,6 +156,7 @@ def test_output_for_many_clients_is_written_in_several_iterations():
     asyncio.run(test())
 
 
+@pytest.mark.long
 def test_many_paused_connections_resume_in_several_iterations():
     node = MemoryNode()
     channels = [node.channel() for _ in range(COUNT)]
@@ -179,6 +182,7 @@ def test_many_paused_connections_resume_in_several_iterations():
     asyncio.run(test())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["the alarm ends", "the broker closes them"])
 def test_publishers_that_an_alarm_blocks_are_not_checked_in_every_turn(ending):
     node = MemoryNode()
@@ -213,6 +217,7 @@ def test_publishers_that_an_alarm_blocks_are_not_checked_in_every_turn(ending):
     asyncio.run(test())
 
 
+@pytest.mark.long
 def test_a_closed_socket_that_waits_for_its_cleanup_keeps_few_objects_alive():
     node = MemoryNode()
     channels = [node.channel() for _ in range(CALLS_PER_ROUND + 100)]

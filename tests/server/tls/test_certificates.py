@@ -25,6 +25,7 @@ from amqbroker.server.tls.expiry import format_time, parse_certificates
 from amqbroker.server.tls.loaded import Certificates
 from amqbroker.testing import broker
 from tests.support.auth.certificates import PAST, Authority, running, serial_of
+from tests.support.polling import WAIT_S
 from tests.support.process import BrokerProcess, broker_process
 
 
@@ -222,7 +223,7 @@ def test_sighup_reloads_valid_certificates_and_rejects_invalid_ones(
     tls = {"certificate": certificate, "key": key}
     with broker_process(tmp_path / "data", tls_listeners=["127.0.0.1:0"], tls=tls) as process:
         first = serial_of(process.tls_port, authority)
-        raw = socket.create_connection(("127.0.0.1", process.tls_port), timeout=30)
+        raw = socket.create_connection(("127.0.0.1", process.tls_port), timeout=WAIT_S)
         with authority.client().wrap_socket(raw, server_hostname="localhost") as before:
             authority.issue("broker")
             assert serial_of(process.tls_port, authority) == first
@@ -260,7 +261,7 @@ def test_sighup_reloads_the_trusted_ca_certificates(authority: Authority, tmp_pa
     with broker_process(tmp_path / "data", tls_listeners=["127.0.0.1:0"], tls=tls) as process:
 
         def is_let_in(certificate: tuple[str, str]) -> bool:
-            raw = socket.create_connection(("127.0.0.1", process.tls_port), timeout=30)
+            raw = socket.create_connection(("127.0.0.1", process.tls_port), timeout=WAIT_S)
             context = authority.client(certificate)
             try:
                 with context.wrap_socket(raw, server_hostname="localhost") as client:

@@ -10,6 +10,7 @@ from amqbroker.config import Config, Limits
 from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.sessions.channel import REVOKED_TAGS_MAX
+from tests.support.cases import long_after
 from tests.support.cluster.access import channel
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.node import MemoryNode
@@ -225,7 +226,8 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
 
 
 @pytest.mark.parametrize("via", ["a", "b"])
-@pytest.mark.parametrize(
+@long_after(
+    2,
     ("queue", "product", "body", "closes"),
     [
         ("jobs.DQ", "pika", b"{}", True),

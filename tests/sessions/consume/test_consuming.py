@@ -119,6 +119,7 @@ def test_basic_get_works_while_a_consumer_is_at_its_prefetch_limit(
     ch.expect_delivery(b"2")
 
 
+@pytest.mark.long
 def test_the_output_buffer_of_a_stalled_consumer_is_bounded(node: MemoryNode, ch: Channel) -> None:
     """Once the consumer reads again, it gets every message in order."""
     ch.declare_queue("q")

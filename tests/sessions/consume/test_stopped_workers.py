@@ -4,12 +4,14 @@ import pytest
 from pamqp.commands import Basic
 
 from amqbroker.sessions.consume.stopped_workers import FREE_RETURNS_MAX
+from tests.support.cases import long_after
 from tests.support.cluster.access import channel
 from tests.support.cluster.memory import MemoryCluster
 
 
 @pytest.mark.parametrize("node", "ab")
-@pytest.mark.parametrize(
+@long_after(
+    1,
     ("header", "cancels", "deliveries"),
     [("task", True, FREE_RETURNS_MAX + 1), ("task", False, 1), ("other", True, 1)],
 )

@@ -152,6 +152,7 @@ def test_many_clients_are_unblocked_in_several_turns(node: MemoryNode) -> None:
         assert not ch.peer.waiting()
 
 
+@pytest.mark.long
 def test_many_blocked_publishers_resume_in_several_turns(node: MemoryNode) -> None:
     per_turn = node.broker.budget.size // RESUME_WORK
     channels = [node.channel() for _ in range(per_turn + 5)]

@@ -36,6 +36,7 @@ def ready(bench):
     return bench.channel().declare_queue("mine-q", passive=True).message_count
 
 
+@pytest.mark.long
 def test_a_users_connections_share_a_rate_limit_that_spares_other_users(bench):
     bench.channel().declare_queue("mine-q", durable=True)
     set_user_limits(bench.administered, "guest", {"max-publish-rate": 100})

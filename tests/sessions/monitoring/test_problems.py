@@ -159,6 +159,7 @@ def test_unknown_arguments_do_not_use_up_the_hints(node, ch):
     assert "x-max-length" in only(node)["reason"]
 
 
+@pytest.mark.long
 def test_refused_logins_show_no_password_and_do_not_displace_other_users(node):
     refuse(node, "guest", properties={"connection_name": "amqp://guest:wrong-pw@host/"})
     for number in range(PROBLEMS_PER_GROUP_MAX + 1):

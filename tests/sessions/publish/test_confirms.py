@@ -123,6 +123,7 @@ class Client:
 WAYS = ["publish", "taken", "refused", "synced"]
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.sampled_from(WAYS), st.integers(0, 9)), min_size=20, max_size=60))
 def test_a_publish_that_waits_for_other_nodes_does_not_delay_later_confirms(
     steps: list[tuple[str, int]],

@@ -42,6 +42,7 @@ def test_an_invalid_expiration_is_refused_with_a_reason(text: str, reason: str) 
     assert caught.value.explanation == f"invalid expiration '{text}': {reason}"
 
 
+@pytest.mark.nightly
 @given(st.text(max_size=255) | st.from_regex(r"[+-]?[0-9]{1,255}", fullmatch=True))
 def test_only_integers_in_range_are_accepted_as_an_expiration(text: str) -> None:
     try:

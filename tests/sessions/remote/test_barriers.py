@@ -6,6 +6,7 @@ import pytest
 from pamqp.commands import Basic, Channel, Connection, Exchange, Queue
 
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
+from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.messages import PERSISTENT
@@ -48,7 +49,7 @@ def test_the_reply_follows_the_requeue(cluster, ending):
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-@pytest.mark.parametrize("ending", ENDINGS)
+@long_after(1, "ending", ENDINGS)
 def test_the_reply_does_not_wait_for_a_dead_or_frozen_leader(cluster, ending, is_killed):
     number, method, reply = ENDINGS[ending]
     ch = channel(cluster, "c")
@@ -150,7 +151,7 @@ NO_WAIT_CHANGES = [
 
 
 @pytest.mark.parametrize("change", NO_WAIT_CHANGES, ids=lambda each: each.name)
-@pytest.mark.parametrize("ending", [*CLOSES, "recover"])
+@long_after(1, "ending", [*CLOSES, "recover"])
 def test_a_reply_follows_the_commit_of_an_earlier_no_wait_change(cluster, change, ending):
     ch = channel(cluster, "a")
     cluster.late = {("a", "c")}

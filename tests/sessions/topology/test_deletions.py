@@ -21,6 +21,7 @@ from amqbroker.runtime.scheduler import (
 from amqbroker.server.loop.runner import wait_until_durable
 from tests.support import signals
 from tests.support.budgets import UNBINDS_PER_TURN
+from tests.support.cases import long_after
 from tests.support.large_deletions import populate, state_of
 
 COUNT = 5 * UNBINDS_PER_TURN
@@ -28,7 +29,7 @@ DELETIONS = {"q": Queue.Delete(queue="q"), "x": Exchange.Delete(exchange="x")}
 
 
 @pytest.mark.parametrize("name", DELETIONS)
-@pytest.mark.parametrize("is_forced", [True, False])
+@long_after(1, "is_forced", [True, False])
 def test_a_deletion_is_finished_after_its_connection_closes(node, ch, name, is_forced):
     ch.declare_exchange("x", "direct", durable=True)
     ch.declare_queue("q", durable=True)

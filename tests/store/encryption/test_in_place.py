@@ -37,6 +37,7 @@ def contents(disk: FakeDisk) -> dict[str, bytes]:
     return {name: disk.content(name) for name in disk.names()}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("before", "after"), [(False, True), (True, True), (True, False)])
 def test_a_power_failure_during_conversion_leaves_the_old_or_the_new_format(
     before: bool, after: bool

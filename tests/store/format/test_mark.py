@@ -8,6 +8,7 @@ from amqbroker.errors import DiskError
 from amqbroker.store.format.features import ENCRYPTION
 from amqbroker.store.format.mark import MARK_MAGIC, Mark, read_mark
 from amqbroker.store.format.records import FILE_HEADER_BYTES, FLAGGED_VERSION, header_crc
+from tests.support.cases import long_after
 
 DATA = Mark(7, 1 << 40, 5).encode()
 
@@ -25,7 +26,7 @@ def test_a_journal_mark_in_the_older_format_has_no_oldest_file() -> None:
     assert (found.number, found.sequence, found.oldest_file) == (7, 1 << 40, 0)
 
 
-@pytest.mark.parametrize("bit", range(16 * FILE_HEADER_BYTES))
+@long_after(246, "bit", range(16 * FILE_HEADER_BYTES))
 def test_a_flipped_bit_in_the_journal_mark_is_detected(bit: int) -> None:
     data = bytearray(DATA)
     data[bit // 8] ^= 1 << bit % 8

@@ -185,6 +185,7 @@ def test_many_messages_fill_blocks_of_bounded_size() -> None:
     assert sequences == [1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_all_records_of_a_fanout_stay_in_one_block() -> None:
     writer = new_writer()
     message = make_message(bytes(BLOCK_BYTES))

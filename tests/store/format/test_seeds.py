@@ -1,7 +1,5 @@
 """Reading a journal file that has lost its header."""
 
-import pytest
-
 from amqbroker.store.directory import guard_against_lost_sectors, read_directory
 from amqbroker.store.disk import SECTOR_BYTES
 from amqbroker.store.format.features import STREAMS
@@ -34,7 +32,6 @@ def test_a_header_is_recovered_after_the_run_has_changed_its_key_and_features():
     assert bodies(read_directory(disk, disk.keys.keyring())) == {1: [b"kept"]}
 
 
-@pytest.mark.io
 def test_blocks_in_a_message_body_are_not_mistaken_for_the_journal(tmp_path):
     other = open_data_directory(tmp_path)
     other.journal.define(b"user", b"1")
@@ -48,7 +45,6 @@ def test_blocks_in_a_message_body_are_not_mistaken_for_the_journal(tmp_path):
     assert read_directory(disk, disk.keys.keyring()).definitions == {}
 
 
-@pytest.mark.io
 def test_a_real_directory_keeps_the_seeds_of_earlier_runs(tmp_path):
     directory = open_data_directory(tmp_path)
     directory.journal.define(b"user", b"1")

@@ -10,8 +10,6 @@ from amqbroker.store.format.records import journal_name
 from amqbroker.store.io import deletions
 from amqbroker.store.io.files import RealDisk
 
-pytestmark = pytest.mark.io
-
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 @pytest.mark.parametrize("has_space", [True, False])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import zlib
 from itertools import pairwise
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -25,6 +24,7 @@ from amqbroker.store.recovery.inspect import (
     inspect_directory,
     stored_messages,
 )
+from tests.support.cases import long_after
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import SEED, Store
 
@@ -116,7 +116,7 @@ FOLDER = make_folder()
 BITS = {name: len(FOLDER.content(name)) * 8 for name in FOLDER.names()}
 
 
-@pytest.mark.parametrize("name", BITS)
+@long_after(3, "name", BITS)
 @settings(max_examples=60, deadline=None)
 @given(data=st.data())
 def test_a_flipped_bit_is_reported_with_its_file_and_offset(name: str, data: st.DataObject) -> None:

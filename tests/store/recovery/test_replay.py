@@ -169,6 +169,7 @@ def build_folder() -> FakeDisk:
     return disk
 
 
+@pytest.mark.long
 def test_any_flipped_bit_is_reported_and_never_served() -> None:
     disk = build_folder()
     disk.delete(SNAPSHOT_COPY_NAME)

@@ -8,6 +8,8 @@ from urllib.parse import quote
 
 import pika
 
+from tests.support.polling import WAIT_S
+
 
 class Answer:
     """A fully read HTTP response."""
@@ -21,7 +23,7 @@ class Answer:
 class Api:
     """A client for a running broker's API, logged in as a user whose password equals the name."""
 
-    timeout_s = 10
+    timeout_s = WAIT_S
 
     def __init__(self, running, user="guest"):
         self.running = running

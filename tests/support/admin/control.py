@@ -5,19 +5,20 @@ from __future__ import annotations
 from base64 import b64encode
 
 from amqbroker.cli.client import ControlClient, Response
+from tests.support.polling import WAIT_S
 from tests.support.process import BrokerProcess
 
 
 def ask(process: BrokerProcess, command: str, **arguments: object) -> Response:
     """Run a command, and return the response."""
-    with ControlClient(process.data_dir, 60) as client:
+    with ControlClient(process.data_dir, WAIT_S) as client:
         return client.ask(command, arguments)
 
 
 def rows(process: BrokerProcess, command: str, **arguments: object) -> list[list[object]]:
     """Run a listing command, and return its rows."""
     found: list[list[object]] = []
-    with ControlClient(process.data_dir, 15) as client:
+    with ControlClient(process.data_dir, WAIT_S) as client:
         answer = client.ask(command, arguments, found.extend)
     assert answer["result"]["rows"] == len(found)
     return found

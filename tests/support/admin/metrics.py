@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.polling import WAIT_S
+
 RULES = Path(__file__).parents[3] / "config" / "alerts.yaml"
 # These depend on the machine.
 IGNORED = "DiskFull|FewFilesLeft"
@@ -17,7 +19,7 @@ needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="ne
 
 def scrape(url):
     """Return the findings, and the samples with no label but `status`, `reason` or `setting`."""
-    with urllib.request.urlopen(f"{url}/metrics", timeout=10) as answer:
+    with urllib.request.urlopen(f"{url}/metrics", timeout=WAIT_S) as answer:
         text = answer.read().decode()
     name = r'rabbitmq_\w+(?:\{(?:status|reason|setting)="[\w.]+"\})?|rabbitmq_finding_\w+\{.*\}'
     return dict(re.findall(rf"^({name}) (\S+)$", text, re.M))
@@ -47,5 +49,5 @@ def assert_firing(folder, samples, *alerts, earlier=None):
 
 
 def metrics(url):
-    with urllib.request.urlopen(url, timeout=5) as response:
+    with urllib.request.urlopen(url, timeout=WAIT_S) as response:
         return response.read().decode().splitlines()

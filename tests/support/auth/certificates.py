@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from amqbroker.testing import broker
-from tests.support.polling import wait_until
+from tests.support.polling import WAIT_S, wait_until
 from tests.support.process import broker_process
 
 LOOPS = ["asyncio", "uvloop"]
@@ -156,9 +156,9 @@ class Running:
                 usual if port is None else port,
                 ssl_options=options,
                 credentials=credentials or pika.PlainCredentials("guest", "guest"),
-                socket_timeout=30,
-                stack_timeout=30,
-                blocked_connection_timeout=30,
+                socket_timeout=WAIT_S,
+                stack_timeout=WAIT_S,
+                blocked_connection_timeout=WAIT_S,
             )
         )
 
@@ -197,7 +197,7 @@ def running(loop: str, directory: Path, **settings: object) -> Iterator[Running]
 
 def serial_of(port: int, authority: Authority) -> object:
     """Return the serial number of the certificate that the broker presents."""
-    raw = socket.create_connection(("127.0.0.1", port), timeout=30)
+    raw = socket.create_connection(("127.0.0.1", port), timeout=WAIT_S)
     with authority.client().wrap_socket(raw, server_hostname="localhost") as client:
         certificate = client.getpeercert()
         assert certificate is not None

@@ -9,10 +9,10 @@ from amqbroker.auth.decisions import DecisionCache
 from amqbroker.auth.http_grants import login_query
 from amqbroker.auth.sasl import Credentials
 from amqbroker.server.auth.http_backend import SOURCE, HttpBackend
+from tests.support.polling import WAIT_S
 
 KINDS = ("user", "vhost", "resource", "topic")
 CACHE_S = 60.0
-WAIT_S = 15.0
 
 
 def usual_response(kind, fields):

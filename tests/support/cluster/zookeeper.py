@@ -7,6 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
+from tests.support.polling import WAIT_S
 from tests.support.ports import free_port
 
 JARS = Path("/usr/share/java")
@@ -100,7 +101,7 @@ class RealZooKeeper:
             return {}
         return dict(line.split(": ", 1) for line in said.decode().splitlines() if ": " in line)
 
-    def wait(self, timeout_s=30):
+    def wait(self, timeout_s=WAIT_S):
         """Wait until a server accepts requests."""
         end = time.monotonic() + timeout_s
         while not any(self.mode(number) for number in range(len(self.ports))):

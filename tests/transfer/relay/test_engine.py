@@ -102,6 +102,7 @@ def test_a_link_follows_the_leader_through_a_failover_without_duplicates():
     assert sites.far.get_bodies("out") == [*numbers(3), b"last"]
 
 
+@pytest.mark.long
 def test_an_isolated_node_closes_its_links():
     cluster = MemoryCluster()
     sites = Sites(here=cluster)

@@ -85,6 +85,7 @@ def test_a_deleted_link_stops_before_the_next_scan(node: MemoryNode, ch):
     assert (ch.get_bodies("s0"), ch.get_bodies("d0")) == ([b"late"], [])
 
 
+@pytest.mark.long
 def test_a_turn_connects_and_ticks_a_limited_number_of_links(node: MemoryNode, monkeypatch):
     count = LINKS_PER_TURN + 10
     for number in range(count):

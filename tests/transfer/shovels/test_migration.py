@@ -63,6 +63,7 @@ def test_src_skip_mark_skips_marked_messages_and_dest_mark_marks_the_rest(sites)
     assert [(each.body, each.headers) for each in messages] == [(b"ab", marked), (b"7", marked)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_delayed_message_keeps_its_deadline_in_another_broker(is_cluster):
     sites = Sites(here=MemoryCluster() if is_cluster else None)

@@ -1,11 +1,13 @@
 """Questions to the brokers from which shovels read."""
 
 import pika
+import pytest
 
 from amqbroker.operations.migration.brokers.peers import may_read_remote_stream
 from amqbroker.testing import broker
 
 
+@pytest.mark.long
 def test_the_first_uri_that_responds_tells_whether_a_shovel_reads_a_stream():
     def reads_stream(*uris):
         return may_read_remote_stream({"value": {"src-uri": list(uris), "src-queue": "q"}})

@@ -12,6 +12,7 @@ import trustme
 
 from amqbroker.cli.client import BrokerError
 from amqbroker.operations.migration.brokers.rabbitmq import RabbitMQ, split_url
+from tests.support.polling import WAIT_S
 
 OK = b"HTTP/1.0 200 OK\r\n\r\n"
 PLAIN_LISTENER = OK + b'{"listeners": [{"protocol": "amqp", "port": 1}]}'
@@ -34,7 +35,7 @@ def server(*responses, tls=None):
                 connection.sendall(response)
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(20)
+        listener.settimeout(WAIT_S)
         thread = threading.Thread(target=serve)
         thread.start()
         yield urlsplit(f"http{'s' if tls else ''}://a%40b@127.0.0.1:{listener.getsockname()[1]}")

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from amqbroker.operations.setup.files import write_file
 from amqbroker.operations.setup.generation import directory
 from amqbroker.operations.setup.generation.outdated import outdated_nodes
@@ -12,6 +14,7 @@ from tests.support.ports import free_port
 from tests.support.process import broker_process
 
 
+@pytest.mark.long
 def test_only_a_real_change_outdates_a_bundle_or_its_keys(tmp_path):
     plan, port = Plan.new("east"), free_port()
     plan.add_nodes([Node("a", "127.0.0.1", ports=Ports(control=port))])

@@ -11,6 +11,7 @@ from tests.operations.setup.generated import bundle, config, run, snapshot
 SETTINGS = Path("east/settings.yaml")
 
 
+@pytest.mark.long
 def test_a_new_machine_gets_the_settings_and_outdates_no_other():
     run("init east --existing a b c")
     SETTINGS.write_text("encryption: {key_file: files/keys}\ncluster: {copies: 2}\n")

@@ -36,6 +36,7 @@ def edit(old, new):
     CONFIG.write_text(CONFIG.read_text().replace(old, new))
 
 
+@pytest.mark.long
 def test_edits_and_comments_survive_growth_renewal_and_replacement():
     run("init east a")
     install()
@@ -49,6 +50,7 @@ def test_edits_and_comments_survive_growth_renewal_and_replacement():
     assert CONFIG.stat().st_mode & 0o777 == 0o640
 
 
+@pytest.mark.long
 def test_encryption_is_refused_without_space_for_a_copy(tmp_path, monkeypatch):
     with testing.broker(data_dir=str(tmp_path / "data")):
         pass
@@ -83,6 +85,7 @@ def test_an_invalid_edit_is_reported_with_its_place():
         changes()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["tls/.node.pem", ".amqbroker.yaml", ".installed.json"])
 def test_an_interrupted_installation_can_be_repeated(name):
     obstacle = Path("etc", f"{name}.new")
@@ -158,6 +161,7 @@ def test_a_backup_of_the_directory_must_repeat_a_revocation():
     assert "revoke-operator east ann" in problem
 
 
+@pytest.mark.long
 def test_overwriting_an_edit_keeps_the_users_and_the_other_edits():
     run("init east a b c")
     install()

@@ -13,7 +13,6 @@ from tests.support.process import broker_process
 KEY = "ab" * 32
 
 
-@pytest.mark.io
 @pytest.mark.long
 @pytest.mark.usefixtures("_in_temporary_directory")
 def test_only_plaintext_copies_on_a_node_with_a_key_get_a_warning():

@@ -38,6 +38,7 @@ def undo(fallback, keeps_keys=False):
     return found.config
 
 
+@pytest.mark.long
 def test_a_return_outlasts_an_interruption_and_keeps_a_revocation():
     before = CONFIG.read_text()
     run("revoke-operator east admin")
@@ -47,6 +48,7 @@ def test_a_return_outlasts_an_interruption_and_keeps_a_revocation():
     assert list(changes().settings) == [("listeners",)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("process", "ports"), [("1", []), ("2", [1])])
 def test_a_postponed_setting_is_undone_unless_the_broker_has_restarted_with_it(process, ports):
     settings = "listeners: ['0.0.0.0:1']\nlimits: {heartbeat_s: 7}"
@@ -55,12 +57,14 @@ def test_a_postponed_setting_is_undone_unless_the_broker_has_restarted_with_it(p
     assert ([each.port for each in config.listeners], config.limits.heartbeat_s) == (ports, 7)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shared", [7, 8])
 def test_an_edit_that_the_bundle_took_over_returns(shared):
     CONFIG.write_text(CONFIG.read_text() + "limits: {heartbeat_s: 7}\n")
     assert undo(install(f"limits: {{heartbeat_s: {shared}}}")).limits.heartbeat_s == 7
 
 
+@pytest.mark.long
 def test_keys_that_the_data_may_need_stay():
     fallback = install(f"encryption: {{keys: {'ab' * 32}}}\nlisteners: ['0.0.0.0:1']")
     config = undo(fallback, keeps_keys=True)

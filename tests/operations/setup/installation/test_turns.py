@@ -10,7 +10,7 @@ from amqbroker.operations.setup.installation.turns import turn
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.ports import free_port
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(not is_installed(), reason="needs ZooKeeper")]
+pytestmark = pytest.mark.skipif(not is_installed(), reason="needs ZooKeeper")
 
 
 def settings(node, hosts, name="east"):
@@ -18,7 +18,7 @@ def settings(node, hosts, name="east"):
     return load(options={"cluster": cluster}).cluster
 
 
-@pytest.mark.io
+@pytest.mark.nightly
 def test_a_living_holder_keeps_its_turn_for_longer_than_the_lease(zookeeper):
     order = []
 
@@ -32,7 +32,7 @@ def test_a_living_holder_keeps_its_turn_for_longer_than_the_lease(zookeeper):
     assert order == ["a", "b"]
 
 
-@pytest.mark.io
+@pytest.mark.nightly
 def test_the_turn_of_a_killed_installation_expires(zookeeper, request):
     client = KazooClient(zookeeper.hosts)
     client.start()
@@ -42,7 +42,6 @@ def test_the_turn_of_a_killed_installation_expires(zookeeper, request):
         assert client.get("/amqbroker/west:install")[0] == b"b"
 
 
-@pytest.mark.io
 def test_an_installation_can_repair_zookeeper(capsys):
     with turn(settings("a", f"127.0.0.1:{free_port()}"), lease_s=0):
         assert "cannot take turns" in capsys.readouterr().err

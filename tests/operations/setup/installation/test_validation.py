@@ -15,7 +15,6 @@ from tests.operations.setup.generated import run
 
 
 @pytest.mark.long
-@pytest.mark.io
 def test_a_missing_file_is_found_without_writing(tmp_path):
     run("init east a b c")
     plan = msgspec.json.decode(Path("east/plan.json").read_text(), type=Plan)

@@ -1,0 +1,45 @@
+"""A pytest plugin that keeps real timeouts from expiring in the tests of `make test`.
+
+A test that examines one of these timeouts sets it with `monkeypatch`. The `long` and `nightly`
+tests, and brokers in other processes, have the real values.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+import pytest
+
+NEVER_S = 3600.0
+TIMEOUTS = (
+    "amqbroker.admin.body_output.RESERVATION_S",
+    "amqbroker.admin.commands.leases.DISK_TIMEOUT_S",
+    "amqbroker.admin.commands.queues.DISK_TIMEOUT_S",
+    "amqbroker.admin.searching.WRITE_TIMEOUT_S",
+    "amqbroker.api.bodies.LOGIN_TIMEOUT_S",
+    "amqbroker.api.server.IDLE_TIMEOUT_S",
+    "amqbroker.cli.client.COMPLETION_TIMEOUT_S",
+    "amqbroker.cli.client.RESPONSE_TIMEOUT_S",
+    "amqbroker.cli.health.TIMEOUT_S",
+    "amqbroker.history.service.LAST_WRITE_S",
+    "amqbroker.server.oauth.documents.OPTIONAL_PROXY_TIMEOUT_S",
+    "amqbroker.server.oauth.documents.SILENCE_TIMEOUT_S",
+    "amqbroker.server.oauth.provider.TIMEOUT_S",
+    "amqbroker.server.shutdown.FLUSH_TIMEOUT_S",
+    "amqbroker.server.shutdown.WIND_DOWN_TIMEOUT_S",
+    "amqbroker.testing.broker_thread.START_TIMEOUT_S",
+    "amqbroker.testing.broker_thread.STOP_TIMEOUT_S",
+    "amqbroker.testing.clusters.FORMATION_TIMEOUT_S",
+    "pika.connection.Parameters.DEFAULT_SOCKET_TIMEOUT",
+    "pika.connection.Parameters.DEFAULT_STACK_TIMEOUT",
+)
+
+
+# A fixture would not cover the setup of the fixtures that a module shares.
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if not (item.get_closest_marker("long") or item.get_closest_marker("nightly")):
+            for name in TIMEOUTS:
+                patch.setattr(name, NEVER_S)
+        return (yield)
