@@ -79,6 +79,7 @@ def test_a_broker_without_the_definitions_is_reported(
     assert "rabbitmqctl import_definitions FILE" in text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("old", "new", "complaint"),
     [

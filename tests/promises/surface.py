@@ -129,6 +129,7 @@ def settings(running: testing.Broker) -> Iterator[str]:
     tree = json.loads(invoke(running, "environment", "--json").stdout)
     # Replace the values that are specific to this test broker.
     tree |= {"data_dir": "", "listeners": [str(listener) for listener in load().listeners]}
+    tree["limits"]["handshake_timeout_s"] = load().limits.handshake_timeout_s
     for path, default in leaves(tree):
         yield f"config {path} default {json.dumps(default)}"
         variable = "AMQBROKER_" + path.replace(".", "_").upper()

@@ -135,8 +135,8 @@ def test_the_ready_line_shows_the_address_startup_time_and_data_directory(
 ) -> None:
     with broker_process(tmp_path) as process:
         pattern = rf" ready on 127.0.0.1:{process.port} after [\d.]+ s, data in {tmp_path}$"
-        assert re.search("INFO amqbroker amqbroker .*" + pattern, process.lines[0])
-        assert (" (interpreted) " in process.lines[0]) == errors.__file__.endswith(".py")
+        line = process.expect_log("INFO amqbroker amqbroker .*" + pattern)
+        assert (" (interpreted) " in line) == errors.__file__.endswith(".py")
         record_property("start_s", f"{process.start_s:.2f}")
 
 

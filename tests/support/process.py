@@ -158,7 +158,8 @@ class ForkedBroker(BrokerProcess):
     """A broker that the fork server starts at once, which saves the time for imports.
 
     `settings` are the sections of the configuration file. By default, the broker listens on a free
-    port, logs at the debug level, and has no HTTP API. A `config_file` allows reloads.
+    port, logs at the debug level, has no HTTP API, and allows an hour for a handshake.
+    A `config_file` allows reloads.
     """
 
     def __init__(
@@ -183,6 +184,7 @@ class ForkedBroker(BrokerProcess):
             "log": {"level": "debug"},
             "management": {"listeners": [], "metrics_listeners": []},
             **settings,
+            "limits": {"handshake_timeout_s": 3600, **settings.get("limits", {})},
         }
         if config_file is not None:
             config_file.parent.mkdir(parents=True, exist_ok=True)

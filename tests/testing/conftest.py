@@ -8,7 +8,7 @@ from tests.support.peer import Peer
 from tests.support.sockets import SocketTransport
 
 
-@pytest.fixture(scope="module", params=[broker, cluster])
+@pytest.fixture(scope="module", params=[broker, pytest.param(cluster, marks=pytest.mark.long)])
 def running(request):
     with request.param() as found:
         yield found

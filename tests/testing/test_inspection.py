@@ -81,7 +81,6 @@ def test_starting_a_broker_never_changes_the_process_umask(monkeypatch):
         os.umask(before)
 
 
-@pytest.mark.long
 def test_a_test_can_set_a_policy(running, ch):
     running.set_policy("short", "^limited$", {"max-length": 1}, apply_to="queues")
     ch.declare_queue("limited")

@@ -16,7 +16,9 @@ def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     (row,) = found["findings"]
     assert (row["kind"], row["name"], row["count"]) == ("unconsumed", "forgotten", 1)
     assert found["counts"]["unconsumed"] == 1
-    assert api.as_user("management").get("attention")["findings"] == [row]
+    (other,) = api.as_user("management").get("attention")["findings"]
+    # The message grows older between the requests.
+    assert other | {"oldest_message_s": 0} == row | {"oldest_message_s": 0}
     api.put("users/stranger", {"password": "stranger", "tags": "monitoring"})
     found = api.as_user("stranger").get("attention")
     assert found["findings"] == []

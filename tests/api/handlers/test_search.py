@@ -295,6 +295,8 @@ def test_a_celery_countdown_is_explained(site):
     assert "cannot be ended" in refused["warning"]
 
 
+# The crash must come before the broker records the age of its messages.
+@pytest.mark.long
 def test_newer_than_spares_the_messages_of_unknown_age_after_a_crash(tmp_path):
     with broker(data_dir=tmp_path, management=MANAGEMENT) as running:
         site = Site(Api(running))

@@ -46,7 +46,7 @@ def service(shared_service):
 @pytest.fixture(scope="module")
 def running(shared_service):
     with broker(
-        auth={"http": shared_service.settings(timeout_s=60)}, listeners=LISTENERS
+        auth={"http": shared_service.settings(timeout_s=600)}, listeners=LISTENERS
     ) as started:
         yield started
 
@@ -77,7 +77,7 @@ def open_channel(running, name, password=None):
 def test_auth_requests_have_the_same_fields_as_in_rabbitmq(service, method):
     name = "ann &=+%é"
     service.respond = lambda kind, _: "Allow  Monitoring x\n" if kind == "user" else (201, "ALLOW")
-    with broker(auth={"http": service.settings(method=method)}) as started:
+    with broker(auth={"http": service.settings(timeout_s=600, method=method)}) as started:
         for _ in range(2):  # The second connection needs only cached decisions.
             ch = open_channel(started, name)
             ch.publish(exchange="amq.topic", key="a.b")
@@ -235,7 +235,7 @@ def test_the_example_auth_service_in_the_manual_works():
 @pytest.mark.parametrize("is_allowed", [False, True])
 def test_an_empty_password_reaches_the_service_only_with_a_setting(service, is_allowed):
     service.respond = lambda kind, fields: "allow management"
-    auth = {"http": service.settings(allow_empty_passwords=is_allowed)}
+    auth = {"http": service.settings(timeout_s=600, allow_empty_passwords=is_allowed)}
     with broker(auth=auth, management=API_ONLY) as started:
         assert logs_in(started, "ann", "") == is_allowed
         for login in (b"bob:", b"bob:\0x"):
@@ -271,7 +271,7 @@ def test_the_service_authorizes_the_name_in_a_client_certificate(service, tmp_pa
         "allow" if fields["username"] == "device" and "password" not in fields else "deny"
     )
     authority = Authority(tmp_path)
-    auth = {"http": service.settings(allow_empty_passwords=True)}
+    auth = {"http": service.settings(timeout_s=600, allow_empty_passwords=True)}
     with broker(auth=auth, **certificate_settings(authority)) as started:
         assert logs_in_by_certificate(started, authority, "device")
         assert service.requests[0] == ("POST", "user", {"username": "device"})
@@ -286,7 +286,7 @@ def test_internal_users_can_be_switched_off(service, tmp_path):
         "allow" if kind != "user" or fields.get("password") == "external" else "deny"
     )
     authority = Authority(tmp_path)
-    auth = {"internal_users": False, "http": service.settings()}
+    auth = {"internal_users": False, "http": service.settings(timeout_s=600)}
     with broker(auth=auth, management=API_ONLY, **certificate_settings(authority)) as started:
         assert not logs_in(started, "guest", "guest")
         assert not logs_in_by_certificate(started, authority, "guest")

@@ -10,6 +10,7 @@ from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.server.cluster.credentials import PeerCredentials
 from amqbroker.server.cluster.peers import Peers
 from amqbroker.server.resources.file_limit import FileLimit
+from tests.support.polling import WAIT_S
 from tests.support.ports import free_port
 
 
@@ -106,7 +107,7 @@ class Node:
 
 async def until(condition):
     """Wait until `condition` holds."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S):
         while not condition():  # noqa: ASYNC110 - no event announces an arbitrary condition
             await asyncio.sleep(0.005)
 

@@ -13,6 +13,7 @@ from amqbroker.server.sockets.connection import Connection
 from amqbroker.server.sockets.pacing import CALLS_PER_ROUND, PacedCalls, PacedScan
 from amqbroker.server.sockets.protocol import ClientProtocol
 from tests.support.node import MemoryNode
+from tests.support.polling import WAIT_S
 
 COUNT = CALLS_PER_ROUND + 20
 
@@ -97,7 +98,7 @@ def test_clients_that_wait_for_their_cleanup_get_no_requeued_messages():
         for far in await attach(node, runner, channels):
             far.close()
         counts = {COUNT}
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             while runner.connections:
                 await asyncio.sleep(0)
                 counts.add(len(runner.connections))
@@ -122,7 +123,7 @@ def test_fewer_clients_are_cleaned_up_per_iteration_if_they_have_many_consumers(
         for far in await attach(node, runner, channels):
             far.close()
         closed_per_iteration = []
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             while before := len(runner.connections):
                 await asyncio.sleep(0)
                 closed_per_iteration.append(before - len(runner.connections))
@@ -150,7 +151,7 @@ def test_output_for_many_clients_is_written_in_several_iterations():
         runner.abort()
         for far in ends:
             far.close()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await runner.wait_all_closed()
 
     asyncio.run(test())
@@ -168,7 +169,7 @@ def test_many_paused_connections_resume_in_several_iterations():
             connection.pause_reading()
         runner.end_turn()
         counts = {COUNT}
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             while runner.paused_connections:
                 await asyncio.sleep(0)
                 counts.add(len(runner.paused_connections))
@@ -197,7 +198,7 @@ def test_publishers_that_an_alarm_blocks_are_not_checked_in_every_turn(ending):
         for connection in runner.connections.values():
             connection.pause_reading()
         runner.end_turn()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             for _ in range(COUNT // CALLS_PER_ROUND + 3):
                 await asyncio.sleep(0)
             assert not runner.paused_connections
@@ -237,7 +238,7 @@ def test_a_closed_socket_that_waits_for_its_cleanup_keeps_few_objects_alive():
         assert len(gc.get_objects()) - before < 2 * 100
         for each in transports + ends:
             each.close()
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await runner.wait_all_closed()
         runner.halt()
 

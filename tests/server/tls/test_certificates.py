@@ -216,6 +216,8 @@ def send_sighup(process: BrokerProcess, expected: str) -> str:
     return process.expect_log(expected, start)
 
 
+# The signal must come before the broker notices the new files by itself.
+@pytest.mark.long
 def test_sighup_reloads_valid_certificates_and_rejects_invalid_ones(
     authority: Authority, tmp_path: Path
 ) -> None:
@@ -252,6 +254,8 @@ def test_sighup_reloads_valid_certificates_and_rejects_invalid_ones(
         assert serial_of(process.tls_port, authority) == second
 
 
+# The signal must come before the broker notices the new files by itself.
+@pytest.mark.long
 def test_sighup_reloads_the_trusted_ca_certificates(authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path, "other")
     accepted = tmp_path / "accepted.pem"

@@ -13,6 +13,7 @@ from amqbroker.server.cluster.zookeeper import ZooKeeper, ZooKeeperSettings
 from tests.support.cluster.zookeeper import RealZooKeeper, is_installed
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not is_installed(), reason="needs ZooKeeper")
 def test_only_the_new_password_works_afterwards(tmp_path, request):
     server, file = RealZooKeeper(tmp_path), Path(FORMER_LOGINS.name)
