@@ -330,6 +330,9 @@ cluster:
   # Maximum rate at which this node copies replicas that move to other nodes. Replicas that a queue lacks are copied at full speed.
   # A reload applies it at once.
   rebalance_bytes_per_second: 33554432
+  # How long a silent node's clients keep their messages, consumers and temporary queues. Other clients take over 6 seconds later.
+  # The controller's value applies to all nodes, and a reload applies it at once.
+  absence_timeout_s: 30
   # After an outage of three or more nodes, how long a node waits for a second one that was in sync before it continues with its
   # own data, which a faulty disk may have left out of date. 0 waits without limit, until `amqbroker ctl take_over`.
   witness_timeout_s: 60

@@ -24,7 +24,7 @@ Glossary, from the lowest layer up:
     forwarding    sending a publish to the queue's leader, and keeping it until it is acknowledged
     proxy         executes commands on a queue's leader for a client connected to another node
     claim         a consumer and its unsettled messages, as reported to a new leader
-    reservation   holds the messages and consumers of a node's clients while that node is cut off
+    reservation   holds the messages and consumers of a node's clients while that node is silent
     failover      moving leadership away from a failed node; a handover is the planned equivalent
 
 docs/internals/REPLICATION.md shows the layers and traces a definition change and a failover.

@@ -56,6 +56,8 @@ class Ticker(TimerTarget):
         """Run one tick and schedule the next."""
         self._gateway.laggards.tick(now, now - self._due_at)
         self._due_at = now + TICK_S
+        election = self._gateway.nodes.election
+        election.own_absence_timeout_s = self._broker.config.cluster.absence_timeout_s
         self._gateway.cluster.tick(now)
         self._gateway.tick(now)
         self._broker.timers.set(self._due_at, self, kind)

@@ -25,6 +25,7 @@ def _iter_settings(section: Struct, path: str = "") -> Iterator[tuple[str, objec
 _CLUSTER_SETTINGS: Final = tuple(path for path, _ in _iter_settings(Cluster(), "cluster."))
 # The prefixes of the cluster settings that a reload applies.
 _RELOADABLE: Final = (
+    "cluster.absence_timeout_s",
     "cluster.ephemeral_disk",
     "cluster.secret",
     "cluster.previous_secret",

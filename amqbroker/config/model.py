@@ -423,6 +423,7 @@ class Cluster(Struct, frozen=True, forbid_unknown_fields=True):
     ephemeral_disk: bool = False
     copies: Annotated[int, Meta(ge=1, le=7)] = 1
     rebalance_bytes_per_second: Annotated[int, Meta(ge=65_536, le=1 << 40, extra=SIZE)] = 33_554_432
+    absence_timeout_s: Annotated[int, Meta(ge=0, le=3600)] = 30
     witness_timeout_s: Annotated[int, Meta(ge=0, le=86_400)] = 60
     demote_lagging_nodes: bool = True
     bind: NodeListener = NodeListener("127.0.0.1")

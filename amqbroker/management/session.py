@@ -14,7 +14,7 @@ from pamqp.base import Frame
 from amqbroker.auth.permissions import EVERYTHING, Permissions
 from amqbroker.auth.users import ADMINISTRATOR, IMPERSONATOR, User
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import Redirect, give_up, is_stranded
+from amqbroker.core.cluster_api import Redirect, is_stranded
 from amqbroker.core.names import queue_resource
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
@@ -103,10 +103,8 @@ class Session:
         except Redirect as redirect:
             queue, cluster = redirect.queue, self._broker.cluster
             if queue is not None and is_stranded(cluster, queue):
-                give_up(cluster, queue)
-                if not queue.deleted:
-                    raise leader_changed_error(queue.name) from None
-                return self.execute(frame, client_node)
+                text = f"queue '{queue.name}' is waiting for its node, which is not responding"
+                raise ManagementError(REFUSED, f"{text}: try later, or delete it") from None
             # Any other redirect means that the object already exists and is equivalent.
             return 0
         except AmqpError as error:

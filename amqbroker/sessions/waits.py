@@ -19,7 +19,14 @@ class Wait:
     `is_for_messages`, which are being read, committed or released, causes no connection.blocked.
     """
 
-    __slots__ = ("is_commit", "is_for_messages", "is_transient", "position", "reply")
+    __slots__ = (
+        "admits_settlements",
+        "is_commit",
+        "is_for_messages",
+        "is_transient",
+        "position",
+        "reply",
+    )
 
     def __init__(
         self,
@@ -35,4 +42,7 @@ class Wait:
         # Whether `position` is that of a change which only has to be applied on all nodes.
         self.is_transient = is_transient
         self.is_commit = is_commit
+        # Whether acknowledgements may overtake the command, which can wait long for a silent node.
+        # They never overtake another deferred command, such as the publish of a job's result.
+        self.admits_settlements = False
         self.is_for_messages = is_for_messages

@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Channel, Queue
 
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.placement import REMOTE_LEADER
+from tests.support.cluster.absences import declare_dead
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared
 
@@ -204,10 +205,8 @@ def test_a_late_no_ack_delivery_from_a_former_leader_closes_no_channel(cluster, 
     assert not any(isinstance(item, Channel.Close) for _, item in ch.peer.waiting())
 
 
-@pytest.mark.parametrize(("cut_s", "successor", "events"), [(0.5, "second", 0), (6.0, "third", 1)])
-def test_a_standby_consumer_keeps_its_place_while_its_node_is_a_member(
-    cluster, cut_s, successor, events
-):
+@pytest.mark.parametrize(("cut_s", "is_dead"), [(0.5, False), (6.0, False), (6.0, True)])
+def test_a_standby_consumer_keeps_its_place_until_its_node_is_gone(cluster, cut_s, is_dead):
     leader = declared(cluster, "b", **{"x-single-active-consumer": True})
     nodes = {"first": "a", "second": "c", "third": "a"}
     workers = {tag: channel(cluster, node) for tag, node in nodes.items()}
@@ -217,13 +216,17 @@ def test_a_standby_consumer_keeps_its_place_while_its_node_is_a_member(
     leader.bind("events", "amq.rabbitmq.event", "consumer.deleted")
     cluster.cuts = {frozenset("bc"), frozenset("ac")}
     cluster.advance(cut_s)
+    if is_dead:
+        declare_dead(cluster, "c")
     cluster.cuts = set()
     cluster.advance(1.5)
-    assert len(leader.get_bodies("events")) == events
+    assert len(leader.get_bodies("events")) == is_dead
     workers["first"].cancel("first")
     leader.publish(b"job", key="q")
     cluster.advance(0.5)
-    assert [tag for tag, worker in workers.items() if worker.peer.waiting()] == [successor]
+    assert [tag for tag, worker in workers.items() if worker.peer.waiting()] == [
+        "third" if is_dead else "second"
+    ]
 
 
 @pytest.mark.long

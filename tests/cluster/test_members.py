@@ -2,7 +2,7 @@
 
 import pytest
 
-from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
+from amqbroker.cluster.membership.election import CUT_OFF_MIN_S, RELAPSE_S
 from tests.sim.members import World
 
 
@@ -86,6 +86,37 @@ def test_one_of_two_mutually_unreachable_members_is_removed(world):
     assert world.members() == {"a", "b", "c"}
 
 
+@pytest.mark.parametrize("pair", ["bc", "ab"])
+def test_a_removal_that_waits_for_zookeeper_is_dropped_when_the_network_heals(world, pair):
+    members = world.register.members
+    world.register_is_away, world.cuts = True, {frozenset(pair)}
+    world.run(6)
+    world.cuts = set()
+    world.run(2)
+    world.register_is_away = False
+    world.run(2)
+    # A readmitted member would have a new number.
+    assert [each.number for each in world.register.members.values()] == [
+        each.number for each in members.values()
+    ]
+
+
+def test_a_member_that_is_partitioned_again_and_again_waits_longer_each_time(world):
+    def absence_s():
+        world.cuts = {frozenset("bc")}
+        while "c" in world.members():
+            world.run(0.1)
+        world.cuts, removed_at = set(), world.now
+        while "c" not in world.members():
+            world.run(0.1)
+        return round(world.now - removed_at)
+
+    world.run(RELAPSE_S)
+    assert [absence_s() for _ in range(4)] == [0, 1, 3, 7]
+    world.run(RELAPSE_S)
+    assert absence_s() == 0
+
+
 @pytest.mark.usefixtures("firewall")
 def test_a_restarted_node_joins_only_once_it_reaches_all_members(world):
     world.nodes["c"].stop()
@@ -131,7 +162,7 @@ def test_an_isolated_node_closes_its_clients_after_the_cut_off_timeout(world):
     world.register_is_away = True
     world.cuts = {frozenset("ac"), frozenset("bc")}
     election = world.nodes["c"].cluster.election
-    world.run(CUT_OFF_TIMEOUT_S - 1)
+    world.run(CUT_OFF_MIN_S - 1)
     assert not election.must_close_clients(world.now)
     world.run(2)
     assert election.must_close_clients(world.now)
@@ -158,7 +189,7 @@ def test_changes_commit_without_zookeeper_until_a_member_fails(world):
 def test_a_short_isolation_closes_no_clients_of_a_long_running_node(world, node):
     election = world.nodes[node].cluster.election
     for _ in range(2):
-        world.run(CUT_OFF_TIMEOUT_S + 1)
+        world.run(CUT_OFF_MIN_S + 1)
         assert world.members() == {"a", "b", "c"}
         world.cuts = {frozenset((node, other)) for other in "abc" if other != node}
         for _ in range(12):
@@ -170,9 +201,9 @@ def test_a_short_isolation_closes_no_clients_of_a_long_running_node(world, node)
 
 def test_a_removed_node_closes_its_clients_after_the_cut_off_timeout(world):
     election = world.nodes["c"].cluster.election
-    world.run(CUT_OFF_TIMEOUT_S + 1)
+    world.run(CUT_OFF_MIN_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
-    world.run(CUT_OFF_TIMEOUT_S - 1)
+    world.run(CUT_OFF_MIN_S - 1)
     assert not election.must_close_clients(world.now)
     world.run(2)
     assert election.must_close_clients(world.now)
@@ -181,9 +212,9 @@ def test_a_removed_node_closes_its_clients_after_the_cut_off_timeout(world):
 def test_a_controller_without_zookeeper_keeps_its_clients_until_the_timeout(world):
     election = world.nodes["a"].cluster.election
     world.register_is_away = True
-    world.run(CUT_OFF_TIMEOUT_S + 1)
+    world.run(CUT_OFF_MIN_S + 1)
     world.cuts = {frozenset("ac"), frozenset("bc")}
     world.run(5)
     assert not election.must_close_clients(world.now)
-    world.run(CUT_OFF_TIMEOUT_S)
+    world.run(CUT_OFF_MIN_S)
     assert election.must_close_clients(world.now)

@@ -6,6 +6,7 @@ import pytest
 from pamqp import commands
 from pamqp.commands import Channel
 
+from tests.support.cluster.absences import declare_dead
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.cluster.remote_clients import answers, cluster_with_queues, confirming, publish
@@ -33,6 +34,8 @@ def test_a_hung_node_does_not_delay_confirms_for_other_queues(cluster):
     cluster.advance(0.1)
     assert answers(ch) == [("Ack", 4)]
     cluster.advance(5.0)
+    assert answers(ch) == []
+    declare_dead(cluster)
     assert answers(ch) == [("Nack", 2)]
     publish(ch, "in")
     publish(ch, "in")
@@ -89,6 +92,7 @@ def pause_leader_after_publish(cluster, arguments):
     cluster.run()
     cluster.hung = {"b"}
     cluster.advance(10.0)
+    declare_dead(cluster)
     heard = answers(ch)
     cluster.hung, cluster.late = set(), set()
     cluster.advance(10.0)

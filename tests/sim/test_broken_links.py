@@ -10,3 +10,9 @@ from tests.support.cases import nightly_after
 @nightly_after(1, "seed", range(3))
 def test_no_ack_is_lost_when_peer_connections_break(seed):
     assert broken_links.play(seed) > 0
+
+
+@pytest.mark.long
+@nightly_after(1, "seed", range(3))
+def test_no_message_of_an_unreplicated_queue_is_repeated(seed):
+    assert broken_links.play_unreplicated(seed) > 0

@@ -70,6 +70,7 @@ class ClusterCommands:
         commands.add(On.NAMED_NODE, self.cluster_status)
         commands.add(On.CONTROLLER, self.apply_configuration)
         commands.add(On.CONTROLLER, self.forget_cluster_node)
+        commands.add(On.CONTROLLER, self.declare_node_dead, since=10)
         commands.add(On.NAMED_NODE, self.endangered_queues)
         commands.add(On.NAMED_NODE, self.list_zookeeper_warnings)
         RebalanceCommands(runner, commands, gateway)
@@ -143,9 +144,18 @@ class ClusterCommands:
             "members": members,
             "waiting": self._cluster.disk_versions.describe_wait(),
             "warnings": self._reachability.credential_warnings()
+            + self._partition_warnings()
             + self._gateway.placements.zones.warnings()
             + ([survey.split] if survey.split else []),
         }
+
+    def _partition_warnings(self) -> list[str]:
+        pairs = self._cluster.election.partitioned_pairs()
+        return [
+            f"nodes '{one}' and '{other}' cannot reach each other, so only one of them can be a "
+            "member: check the firewall and the MTU between them"
+            for one, other in sorted(sorted(map(self._gateway.name_of, each)) for each in pairs)
+        ]
 
     def _is_coordinator_available(self) -> bool:
         return self._coordination.is_available() and not self._cluster.election.is_stuck
@@ -251,6 +261,20 @@ class ClusterCommands:
         queues, position = self._runner.administer(forget)
         await self._runner.wait_durable(position)
         return {"queues": queues, "warnings": warnings} if warnings else {"queues": queues}
+
+    async def declare_node_dead(self, node: str) -> Result:
+        """End the wait for a silent node, which can still rejoin later."""
+        nodes = self._gateway.nodes
+        member = nodes.member_named(node, is_running=False)
+        if member == "":
+            raise ManagementError(BAD_ARGUMENT, f"there is no node '{node}' in the cluster")
+        if nodes.is_up(member):
+            raise ManagementError(REFUSED, f"node '{node}' is running")
+        if nodes.is_member(member):
+            text = f"node '{node}' has not been removed yet: that takes 3 seconds, and ZooKeeper"
+            raise ManagementError(REFUSED, text, retryable=True)
+        self._runner.administer(lambda _: self._gateway.declare_dead(member))
+        return {}
 
     async def _require_stopped(
         self, nodes: Collection[str], *, trusts_closed_port: bool = True

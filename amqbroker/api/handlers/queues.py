@@ -20,7 +20,6 @@ from amqbroker.api.listings.lists import (
 from amqbroker.api.listings.queue_documents import all_queues, format_queue
 from amqbroker.api.listings.queue_pages import FILTERS, apply_filters, select_page
 from amqbroker.api.listings.samples import add_samples, rate_details, requested_range
-from amqbroker.core.cluster_api import is_stranded
 from amqbroker.management.columns import ApiVisibility
 from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.management.listings.queue_columns import QUEUE_COLUMNS
@@ -122,8 +121,7 @@ async def declare_queue(api: Api, request: Request) -> Response:
     """Declare a queue. Respond with 201, or 204 if an equivalent queue exists."""
     fields = request.document()
     vhost, name = request.path_param("vhost"), request.path_param("name")
-    existing = api.broker.vhosts[vhost].queues.get(name)
-    is_new = existing is None or is_stranded(api.broker.cluster, existing)
+    is_new = name not in api.broker.vhosts[vhost].queues
     arguments = fields.table("arguments")
     await api.run(
         "declare_queue",

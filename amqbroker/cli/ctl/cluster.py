@@ -102,6 +102,18 @@ def forget_cluster_node(member: str, force: bool) -> None:
 
 
 @ctl_command()
+@click.argument("member", metavar="NODE")
+def declare_node_dead(member: str) -> None:
+    """Stop waiting for a node that does not respond.
+
+    Other consumers get its clients' messages at once, and its non-durable queues are deleted. The
+    node keeps its durable data, and can rejoin.
+    """
+    request("declare_node_dead", node=member)
+    print_info(f"the cluster has stopped waiting for node '{member}'")
+
+
+@ctl_command()
 @click.option("--force", is_flag=True, help="Accept the loss of data that only other nodes have.")
 def renew_cluster(force: bool) -> None:
     """Restore the member list after ZooKeeper lost it.

@@ -136,6 +136,7 @@ SECTIONS: Final = {
         "drain",
         "revive",
         "rebalance",
+        "declare_node_dead",
         "forget_cluster_node",
         "let_lead",
         "take_over",

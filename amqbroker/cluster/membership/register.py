@@ -99,6 +99,8 @@ class Register:
         self.superseded: list[str] = []
         # The earlier versions, as runs of (first count, last count, the controller's incarnation).
         self.history: list[tuple[int, int, int]] = []
+        # The controller's `cluster.absence_timeout_s`, or None if its release has no such setting.
+        self.absence_timeout_s: int | None = None
 
     def encode(self) -> bytes:
         """Encode the register as JSON, without the version, which ZooKeeper tracks itself."""
@@ -118,6 +120,7 @@ class Register:
             "unshared_offsets": self.has_unshared_offsets,
             "recoveries": [[epoch, base[0], base[1]] for epoch, base in self.recoveries.items()],
             "history": self.history,
+            "absence_timeout_s": self.absence_timeout_s,
         }
         if self.superseded:
             value["superseded"] = self.superseded
@@ -297,6 +300,8 @@ def decode(data: bytes, version: int) -> Register:
         register.last_left = [_require_string(node) for node in value.get("last_left", [])]
         register.has_unshared_offsets = value.get("unshared_offsets") is True
         register.superseded = [_require_string(node) for node in value.get("superseded", [])]
+        if (timeout_s := value.get("absence_timeout_s")) is not None:
+            register.absence_timeout_s = _require_count(timeout_s)
         for epoch, base_epoch, base_number in value.get("recoveries", []):
             base = (_require_count(base_epoch), _require_count(base_number))
             register.recoveries[_require_count(epoch)] = base

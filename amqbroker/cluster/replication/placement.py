@@ -620,16 +620,16 @@ class Placements:
     def _end_if_lost(self, queue: Queue, placement: Placement, members: list[str]) -> None:
         """Delete a leaderless non-durable queue, unless an in-sync replica may still return.
 
-        A queue without mirrors does not wait. Nor does an auto-delete queue, whose subscriber has
-        usually gone with it: every publish to its exchanges would be refused meanwhile.
+        A queue without mirrors waits only for a silent node. So does an auto-delete queue, whose
+        subscriber has usually gone with it.
         """
-        has_mirrors, now = len(placement.replicas) > 1, self._broker.now
+        nodes, has_mirrors, now = self._nodes, len(placement.replicas) > 1, self._broker.now
         may_wait = has_mirrors and not queue.auto_delete
         # A list, because the absences of all nodes must be timed from now.
         awaited = [
             node
             for node in placement.in_sync
-            if (node in members or (may_wait and self._is_present(node, members, now)))
+            if ((may_wait and self._is_present(node, members, now)) or nodes.may_have_clients(node))
             and not self.succession.has_lost_replica(queue, node)
         ]
         if awaited:

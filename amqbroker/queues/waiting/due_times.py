@@ -137,6 +137,22 @@ def restore_due_times(queue: Queue, *, is_paced: bool) -> None:
         loader.run(queue.context.budget.share() if is_paced else UNLIMITED_WORK)
 
 
+def waiting_indexes(queue: Queue, page: Page) -> list[int]:
+    """Return the messages of a stored page that are not due yet."""
+    wall_ms, system_ms = queue.context.wall_ms(), queue.context.system_ms()
+    rows = _rows_in(load_state(queue, _name_of(page)), page)
+    return [int(e.index) for e in rows if e.due_ms > (system_ms if e.is_scheduled else wall_ms)]
+
+
+def _rows_in(data: bytes, page: Page) -> list[Row]:
+    rows: list[Row] = []
+    offset: i64 = PAGE_HEADER_BYTES
+    while offset < len(data):
+        rows.append(Row(data, offset, page[1] * PAGE_INDEXES))
+        offset = rows[-1].end
+    return rows
+
+
 def is_restoring(queue: Queue) -> bool:
     """Return whether the ready lists may still have messages that are not due."""
     return queue.due_times is not None and queue.due_times.loader is not None
@@ -289,11 +305,7 @@ class PageLoader(Job):
         queue.touch()
         lines = [line for line in queue.lines() if line.id == page[0]]
         data = load_state(queue, _name_of(page))
-        rows: list[Row] = []
-        offset: i64 = PAGE_HEADER_BYTES
-        while offset < len(data):
-            rows.append(Row(data, offset, page[1] * PAGE_INDEXES))
-            offset = rows[-1].end
+        rows = _rows_in(data, page)
         # The keys of another group header would block the wrong groups.
         has_keys = queue.groups is None or read_i32_be(data, 0) == _grouping_of(queue)
         delayed = [row for row in rows if not row.is_scheduled]

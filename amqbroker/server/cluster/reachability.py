@@ -38,7 +38,10 @@ SESSION_POLL_S: Final = 0.25
 CERTIFICATE_CHECK_INTERVAL_S: Final = 60.0
 # The time that other nodes get to read a renewed register.
 RENEWAL_SPREAD_S: Final = 5.0
-NOT_JOINED: Final = "it answers, but has not connected to this node; its log has the reason"
+NOT_JOINED: Final = (
+    "it answers, but has not connected to this node; its log has the reason, unless the network "
+    "between the two loses large packets (check the MTU)"
+)
 
 
 @final

@@ -38,7 +38,7 @@ def ack(channel: Channel, command: Ack) -> None:
     if command.multiple:
         command.delivery_tag = _begin_multiple(channel, command.delivery_tag, ACK)
         _settle_multiple(channel, command.delivery_tag, ACK)
-    elif channel.transaction is not None:
+    elif channel.transaction is not None or channel.client.broker.context.is_cut_off:
         _settle_one(channel, command.delivery_tag, ACK)
     else:
         entry = channel.unacked.take(command.delivery_tag)

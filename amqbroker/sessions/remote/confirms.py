@@ -10,7 +10,9 @@ from mypy_extensions import i64
 
 from amqbroker.core.cluster_api import Publisher
 from amqbroker.errors import partial_commit_error
+from amqbroker.message import Message
 from amqbroker.runtime.scheduler import Continuation, Signal
+from amqbroker.sessions.publish.unroutable import handle_unroutable
 from amqbroker.sessions.waits import Wait
 
 if TYPE_CHECKING:
@@ -34,9 +36,16 @@ class ChannelPublisher(Publisher):
 
     def on_accepted(self, sequence: i64) -> None:
         """Record that a queue has accepted a publish whose confirm was being withheld."""
-        if self._channel.confirms is not None:
+        if self._channel.confirms is not None and sequence != 0:
             self._channel.confirms.release(sequence)
             self._channel.confirms_changed()
+
+    def on_unroutable(self, message: Message) -> None:
+        if not (self._channel.closing or self._channel.client.is_closing()):
+            handle_unroutable(self._channel, message)
+
+    def is_transactional(self) -> bool:
+        return self._channel.transaction is not None
 
     def on_paused(self, signal: Signal, is_resumed: Callable[[], bool]) -> None:
         """Suspend the channel, so that its next commands cannot overtake the publish."""

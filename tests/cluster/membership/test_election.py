@@ -25,7 +25,9 @@ A, B, C = (Member(name, f"node-{name}", f"{name}:1", at) for at, name in enumera
 def register(*members, controller="a", count=7, epoch=3, away=()):
     named = {each.id: each for each in members}
     gone = {each.id: each for each in away}
-    return Register(count, "c1", epoch, controller, 1, named, 9, count, gone)
+    made = Register(count, "c1", epoch, controller, 1, named, 9, count, gone)
+    made.absence_timeout_s = 0
+    return made
 
 
 def election(me, found=None, remembered=None, now=100.0):

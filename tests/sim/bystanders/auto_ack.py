@@ -10,11 +10,12 @@ INTERVAL_S = 0.3
 
 
 class Feed:
-    """A replicated queue, a publisher and a consumer, each on a random node."""
+    """A durable queue, a publisher and a consumer, each on a random node."""
 
-    subscribes = True
+    subscribes = is_durable = True
 
     def __init__(self, cluster, random, name):
+        name = random.choice((name, f"one.{name}"))
         self._cluster, self._name, self._count, self._due_at = cluster, name, 0, 0.0
         arguments = {"x-queue-type": random.choice(("quorum", "classic", "classic"))}
         declare = Queue.Declare(queue=name, durable=True, arguments=arguments)
@@ -34,20 +35,19 @@ class Feed:
                 self._publisher.channel.publish(body, key=self._name, properties=PERSISTENT)
 
     def check(self):
-        if self._consumer.is_closed():
+        # The consumer of an unreplicated queue is cancelled if its node restarts or stays away.
+        may_be_cancelled = self.is_durable and self._name.startswith("one.")
+        if self._consumer.is_closed() or (may_be_cancelled and self._consumer.got(Basic.Cancel)):
             return
-        answered, confirmed = set(), set()
-        for each in self._publisher.got((Basic.Ack, Basic.Nack)):
-            tags = set(range(1 if each.multiple else each.delivery_tag, each.delivery_tag + 1))
-            if isinstance(each, Basic.Ack):
-                confirmed |= tags - answered
-            answered |= tags
+        confirmed = self._publisher.answers()[Basic.Ack]
         missing = confirmed - {int(each.body) for each in self._consumer.got(Message)}
         assert not missing, f"the consumer of {self._name} never got {sorted(missing)}"
 
 
 class TemporaryFeed(Feed):
     """The queue is the consumer's own, and ends with it."""
+
+    is_durable = False
 
     def __init__(self, cluster, random, name):
         name = random.choice((name, f"one.{name}"))
@@ -86,4 +86,32 @@ class PolledFeed(Feed):
                 break
             self._get()
             self._cluster.advance(0.05)
+        super().check()
+
+
+class RestartedFeed(Feed):
+    """The consumer keeps cancelling and consuming again, also with deliveries in flight."""
+
+    subscribes = False
+    _commands = 0
+
+    def step(self):
+        count = self._count
+        super().step()
+        if self._count > count and self._count % 3 == 0:
+            with paused(self._cluster):
+                self._toggle()
+
+    def _toggle(self):
+        answers = len(self._consumer.got((Basic.ConsumeOk, Basic.CancelOk)))
+        if answers == self._commands and not self._consumer.is_closed():
+            consume = Basic.Consume(queue=self._name, consumer_tag="tag", no_ack=True)
+            self._consumer.channel.send(Basic.Cancel("tag") if answers % 2 else consume)
+            self._commands += 1
+
+    def check(self):
+        self._cluster.advance(0.5)
+        if self._commands % 2 == 0:
+            self._toggle()
+        self._cluster.advance(1.0)
         super().check()

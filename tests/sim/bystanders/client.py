@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager
 
-from pamqp.commands import Channel, Connection
+from pamqp.commands import Basic, Channel, Connection
 
 from tests.support.peer import PROTOCOL_HEADER, Peer
 
@@ -43,6 +43,15 @@ class Client:
         for number, _ in self.peer.waiting() if self.peer.transport.output else ():
             self.received.append(self.peer._inbox[number].popleft())
         return [item for item in self.received if isinstance(item, kind)]
+
+    def answers(self):
+        """Return the numbers of the confirmed and of the nacked publishes, by method."""
+        found, answered = {Basic.Ack: set(), Basic.Nack: set()}, set()
+        for each in self.got((Basic.Ack, Basic.Nack)):
+            tags = set(range(1 if each.multiple else each.delivery_tag, each.delivery_tag + 1))
+            found[type(each)] |= tags - answered
+            answered |= tags
+        return found
 
     def is_closed(self):
         return self.peer.transport.closed or bool(self.got((Connection.Close, Channel.Close)))

@@ -289,6 +289,8 @@ class UniqueJobs:
         worker.ack(message.tag)
         worker.peer.send_raw(b"")
         cluster.advance(8.0)
+        cluster.nodes[cluster.register.controller].broker.cluster.declare_dead(node.name)
+        cluster.advance(0.5)
         self._publish_all(queue, node=run.faults.other_than(node))
         broker = cluster.nodes[cluster.register.controller].node.broker
         view = broker.vhosts["/"].queues[queue.name]

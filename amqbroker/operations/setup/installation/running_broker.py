@@ -12,7 +12,7 @@ import click
 from amqbroker.cli.client import BrokerError, request_in
 from amqbroker.cli.critical_queues import spare_obstacle
 from amqbroker.cli.output import print_warnings
-from amqbroker.cluster.membership.election import CUT_OFF_TIMEOUT_S
+from amqbroker.cluster.membership.election import CUT_OFF_MIN_S
 from amqbroker.management.errors import REFUSED
 from amqbroker.operations.setup.files import SetupError, read_if_present, write_file
 from amqbroker.operations.setup.installation.services import BROKER, run
@@ -42,7 +42,7 @@ class RunningBroker:
 
     def is_member(self) -> bool:
         """Return whether the broker works in a cluster. An election cuts it off only briefly."""
-        deadline = time.monotonic() + CUT_OFF_TIMEOUT_S
+        deadline = time.monotonic() + CUT_OFF_MIN_S
         while (status := self.ask("cluster_status")).get("state") == "cut off":
             if time.monotonic() > deadline:
                 return False

@@ -1,0 +1,97 @@
+"""Lets a new leader keep the place and the messages of consumers whose node is silent.
+
+A new leader learns of consumers from their nodes' claims. Those are missing for the clients of a
+silent leader, and for the consumers that it had reserved (cluster/clients/reservations.py). The
+leader therefore stores a state record for each such consumer. Deliveries are not replicated, so
+its successor has to estimate which messages they hold.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from amqbroker.message import TERM_BITS
+from amqbroker.queues.dead_letters.checkpoint import DeadLetterCheckpoint, stored_record
+from amqbroker.queues.replication.consumer_order import key_of, was_active
+from amqbroker.queues.replication.marks import Marks
+from amqbroker.queues.replication.replica import attach
+from amqbroker.queues.stored_state import load_state, save_state, state_names
+from amqbroker.queues.waiting.due_times import PAGE_INDEXES, waiting_indexes
+from amqbroker.store.ranges import difference
+
+if TYPE_CHECKING:
+    from amqbroker.queues.consumers import Consumer
+    from amqbroker.queues.queue import Queue
+
+PREFIX: Final = "consumer."
+# The most messages of a line that a new leader reserves for the consumers of a silent node.
+ESTIMATE_MAX: Final = 1024
+# The most that it examines, which include those that other clients hold and the delayed ones.
+SCAN_MAX: Final = 4 * ESTIMATE_MAX
+
+
+class ConsumerRecord(NamedTuple):
+    node: str
+    client_id: int
+    channel_number: int
+    tag: str
+    exclusive: bool
+    priority: int
+    link_name: str
+    # The most messages that the consumer can hold.
+    capacity: int
+
+    def name(self) -> str:
+        return f"{self.client_id}.{self.channel_number}.{self.tag}"
+
+
+def save_record(consumer: Consumer, *, has_left: bool = False) -> None:
+    """Store or delete the record of a consumer that has joined, returned or left."""
+    queue = consumer.queue
+    if queue.replicator is not None and queue.stream is None and not queue.deleted:
+        record = None if has_left else consumer.record()
+        data = b"" if record is None else json.dumps(record).encode()
+        save_state(queue, PREFIX + key_of(consumer.cluster_wide_name()).hex(), data)
+
+
+def take_records(queue: Queue) -> list[ConsumerRecord]:
+    """Delete and return the records of earlier leaders."""
+    records: list[ConsumerRecord] = []
+    for name in state_names(queue, PREFIX):
+        record = ConsumerRecord(*json.loads(load_state(queue, name)))
+        is_standby = queue.consumers.is_single_active and not was_active(queue, record.name())
+        records.append(record._replace(capacity=0) if is_standby else record)
+        save_state(queue, name, b"")
+    return records
+
+
+def estimate_deliveries(
+    queue: Queue,
+    term: int,
+    records: list[ConsumerRecord],
+    claimed: list[tuple[int, int]],
+    marks: dict[int, Marks],
+) -> tuple[list[tuple[int, int]], bool]:
+    """Return each line's oldest unclaimed messages that the leader before `term` may have delivered
+    to these consumers, and whether there are no others.
+    """
+    # The factor allows for the acknowledgements that were in flight.
+    count = min(2 * sum([each.capacity for each in records]), ESTIMATE_MAX)
+    found: list[tuple[int, int]] = []
+    is_complete = True
+    for line in queue.lines() if count > 0 else []:
+        known = marks.get(line.id)
+        excluded = [] if known is None else known.unmarked
+        indexes: list[int] = []
+        for first, last in difference(attach(line, queue.replicator).indexes(), excluded):
+            end = min(last + 1, term << TERM_BITS, first + SCAN_MAX - len(indexes))
+            indexes.extend(range(first, end))
+        unavailable = {index for line_id, index in claimed if line_id == line.id}
+        for page in {index // PAGE_INDEXES: None for index in indexes}:
+            unavailable.update(waiting_indexes(queue, (line.id, page)))
+        dead = DeadLetterCheckpoint(stored_record(queue))
+        ready = [e for e in indexes if not (e in unavailable or dead.has_died(line.id, e, e))]
+        found.extend([(int(line.id), index) for index in ready[:count]])
+        is_complete = is_complete and len(ready) <= count and len(indexes) < SCAN_MAX
+    return found, is_complete
