@@ -17,8 +17,9 @@ def test_unconsumed_queues_are_reported_only_to_permitted_users(api):
     assert (row["kind"], row["name"], row["count"]) == ("unconsumed", "forgotten", 1)
     assert found["counts"]["unconsumed"] == 1
     (other,) = api.as_user("management").get("attention")["findings"]
-    # The message grows older between the requests.
-    assert other | {"oldest_message_s": 0} == row | {"oldest_message_s": 0}
+    # The age and the growth change with every sample.
+    changing = dict.fromkeys(["oldest_message_s", "growth", "detail"])
+    assert other | changing == row | changing
     api.put("users/stranger", {"password": "stranger", "tags": "monitoring"})
     found = api.as_user("stranger").get("attention")
     assert found["findings"] == []

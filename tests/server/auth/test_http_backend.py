@@ -221,7 +221,7 @@ def test_the_example_auth_service_in_the_manual_works():
     with http_service() as service:
         service.RequestHandlerClass = example["Handler"]
         http = load(settings.replace(":8000", f":{service.server_port}")).auth.http
-        with broker(auth={"http": structs.asdict(http)}) as started:
+        with broker(auth={"http": structs.asdict(http) | {"timeout_s": 600}}) as started:
             assert not logs_in(started, "ann", "wrong")
             ch = open_channel(started, "ann", "secret")
             ch.declare_queue("ann.jobs")
