@@ -1,6 +1,6 @@
 """An auto-ack client that stays connected receives every confirmed message of its queue."""
 
-from pamqp.commands import Basic, Confirm, Queue
+from pamqp.commands import Basic, Confirm, Connection, Queue
 
 from tests.sim.bystanders.client import Client, paused
 from tests.support.messages import PERSISTENT
@@ -12,7 +12,7 @@ INTERVAL_S = 0.3
 class Feed:
     """A durable queue, a publisher and a consumer, each on a random node."""
 
-    subscribes = is_durable = True
+    subscribes = True
 
     def __init__(self, cluster, random, name):
         name = random.choice((name, f"one.{name}"))
@@ -35,19 +35,20 @@ class Feed:
                 self._publisher.channel.publish(body, key=self._name, properties=PERSISTENT)
 
     def check(self):
-        # The consumer of an unreplicated queue is cancelled if its node restarts or stays away.
-        may_be_cancelled = self.is_durable and self._name.startswith("one.")
-        if self._consumer.is_closed() or (may_be_cancelled and self._consumer.got(Basic.Cancel)):
+        consumer, received = self._consumer, self._consumer.got(Message)
+        if consumer.peer.transport.closed or consumer.got(Connection.Close):
             return
-        confirmed = self._publisher.answers()[Basic.Ack]
-        missing = confirmed - {int(each.body) for each in self._consumer.got(Message)}
+        if consumer.is_closed() or consumer.got(Basic.Cancel):
+            # The queue's node has restarted or stayed away, and must still have the rest.
+            successor = Client(consumer.node, Basic.Consume(queue=self._name, no_ack=True))
+            self._cluster.advance(1.0)
+            received += successor.got(Message)
+        missing = self._publisher.answers()[Basic.Ack] - {int(each.body) for each in received}
         assert not missing, f"the consumer of {self._name} never got {sorted(missing)}"
 
 
 class TemporaryFeed(Feed):
     """The queue is the consumer's own, and ends with it."""
-
-    is_durable = False
 
     def __init__(self, cluster, random, name):
         name = random.choice((name, f"one.{name}"))
@@ -95,10 +96,15 @@ class RestartedFeed(Feed):
     subscribes = False
     _commands = 0
 
+    def __init__(self, cluster, random, name):
+        super().__init__(cluster, random, name)
+        self._period = random.randint(2, 20)
+        self._toggle()
+
     def step(self):
         count = self._count
         super().step()
-        if self._count > count and self._count % 3 == 0:
+        if self._count > count and self._count % self._period == 0:
             with paused(self._cluster):
                 self._toggle()
 
