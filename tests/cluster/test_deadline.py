@@ -5,6 +5,7 @@ from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.cluster.clients.outgoing import WAITING_BYTES_MAX
 from amqbroker.cluster.membership.election import CUT_OFF_MIN_S, FAILURE_TIMEOUT_S
+from amqbroker.management.parameters import set_parameter
 from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.consumer_records import PREFIX
 from amqbroker.queues.stored_state import state_names
@@ -222,7 +223,8 @@ def test_a_silent_standby_holds_no_message_of_the_active_consumer(cluster):
 # A silent leader's own clients.
 
 
-def test_a_worker_that_holds_more_than_the_estimate_is_closed(cluster):
+@pytest.mark.parametrize("is_lowered", [False, True])
+def test_the_estimate_follows_the_channels_limit_and_closes_nobody(cluster, is_lowered):
     """Celery raises its prefetch limit for each scheduled task."""
     set_policy(cluster.administered, "/", "ha", "", {"ha-mode": "all"})
     worker = declare(cluster, "b")
@@ -230,11 +232,35 @@ def test_a_worker_that_holds_more_than_the_estimate_is_closed(cluster):
     worker.consume("q")
     worker.qos(5, global_=True)
     send(cluster, b"1", b"2", b"3")
+    if is_lowered:
+        worker.qos(1, global_=True)
     colleague = consuming(cluster)
     pause(cluster)
-    assert seen(colleague) == [b"3"]
     wake(cluster)
-    assert seen(worker) == [320, b"1", b"2", b"3"]
+    assert (seen(worker), seen(colleague)) == ([b"1", b"2", b"3"], [b"3"] * is_lowered)
+
+
+@pytest.mark.long
+def test_a_worker_without_a_prefetch_limit_keeps_a_backlog(cluster):
+    declare(cluster, "b", QUORUM)
+    worker = consuming(cluster, "b")
+    send(cluster, *[b"job"] * 1500)
+    colleague = consuming(cluster)
+    pause(cluster)
+    wake(cluster)
+    assert (seen(worker), seen(colleague)) == ([b"job"] * 1500, [])
+
+
+def test_a_shovel_moves_with_its_queue_at_once(cluster):
+    declare(cluster, "b", QUORUM)
+    declare(cluster, "a", name="target")
+    shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "target"}
+    set_parameter(cluster.administered, "/", "shovel", "s", shovel)
+    cluster.advance(1.0)
+    assert queue(cluster, "b").consumers.all
+    pause(cluster, seconds=5.0)
+    send(cluster, b"job")
+    assert channel(cluster, "a").get_bodies("target") == [b"job"]
 
 
 def test_a_new_leader_does_not_take_a_delayed_message_for_a_delivery(cluster):
@@ -422,6 +448,21 @@ def test_an_ack_overtakes_a_waiting_command_but_no_publish(cluster, silent_s, fo
     ch.ack(tag)
     cluster.advance(4.0)
     assert queue(cluster, "a").unacked_count == follows_publish
+
+
+def test_a_silent_node_does_not_keep_a_channels_only_prefetch_slot(cluster):
+    declare(cluster, "b")
+    other, worker = declare(cluster, "a", name="healthy"), channel(cluster, "c")
+    worker.qos(1, global_=True)
+    worker.consume("q")
+    worker.consume("healthy")
+    send(cluster, b"first", b"second")
+    tag = worker.expect_delivery().tag
+    pause(cluster, seconds=0.1)
+    worker.ack(tag)
+    other.publish(b"job", key="healthy")
+    cluster.advance(FAILURE_TIMEOUT_S + 0.5)
+    assert seen(worker) == [b"job"]
 
 
 def test_deleting_a_non_durable_queue_does_not_wait(cluster):

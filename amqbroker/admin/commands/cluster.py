@@ -144,17 +144,18 @@ class ClusterCommands:
             "members": members,
             "waiting": self._cluster.disk_versions.describe_wait(),
             "warnings": self._reachability.credential_warnings()
-            + self._partition_warnings()
+            + self._absence_warnings()
             + self._gateway.placements.zones.warnings()
             + ([survey.split] if survey.split else []),
         }
 
-    def _partition_warnings(self) -> list[str]:
-        pairs = self._cluster.election.partitioned_pairs()
-        return [
+    def _absence_warnings(self) -> list[str]:
+        gateway, pairs = self._gateway, self._cluster.election.partitioned_pairs()
+        waits = [gateway.absences.describe_wait(e, self._runner.now) for e in gateway.nodes.awaited]
+        return waits + [
             f"nodes '{one}' and '{other}' cannot reach each other, so only one of them can be a "
             "member: check the firewall and the MTU between them"
-            for one, other in sorted(sorted(map(self._gateway.name_of, each)) for each in pairs)
+            for one, other in sorted(sorted(map(gateway.name_of, each)) for each in pairs)
         ]
 
     def _is_coordinator_available(self) -> bool:

@@ -540,7 +540,9 @@ class ConsumerItem(NamedTuple):
     consumer: Consumer
 
     def is_active(self) -> bool:
-        return self.consumer.queue.type.is_active(self.consumer)
+        consumer = self.consumer
+        is_served = consumer.is_reachable() and not consumer.is_standby
+        return is_served and consumer.queue.type.is_active(consumer)
 
 
 def _consumers(broker: Broker, vhosts: list[VirtualHost]) -> Iterator[ConsumerItem]:

@@ -12,6 +12,7 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from amqbroker.message import TERM_BITS
+from amqbroker.queues.consumers import FIRST_LINK_CLIENT_ID
 from amqbroker.queues.dead_letters.checkpoint import DeadLetterCheckpoint, stored_record
 from amqbroker.queues.replication.consumer_order import key_of, was_active
 from amqbroker.queues.replication.marks import Marks
@@ -26,9 +27,10 @@ if TYPE_CHECKING:
 
 PREFIX: Final = "consumer."
 # The most messages of a line that a new leader reserves for the consumers of a silent node.
-ESTIMATE_MAX: Final = 1024
-# The most that it examines, which include those that other clients hold and the delayed ones.
-SCAN_MAX: Final = 4 * ESTIMATE_MAX
+ESTIMATE_MAX: Final = 32_768
+# The margin for the acks of a consumer in flight, and the most delayed messages that are skipped.
+ACKS_MAX: Final = 64
+DELAYED_MAX: Final = 4096
 
 
 class ConsumerRecord(NamedTuple):
@@ -51,7 +53,9 @@ def save_record(consumer: Consumer, *, has_left: bool = False) -> None:
     queue = consumer.queue
     if queue.replicator is not None and queue.stream is None and not queue.deleted:
         record = None if has_left else consumer.record()
-        data = b"" if record is None else json.dumps(record).encode()
+        # A link moves to the next leader, instead of returning.
+        is_needed = record is not None and record.client_id < FIRST_LINK_CLIENT_ID
+        data = json.dumps(record).encode() if is_needed else b""
         save_state(queue, PREFIX + key_of(consumer.cluster_wide_name()).hex(), data)
 
 
@@ -72,20 +76,19 @@ def estimate_deliveries(
     records: list[ConsumerRecord],
     claimed: list[tuple[int, int]],
     marks: dict[int, Marks],
-) -> tuple[list[tuple[int, int]], bool]:
+) -> list[tuple[int, int]]:
     """Return each line's oldest unclaimed messages that the leader before `term` may have delivered
-    to these consumers, and whether there are no others.
+    to these consumers.
     """
-    # The factor allows for the acknowledgements that were in flight.
-    count = min(2 * sum([each.capacity for each in records]), ESTIMATE_MAX)
+    count = min(sum([e.capacity + min(e.capacity, ACKS_MAX) for e in records]), ESTIMATE_MAX)
+    scan_max = count + len(claimed) + DELAYED_MAX
     found: list[tuple[int, int]] = []
-    is_complete = True
     for line in queue.lines() if count > 0 else []:
         known = marks.get(line.id)
         excluded = [] if known is None else known.unmarked
         indexes: list[int] = []
         for first, last in difference(attach(line, queue.replicator).indexes(), excluded):
-            end = min(last + 1, term << TERM_BITS, first + SCAN_MAX - len(indexes))
+            end = min(last + 1, term << TERM_BITS, first + scan_max - len(indexes))
             indexes.extend(range(first, end))
         unavailable = {index for line_id, index in claimed if line_id == line.id}
         for page in {index // PAGE_INDEXES: None for index in indexes}:
@@ -93,5 +96,4 @@ def estimate_deliveries(
         dead = DeadLetterCheckpoint(stored_record(queue))
         ready = [e for e in indexes if not (e in unavailable or dead.has_died(line.id, e, e))]
         found.extend([(int(line.id), index) for index in ready[:count]])
-        is_complete = is_complete and len(ready) <= count and len(indexes) < SCAN_MAX
-    return found, is_complete
+    return found

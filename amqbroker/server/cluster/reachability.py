@@ -124,6 +124,9 @@ class Reachability:
             member.id: each.error for member, each in found.items() if each.is_incompatible
         }
         for member, each in found.items():
+            if each.is_port_closed:
+                # It may have hung first, and been killed after its removal.
+                self._nodes.declare_dead(member.id)
             # A single failure may come from a node that is just starting or stopping.
             if each.error and member.id in before and (member.id, each.error) not in self._logged:
                 self._logged.add((member.id, each.error))

@@ -7,20 +7,17 @@ limits, fairness, forwarding to other nodes and failover apply to links without 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, final
+from typing import final
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
 from amqbroker.core.resources.output_budget import OutputShare
+from amqbroker.queues.consumers import FIRST_LINK_CLIENT_ID
 from amqbroker.sessions.client import Client
 from amqbroker.transfer.relay.connection import LinkConnection, client_properties
 from amqbroker.transfer.relay.rights import local_user, logs_in
 from amqbroker.wire import handshake
 from amqbroker.wire import methods as m
-
-# Connection ids must be unique in the cluster. Those of sockets stay below this number, and those
-# of local ends are chosen at random above it.
-FIRST_CONNECTION_ID: Final = 1 << 61
 
 # `Node.client_lost`, which takes a connection id, a reason and the time.
 Disconnect = Callable[[int, str, float], None]
@@ -41,7 +38,7 @@ class LocalTransport:
         """Connect, or raise `InvalidLinkError`. See `Client.target_queue` for `target_queue`."""
         uri = connection.uri
         user = None if logs_in(uri, author) else local_user(broker, uri, author)
-        number = FIRST_CONNECTION_ID + broker.random.getrandbits(61)
+        number = FIRST_LINK_CLIENT_ID + broker.random.getrandbits(61)
         # Only an administrator's link may log in as a user who is restricted to loopback.
         host = "link" if author else "127.0.0.1"
         name = f"link-{number:x}:0 -> local:0"
