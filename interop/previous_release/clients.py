@@ -105,7 +105,7 @@ def publish_throughout(tenant, queue, *, node=FIRST, persistent=True):
                     publish(channel, queue, message_id, persistent=persistent)
                     confirmed.append(message_id)
                 except (NackError, UnroutableError) as error:
-                    if tenant.schedule.phase < Phase.PAUSE:
+                    if tenant.schedule.phase < Phase.ROLLING_RESTART:
                         tenant.interruptions.add(type(error).__name__)
             publish(channel, queue, "last", persistent=persistent)
             return [*confirmed, "last"]

@@ -200,7 +200,7 @@ class Deployment:
 
     def pause(self):
         """Freeze one node, as the migration of a virtual machine does."""
-        with self._disturbing(self.nodes[PAUSED]) as node:
+        with self._disturbing(self.nodes[PAUSED], may_interrupt=False) as node:
             start = len(self.nodes[LAST].lines)
             node.send_signal(signal.SIGSTOP)
             time.sleep(PAUSE_S)
@@ -254,15 +254,16 @@ class Deployment:
         node.control("reload")
 
     def was_disturbed(self, index, since):
-        """Return whether a node has been paused or restarted since a monotonic time."""
+        """Return whether a node has been restarted since a monotonic time."""
         return since < self._disturbed_until[self.node(index)]
 
     @contextmanager
-    def _disturbing(self, node):
+    def _disturbing(self, node, may_interrupt=True):
         self.settle()
         self.measure_peak_mib()
-        self._disturbed_until[node] = math.inf
+        if may_interrupt:
+            self._disturbed_until[node] = math.inf
         yield node
         self.settle()
         self.check_nodes(disturbed=node)
-        self._disturbed_until[node] = time.monotonic()
+        self._disturbed_until[node] = min(self._disturbed_until[node], time.monotonic())

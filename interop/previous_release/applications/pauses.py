@@ -1,10 +1,10 @@
-"""Clients on the paused node that have no handler for basic.cancel."""
+"""Clients of the paused node or of its queues, none of which has a handler for basic.cancel."""
 
 import sys
 
 from interop.previous_release import celery_project
 from interop.previous_release.catalog import only_on
-from interop.previous_release.clients import open_channel
+from interop.previous_release.clients import connect, fill, open_channel, publish
 from interop.previous_release.deployment import CLUSTER, FIRST, PAUSED
 from interop.previous_release.patterns.driver import Driver
 from interop.previous_release.phases import Phase
@@ -17,7 +17,7 @@ COUNTDOWN_S = 20
 
 @only_on(CLUSTER)
 def tutorial_patterns(tenant):
-    """No pattern notices the pause, unless its queue fails over and then has no consumer."""
+    """No pattern notices the pause."""
     tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
     tenant.set_policy({}, "mirrored.*")
     with open_channel(tenant) as channel:
@@ -36,7 +36,6 @@ def tutorial_patterns(tenant):
         tenant.soon(all_are_served)
     tenant.check("idle patterns", driver.idle(numbers), [])
     fates = {each: driver.fate(each) for each in numbers if any(driver.fate(each))}
-    fates = {each: fate for each, fate in fates.items() if "mirrored_auto_delete" not in each}
     tenant.check("reconnections and missed messages", fates, {})
     tenant.check("nacks", driver.nacked, 0)
 
@@ -79,6 +78,43 @@ def held_countdowns(tenant):
     tenant.await_phase(Phase.AFTER_PAUSE)
     tenant.eventually(lambda: worker.has_exited() or ids[-1] in started())
     tenant.check("started tasks", started(), ids)
+
+
+@only_on(CLUSTER)
+def shared_connection(tenant):
+    """A healthy queue's publisher and worker continue beside requests to a paused node's queue."""
+    tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
+    fill(tenant, "healthy")
+    fill(tenant, "away", node=PAUSED)
+    node, done = tenant.deployment.node(PAUSED), []
+
+    def work(channel, method, properties, _body):
+        publish(channel, "away", properties.message_id)
+        channel.basic_ack(method.delivery_tag)
+        done.append(properties.message_id)
+
+    def is_done():
+        connection.process_data_events(0)
+        return len(done) == len(jobs)
+
+    with connect(tenant.uri()) as connection:
+        worker, publisher, monitor = (connection.channel() for _ in range(3))
+        worker.basic_qos(prefetch_count=1)
+        worker.basic_consume("healthy", work)
+        publisher.confirm_delivery()
+        tenant.await_phase(Phase.PAUSE)
+        tenant.require(node.is_suspended, "the node is paused")
+        # A blocking channel would wait for the reply.
+        monitor._impl.queue_declare("away", passive=True, callback=lambda _: None)
+        jobs = ["first", "second", "third"]
+        for each in jobs:
+            publish(publisher, "healthy", each)
+        tenant.eventually(is_done)
+        tenant.check("done during the pause", node.is_suspended() and done, jobs)
+        tenant.await_phase(Phase.AFTER_PAUSE)
+        results = [publisher.basic_get("away", auto_ack=True)[1] for _ in jobs]
+        tenant.check("results", [each and each.message_id for each in results], jobs)
+        tenant.check("the waiting channel is open", monitor.is_open, True)
 
 
 def _holds(app, count):

@@ -19,7 +19,7 @@ def celery_throughout(tenant):
         try:
             sent += project.send(name, countdown=2 if len(sent) % 2 else None)
         except OperationalError:
-            if tenant.schedule.phase < Phase.PAUSE:
+            if tenant.schedule.phase < Phase.ROLLING_RESTART:
                 raise
     sent += project.send("last")
     tenant.eventually(lambda: not project.not_started(sent))
