@@ -20,6 +20,9 @@ from interop.production.site import MACHINES, PAGE, install_release, manual, she
 from tests.support.documents import ROOT, blocks
 from tests.support.polling import FailedError, wait_until
 
+# A sole consumer's successor gets nothing until the deadline for a silent node, after 36 seconds.
+DEAD_MACHINE_PAUSE_S = 45
+
 
 @contextmanager
 def step(title: str, load: Load | None = None, pause_max_s: float = WAIT_S) -> Iterator[None]:
@@ -86,7 +89,7 @@ def cluster(pause_max_s: float) -> None:
         shell("for host in mq1 mq2 mq3; do tar -c wheels | ssh $host tar -x; done")
         _on_each_node("Restart or upgrade")
         shell("amqbroker ctl --remote east rebalance")
-    with step("Cut off the first machine", load, pause_max_s):
+    with step("Cut off the first machine", load, max(pause_max_s, DEAD_MACHINE_PAUSE_S)):
         assert len(shell("ssh mq1 ss -Htn sport :5671").splitlines()) >= 2 * len(LIBRARIES)
         shell("machine cut mq1")
     with step("Replace it", load, pause_max_s):

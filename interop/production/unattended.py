@@ -8,7 +8,7 @@ from pathlib import Path
 
 from interop.production.load import WAIT_S, Load
 from interop.production.site import MACHINES, PAGE, install_release, manual, shell
-from interop.production.steps import install, step, wait_until_whole
+from interop.production.steps import DEAD_MACHINE_PAUSE_S, install, step, wait_until_whole
 from tests.promises.releases import LATEST_RELEASE
 from tests.support.polling import wait_until
 
@@ -78,7 +78,8 @@ def run(pause_max_s: float) -> None:
         _install_all(0, " is ")
         load = _start_load()
     _bad_settings(load, pause_max_s)
-    with step("Change a setting while one machine is down", load, pause_max_s):
+    dead_max_s = max(pause_max_s, DEAD_MACHINE_PAUSE_S)
+    with step("Change a setting while one machine is down", load, dead_max_s):
         before = _files()
         shell("machine off mq3")
         _await(f"! {CTL} -n mq1 check_if_node_is_mirror_sync_critical")
