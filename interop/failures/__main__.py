@@ -20,10 +20,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from pika.exceptions import AMQPError
+
 from interop.failures.faults import Fault, Faults
 from interop.failures.load import Load
 from interop.failures.machines import Machines
 from interop.failures.network import Network, enter_own_namespaces
+from interop.failures.short_faults import ShortFaults
 from interop.failures.upgrade import rolling_restart
 from tests.support.cluster.zookeeper import is_installed
 from tests.support.polling import FailedError
@@ -64,6 +67,7 @@ class Run:
         self.faults = Faults(machines, random.Random(options.seed), options.only)
         self.count = options.faults
         self.old_python = options.upgrade_from
+        self.has_short_faults = machines.network.can_cut and not (options.only or self.old_python)
         self.pause_s = options.pause
         self.pauses: dict[str, list[float]] = defaultdict(list)
         self.started_at = time.monotonic()
@@ -77,6 +81,8 @@ class Run:
             upgrade = rolling_restart(self.machines, "upgrade", sys.executable)
             rollback = rolling_restart(self.machines, "roll back", self.old_python)
         self.machines.start()
+        if self.has_short_faults:
+            ShortFaults(self.machines, self.load.record, self.say).play()
         self.load.start()
         self.say("three brokers, three ZooKeeper servers, and their clients are ready")
         self.play(upgrade)
@@ -117,6 +123,8 @@ class Run:
             self.load.wait_well(self.load.now())
         except FailedError as error:
             raise FailedError(f"{fault.kind} {fault.what}: {error}") from None
+        except AMQPError as error:
+            raise FailedError(f"{fault.kind} {fault.what}: {error!r}") from None
         finally:
             pause, who = self.load.longest_pause(fault)
             self.pauses[fault.kind].append(pause)

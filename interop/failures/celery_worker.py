@@ -61,7 +61,11 @@ class Worker:
 
     def done(self) -> set[int]:
         """Return the numbers of the tasks that are done."""
-        return set(map(int, self._done.read_text().split("\n")[:-1]))
+        return set(self.runs())
+
+    def runs(self) -> list[int]:
+        """Return the task's number for each time that one has run."""
+        return list(map(int, self._done.read_text().split("\n")[:-1]))
 
     def newest(self) -> int:
         """The highest number of a task that is done."""

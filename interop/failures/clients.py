@@ -26,6 +26,11 @@ CONNECT_S: Final = 3.0
 RETURNED: Final = 0.02
 
 
+def open_channel(url: str) -> Any:
+    """Open a blocking channel on a connection of its own."""
+    return pika.BlockingConnection(pika.URLParameters(url)).channel()
+
+
 class Client:
     """What both libraries have in common."""
 
@@ -80,8 +85,11 @@ class Publisher(Client):
         self.number += 1
         self.pending += 1
         key = (self.source, self.number)
-        queue = self.random.choice(self.queues)
+        queue = self.next_queue()
         return key, queue, self.record.publish(key, queue)
+
+    def next_queue(self) -> str:
+        return self.random.choice(self.queues)
 
     def answered(self, key: Key, is_taken: bool) -> None:
         """A confirm, or a refusal."""
@@ -226,6 +234,7 @@ class PikaPublisher(_Pika, Publisher):
     """With pika."""
 
     exchange = ""
+    is_mandatory = False
 
     def opened(self, channel: Any) -> None:
         self.begin()
@@ -239,7 +248,8 @@ class PikaPublisher(_Pika, Publisher):
         if self.may_send():
             key, queue, body = self.next_message()
             waiting[key[1]] = key
-            channel.basic_publish(self.exchange, queue, body, pika.BasicProperties(delivery_mode=2))
+            properties = pika.BasicProperties(delivery_mode=2)
+            channel.basic_publish(self.exchange, queue, body, properties, self.is_mandatory)
         self.loop.call_later(self.period_s, self._send, channel, waiting, source)
 
     def _confirmed(self, waiting: dict[int, Key], method: Any) -> None:

@@ -6,9 +6,14 @@ import random
 import signal
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from interop.failures.machines import Machines, wait_for
+import pika
+
+from interop.failures.clients import open_channel
+from interop.failures.machines import PASSING, Machines, wait_for
+from interop.failures.movers import QUORUM
 from interop.failures.network import BROKERS, KEEPERS
 
 # What may happen to the controller, the first one most often.
@@ -16,9 +21,13 @@ OF_CONTROLLER: Final = (*["kill the controller"] * 4, "hang", "cut from all", "f
 RESTART: Final = "restart all in turns"
 # Long enough for a node to lose its links, and mostly too short for a failover.
 STALLED_S: Final = (2.6, 2.7, 2.8)
-# Longer than all time limits of the brokers.
+# Longer than all time limits of the brokers, except the deadline for a silent node.
 HUNG_S: Final = 11.0
-# Longer than a silent node counts.
+OUTLAST: Final = "outlast the deadline"
+# `cluster.absence_timeout_s` during that fault, and a limit that the default would exceed.
+SHORT_ABSENCE_S: Final = 2
+OUTLAST_MAX_S: Final = 30.0
+# Long enough for a failover.
 CUT_S: Final = (5.0, 5.0, 5.0, 12.0)
 DEAD_S: Final = (0.0, 1.0, 1.0, 4.0)
 FULL_S: Final = (2.0, 8.0)
@@ -55,6 +64,7 @@ class Faults:
             "hang": self._hang,
             "stall": lambda: self._hang(self.random.choice(STALLED_S)),
             "hang ZooKeeper's leader": self._hang_keeper,
+            OUTLAST: self._outlast,
             RESTART: self._restart,
         }
         if machines.network.can_cut:
@@ -83,6 +93,8 @@ class Faults:
             if not self._bag:
                 self._bag = list(self.kinds)
                 self.random.shuffle(self._bag)
+                # This kind comes first, so that even a short run has it.
+                self._bag.sort(key=lambda kind: kind == OUTLAST)
             kind = self._bag.pop()
         what, hit, carry_out = self.kinds[kind]()
         return Fault(kind, what, hit, carry_out)
@@ -170,14 +182,36 @@ class Faults:
         return keeper, set(), carry_out
 
     def _hang(self, seconds: float = HUNG_S) -> tuple[str, set[str], Callable[[], None]]:
-        node = self._node
+        return self._node, {self._node}, partial(self.machines.pause, self._node, seconds)
+
+    def _outlast(self) -> tuple[str, set[str], Callable[[], None]]:
+        """Silence a node until another has got a message that its client holds."""
+        node, machines, queue = self._node, self.machines, f"{PASSING}held"
+        other = self.random.choice([each for each in BROKERS if each != node])
+        is_cut = machines.network.can_cut and self.random.random() < 0.5
 
         def carry_out() -> None:
-            self.machines.brokers[node].send_signal(signal.SIGSTOP)
-            time.sleep(seconds)
-            self.machines.brokers[node].send_signal(signal.SIGCONT)
+            machines.reconfigure(absence_timeout_s=SHORT_ABSENCE_S)
+            successor, holder = open_channel(machines.url(other)), open_channel(machines.url(node))
+            successor.queue_declare(queue, durable=True, arguments=QUORUM)
+            successor.basic_publish("", queue, b"")
+            deliveries = holder.consume(queue, inactivity_timeout=0.1)
+            wait_for(lambda: next(deliveries)[0], "a consumer holds a message")
+            if is_cut:
+                machines.network.pull(node)
+            else:
+                machines.brokers[node].send_signal(signal.SIGSTOP)
+            wait_for(lambda: successor.basic_get(queue)[0], "it is requeued", OUTLAST_MAX_S)
+            if is_cut:
+                machines.network.plug(node)
+            else:
+                machines.brokers[node].send_signal(signal.SIGCONT)
+            wait_for(lambda: _is_forced_to_close(holder.connection), "its holder is closed")
+            successor.queue_delete(queue)
+            successor.connection.close()
+            machines.reconfigure()
 
-        return node, {node}, carry_out
+        return f"{node}, {'cut off' if is_cut else 'hung'}", {node}, carry_out
 
     def _restart(self) -> tuple[str, set[str], Callable[[], None]]:
         """Clients of each node lose their connections; so all may wait, but not for long."""
@@ -234,3 +268,11 @@ class Faults:
             self.machines.free(node)
 
         return node, {node}, carry_out
+
+
+def _is_forced_to_close(connection: pika.BlockingConnection) -> bool:
+    try:
+        connection.process_data_events()
+    except pika.exceptions.ConnectionClosedByBroker as error:
+        return error.reply_code == pika.spec.CONNECTION_FORCED
+    return False

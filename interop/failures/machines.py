@@ -8,6 +8,7 @@ import re
 import signal
 import socket
 import sys
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -60,6 +61,7 @@ class Machines:
     ) -> None:
         self.folder = folder
         self.network = network
+        self._settings: dict[str, dict[str, Any]] = {}
         self.brokers = {name: self._broker(name, keepers) for name in brokers}
         self.keepers = {name: self._keeper(name, keepers) for name in keepers}
 
@@ -69,7 +71,8 @@ class Machines:
         if self.network.can_cut:
             mount_memory(data, DISK_BYTES)
         file = self.folder / f"{name}.json"
-        file.write_text(json.dumps(self.settings(name, keepers)))
+        self._settings[name] = self.settings(name, keepers)
+        file.write_text(json.dumps(self._settings[name]))
         words = [sys.executable, "-m", "amqbroker", "--config", str(file)]
         return Broker(
             [*self.network.enter(name), *words],
@@ -165,6 +168,19 @@ class Machines:
         """Return whether this broker has begun to accept clients since it was started."""
         return self.brokers[name].is_ready()
 
+    def pause(self, name: str, seconds: float) -> None:
+        """Stop this broker's process for a while."""
+        self.brokers[name].send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        self.brokers[name].send_signal(signal.SIGCONT)
+
+    def reconfigure(self, **cluster: object) -> None:
+        """Reload the brokers with their original settings, and these in the section `cluster`."""
+        for name, settings in self._settings.items():
+            changed = settings | {"cluster": settings["cluster"] | cluster}
+            (self.folder / f"{name}.json").write_text(json.dumps(changed))
+            wait_for(lambda name=name: self.ask(name, "reload")[0], f"{name} has reloaded")
+
     def wait_ready(self, name: str) -> None:
         """Wait until this broker accepts clients."""
         wait_for(lambda: self.is_ready(name), f"broker {name} is ready")
@@ -218,13 +234,13 @@ class Machines:
         _, rows = self.ask(name, "list_queues", columns=["name"])
         return {row[0] for row in rows}
 
-    def is_whole(self) -> bool:
-        """Return whether all nodes are members and in sync for every queue.
+    def is_whole(self, word: str = "") -> bool:
+        """Return whether all nodes are members, and in sync for every queue whose name has `word`.
 
         Every node is queried, because one that has just restarted may have stale information.
         """
         for name in self.brokers:
-            queues = self.queues([name])
+            queues = {each: found for each, found in self.queues([name]).items() if word in each}
             if len(self.members([name])) < len(self.brokers) or not queues or self.short(queues):
                 return False
         return True

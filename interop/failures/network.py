@@ -9,13 +9,15 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import combinations
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
 from interop.failures.name_server import NameServer
+from tests.support.polling import FailedError
 
 BROKERS: Final = ("a", "b", "c")
 KEEPERS: Final = ("ka", "kb", "kc")
@@ -74,6 +76,27 @@ class Network:
     def join(self, name: str, *others: str) -> None:
         """Undo `cut`."""
         self._route(name, others, "del {}")
+
+    def reset(self, name: str, other: str) -> None:
+        """Reset the TCP connections between two hosts."""
+        if not self._run_on(
+            name, "ss", "--no-header", "--kill", "-t", "dst", self.addresses[other]
+        ):
+            raise FailedError(f"ss has reset no connection between {name} and {other}")
+
+    @contextmanager
+    def wrong_mtu(self, name: str, other: str) -> Iterator[None]:
+        """Silently drop the large packets between two hosts."""
+        for one, far in ((name, other), (other, name)):
+            rule = f"ip saddr {self.addresses[far]} meta length > 1400 drop"
+            chain = f"chain input {{ type filter hook input priority 0; {rule}; }}"
+            self._run_on(one, "nft", f"table ip mtu {{ {chain}; }}")
+        yield
+        for one in (name, other):
+            self._run_on(one, "nft", "delete table ip mtu")
+
+    def _run_on(self, name: str, *words: str) -> bytes:
+        return subprocess.check_output([*self.enter(name), *words], timeout=10)
 
     def pull(self, name: str) -> None:
         """Take this host's link down."""
