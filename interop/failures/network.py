@@ -84,6 +84,15 @@ class Network:
         ):
             raise FailedError(f"ss has reset no connection between {name} and {other}")
 
+    def connections(self, name: str, other: str) -> set[frozenset[bytes]]:
+        """Return the endpoints of each TCP connection that both hosts consider established."""
+        ours, theirs = (
+            self._run_on(one, "ss", "-Htn", "state", "established", "dst", self.addresses[far])
+            for one, far in ((name, other), (other, name))
+        )
+        ends = [{frozenset(line.split()[-2:]) for line in it.splitlines()} for it in (ours, theirs)]
+        return ends[0] & ends[1]
+
     @contextmanager
     def wrong_mtu(self, name: str, other: str) -> Iterator[None]:
         """Silently drop the large packets between two hosts."""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from itertools import pairwise
 from typing import Any, Final
 
+from amqbroker.server.cluster.peers import REDIAL_AFTER_S
 from interop.failures import bystanders, celery_worker
 from interop.failures.bystanders import Caller, Colleague, Exclusive, Server, Standby, Subscriber
 from interop.failures.clients import Client, PikaPublisher, open_channel
@@ -61,9 +62,18 @@ class ShortFaults:
         return 0
 
     def packet_loss(self) -> int | None:
-        since = time.monotonic()
+        # A younger connection is not replaced.
+        time.sleep(REDIAL_AFTER_S)
+        before, since = self.network.connections("b", "c"), time.monotonic()
         self.cut(LOSS_S)
-        return 0 if time.monotonic() - since < LOSS_MAX_S else None
+        kept = before & self.network.connections("b", "c")
+        if time.monotonic() - since > LOSS_MAX_S:
+            self.say("packet_loss: the machine has prolonged the loss, so a removal is allowed")
+            return None
+        # Without the redial, only a race decides whether a node is removed.
+        if kept or not before:
+            self.record.wrong("packet_loss: the connection was not replaced")
+        return 0
 
     def cut(self, seconds: float = CUT_S) -> None:
         since = time.monotonic()
