@@ -53,7 +53,7 @@ def main():
     parser.add_argument("--whole", action="store_true", help="do not shrink the replayed run")
     parser.add_argument("--cluster", action="store_true", help="run on three nodes")
     parser.add_argument(
-        "--maintenance", action="store_true", help="run on three nodes, with drains and restarts"
+        "--maintenance", action="store_true", help="like --cluster, with restarts and outages"
     )
     parser.add_argument("--quick", action="store_true", help="ask only for counts that changed")
     options = parser.parse_args()

@@ -576,7 +576,7 @@ class Broker:
         self.letters.remove(letter)
         letter.source.remove(letter.message)
         if target:
-            target.append(letter.content)
+            target.append(letter.content).may_be_marked = letter.message.may_be_marked
         return True
 
 

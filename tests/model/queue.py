@@ -90,6 +90,7 @@ class Message:
     former_ids: list = field(default_factory=list)  # the ids that it held earlier
     was_witnessed: bool = False  # the witness queue got its dead letter before a restart
     is_recovered: bool = False  # it has been through a restart
+    may_be_marked: bool = False  # its leader's removal may have marked it as redelivered
 
 
 @dataclass(eq=False)
@@ -379,6 +380,7 @@ class Queue:
             self._hold(id, message)
             if message.durable == MAYBE:
                 self.broker.doubtful_ids.append(id)
+        return message
 
     def _hold(self, id, message):
         """Let a message take an id over from any other."""

@@ -70,6 +70,7 @@ class Shown:
     def check(self, message, rules):
         """Assert that this is `message`, with the right redelivered flag and delivery count."""
         assert self.is_of(message), f"got {self}, not {message}"
+        message.redelivered |= self.redelivered and message.may_be_marked
         assert self.redelivered == message.redelivered, f"{self} has the wrong redelivered flag"
         if rules.counts_returns or self.returns is not None:
             assert (self.returns or 0) == message.returns, f"{self} was requeued {message.returns}x"

@@ -5,6 +5,6 @@ nodes.py        the cluster behind the interface of a single node under test
 differences.py  the permitted differences from one node, and the model that allows them
 shares.py       the check that queues share a channel's prefetch limit equally
 run.py          one run, and its steps
-maintenance.py  runs with drains, rebalancing and clean restarts
+maintenance.py  runs with drains, rebalancing, clean restarts and short outages
 bursts.py       commands that are sent while earlier ones are still in progress
 """

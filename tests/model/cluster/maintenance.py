@@ -1,4 +1,7 @@
-"""Planned operations. They only close a node's connections, and drop what is not durable.
+"""Planned operations and short outages.
+
+A planned operation only closes a node's connections, and drops what is not durable. A short outage
+changes nothing, except that a removed node's messages may be marked as redelivered.
 
 An operation takes seconds, during which the queues cannot be observed. These runs therefore have no
 TTLs or timeouts, and their retry delays and rate limits outlast the run.
@@ -93,4 +96,34 @@ def restart_cluster(run):
     _stop_and_start(run, NAMES)
 
 
-WEIGHTS = {rebalance: 3, drain: 4, restart: 2, rolling_restart: 0.5, restart_cluster: 1}
+def cut(run):
+    pair, seconds = run.random.sample(NAMES, 2), run.random.choice([0, 0, 8])
+    run.tell(f"nodes {pair} lose their connection for {seconds} s")
+    run.node.network.cut(pair, seconds)
+    _follow_outage(run, pair if seconds else [])
+
+
+def pause(run):
+    name = run.random.choice(NAMES)
+    run.tell(f"node {name} pauses for 6 s")
+    run.node.network.pause(name, 6)
+    _follow_outage(run, [name])
+
+
+def _follow_outage(run, removable_nodes):
+    for queue in run.model.queues.values():
+        if queue.leader in removable_nodes:
+            for message in queue.messages:
+                message.may_be_marked = True
+    run.follow_operation()
+
+
+WEIGHTS = {
+    rebalance: 3,
+    drain: 4,
+    restart: 2,
+    rolling_restart: 0.5,
+    restart_cluster: 1,
+    cut: 3,
+    pause: 3,
+}

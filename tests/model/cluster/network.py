@@ -169,6 +169,27 @@ class Network(MemoryCluster):
         self.run()
         self.has_delays = True
 
+    # Short outages. Meanwhile, packets have no delays.
+
+    def cut(self, pair, seconds):
+        self._interrupt(lambda: self.cuts.add(frozenset(pair)), seconds, self.cuts.clear)
+
+    def pause(self, name, seconds):
+        self._interrupt(lambda: self.hung.add(name), seconds, self.wake)
+
+    def _interrupt(self, begin, seconds, end):
+        self.run()
+        self.has_delays = False
+        # A failover forgets the last second's deliveries of a rate limit.
+        self.advance(1.2)
+        begin()
+        self.advance(seconds)
+        end()
+        self.advance(1.5)
+        self.until(self._is_whole)
+        self.run()
+        self.has_delays = True
+
     def _is_whole(self):
         """Return whether all nodes serve, and all replicas are in sync."""
         gateways = [node.broker.cluster for node in self.up()]
