@@ -112,7 +112,7 @@ def test_a_member_that_is_partitioned_again_and_again_waits_longer_each_time(wor
         return round(world.now - removed_at)
 
     world.run(RELAPSE_S)
-    assert [absence_s() for _ in range(4)] == [0, 1, 3, 7]
+    assert [absence_s() for _ in range(5)] == [0, 1, 3, 7, 7]
     world.run(RELAPSE_S)
     assert absence_s() == 0
 
