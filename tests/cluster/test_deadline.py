@@ -84,6 +84,17 @@ def test_a_worker_keeps_its_job_while_its_node_is_paused(cluster, kind, acks_in_
     assert seen(colleague) == []
 
 
+def test_a_deposed_leaders_ack_survives_the_failovers_that_it_applies_first(cluster):
+    cluster.steps_per_turn = lambda _: 1
+    for name in "123456":
+        declare(cluster, "b", QUORUM, name)
+    worker, tag = hold_job(cluster, "quorum led by b")
+    pause(cluster)
+    worker.ack(tag)
+    wake(cluster)
+    assert seen(worker) == []
+
+
 @long_after(1, "kind", HOMES)
 def test_a_colleague_gets_the_job_at_the_deadline_and_the_worker_is_closed(cluster, kind):
     worker, _ = hold_job(cluster, kind)
