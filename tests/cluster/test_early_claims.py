@@ -78,6 +78,24 @@ def test_a_turn_sends_the_claims_of_only_a_few_clients(cluster, workers):
     check_nothing_is_redelivered(cluster, workers)
 
 
+def test_a_delivery_that_was_lost_in_transit_keeps_its_place(cluster):
+    publisher, worker = channel(cluster, "b"), channel(cluster, "c")
+    publisher.declare_queue("q")
+    worker.qos(2)
+    worker.consume("q")
+    publisher.declare_queue("other")
+    for _ in range(WORKERS):
+        channel(cluster, "c").consume("other")
+    cluster.late = {("b", "c")}
+    for body in (b"1", b"2", b"3"):
+        publisher.publish(body, key="q")
+    cluster.late, cluster.cuts = set(), {frozenset("bc")}
+    cluster.advance(0.2)
+    cluster.cuts = set()
+    cluster.advance(1.0)
+    assert [worker.expect_delivery().body for _ in range(2)] == [b"1", b"2"]
+
+
 def test_a_close_does_not_overtake_an_ack_that_follows_the_claim(cluster, workers):
     begin_reconnecting(cluster)
     close = method(1, Channel.Close(200, "", 0, 0))

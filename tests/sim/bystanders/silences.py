@@ -20,6 +20,9 @@ class Run(runs.Run):
     def __init__(self, seed):
         super().__init__(seed, ("abc", "abcd", "abc")[seed % 3])
         cluster, self.faults = self.cluster, Faults(self)
+        if seed % 2:
+            # A returning node then learns of the failovers in several turns, as with many queues.
+            cluster.steps_per_turn = lambda _: 1
         for name, definition in POLICIES.items():
             set_policy(cluster.administered, VHOST, name, f"^{name}", definition)
         self.feeds = [Application(cluster, self.random, n) for n in range(APPLICATION_COUNT)]
@@ -50,8 +53,9 @@ def play_return(seed):
     # A leader serves its own clients until it notices that it is cut off.
     doubts = [(began_at - LAG_S, began_at + (0.0 if is_pause else CONTACT_TIMEOUT_S + LAG_S))]
     if cluster.register_is_away:
-        # A removal that has waited for ZooKeeper races with the node's return.
-        doubts.append((cluster.now, cluster.now + LAG_S))
+        # A removal that has waited for ZooKeeper races with the node's return, at which a paused
+        # node reads what its clients have sent meanwhile.
+        doubts.append((began_at if is_pause else cluster.now, cluster.now + LAG_S))
     cluster.register_is_away = False
     run.step_through(faults.recovery())
     confirmed = run.finish()
@@ -83,7 +87,9 @@ def _check_unharmed(application, leader, doubts):
             if worker.node.name == leader:
                 repeated -= _within(doubts, numbers, worker.ended_at)
             if is_auto_ack or not application.is_quorum:
-                repeated -= _within(doubts, numbers, worker.arrived_at)
+                # The old leader's last deliveries are still in flight when it falls silent.
+                arrivals = [(begin, end + LAG_S) for begin, end in doubts]
+                repeated -= _within(arrivals, numbers, worker.arrived_at)
     assert not repeated, f"{application} repeated {repeated}"
 
 
