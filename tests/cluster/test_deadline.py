@@ -4,6 +4,7 @@ import pytest
 from pamqp.commands import Basic, Queue, Tx
 
 from amqbroker.cluster.clients.outgoing import WAITING_BYTES_MAX
+from amqbroker.cluster.membership.absences import CANCEL_AFTER_S
 from amqbroker.cluster.membership.election import CUT_OFF_MIN_S, FAILURE_TIMEOUT_S
 from amqbroker.management.parameters import set_parameter
 from amqbroker.management.policies import set_policy
@@ -82,6 +83,18 @@ def test_a_worker_keeps_its_job_while_its_node_is_paused(cluster, kind, acks_in_
     worker.close()
     cluster.advance(0.3)
     assert seen(colleague) == []
+
+
+@long_after(1, "returns", [True, False])
+def test_a_durable_queues_consumer_waits_a_minute_whatever_the_deadline(cluster, returns):
+    set_timeout(cluster.administered, 0)
+    declare(cluster, "b")
+    worker = consuming(cluster)
+    pause(cluster, seconds=8.0 if returns else CANCEL_AFTER_S)
+    assert seen(worker) == []
+    wake(cluster) if returns else cluster.advance(FAILURE_TIMEOUT_S + 1.0)
+    send(cluster, b"job")
+    assert seen(worker) == [b"job" if returns else Basic.Cancel]
 
 
 def test_a_deposed_leaders_ack_survives_the_failovers_that_it_applies_first(cluster):
@@ -443,6 +456,27 @@ def test_a_commit_waits_and_delays_no_confirm(cluster, operation, returns):
     assert (seen(ch), seen(other)) == ([], [Basic.Ack])
     (wake if returns else declare_dead)(cluster)
     assert seen(ch) == [Tx.CommitOk if returns else 406]
+
+
+@pytest.mark.parametrize("node", "ac")
+def test_a_commit_waits_until_a_node_that_was_cut_off_has_rejoined(cluster, node):
+    declare(cluster, "b")
+    ch = channel(cluster, node)
+    ch.call(Tx.Select(), Tx.SelectOk)
+    cluster.cuts = {frozenset("ab"), frozenset("bc")}
+    cluster.advance(5.0)
+    ch.publish(b"job", key="q")
+    ch.send(Tx.Commit())
+    # The first attempt to rejoin fails.
+    cluster.cuts, cuts = {frozenset(("b", "ac".replace(node, "")))}, cluster.cuts
+    cluster.until(lambda: broker(cluster, node).cluster.is_up("b"))
+    cluster.late = {(node, "b")}
+    cluster.advance(0.3)
+    cluster.cuts = cuts
+    cluster.advance(0.3)
+    cluster.cuts, cluster.late = set(), set()
+    cluster.advance(1.0)
+    assert seen(ch) == [Tx.CommitOk]
 
 
 @pytest.mark.parametrize("silent_s", [0.1, 4.0])

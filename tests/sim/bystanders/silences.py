@@ -52,12 +52,12 @@ def play_return(seed):
         run.step_through(faults.cut(run.victim, [faults.other_than(run.victim)], seconds))
     # A leader serves its own clients until it notices that it is cut off.
     doubts = [(began_at - LAG_S, began_at + (0.0 if is_pause else CONTACT_TIMEOUT_S + LAG_S))]
-    if cluster.register_is_away:
+    was_away, cluster.register_is_away, ended_at = cluster.register_is_away, False, cluster.now
+    run.step_through(faults.recovery())
+    if was_away:
         # A removal that has waited for ZooKeeper races with the node's return, at which a paused
         # node reads what its clients have sent meanwhile.
-        doubts.append((began_at if is_pause else cluster.now, cluster.now + LAG_S))
-    cluster.register_is_away = False
-    run.step_through(faults.recovery())
+        doubts.append((began_at if is_pause else ended_at, cluster.now))
     confirmed = run.finish()
     for each in run.feeds:
         _check_unharmed(each, run.leaders[each], doubts)
