@@ -97,6 +97,25 @@ def test_a_durable_queues_consumer_waits_a_minute_whatever_the_deadline(cluster,
     assert seen(worker) == [b"job" if returns else Basic.Cancel]
 
 
+@pytest.mark.parametrize("order", ["bc", "cb"])
+def test_workers_keep_their_jobs_if_their_nodes_and_the_leader_are_silent_together(cluster, order):
+    first, tag = hold_job(cluster, "quorum led by b")
+    second = consuming(cluster, "c")
+    send(cluster, b"other")
+    second_tag = second.expect_delivery().tag
+    colleague = consuming(cluster, "a")
+    pause(cluster, "bc", 8.0)
+    assert queue(cluster, "a").leader == "a"
+    for node in order:
+        cluster.hung.remove(node)
+        cluster.advance(1.5)
+    first.ack(tag)
+    second.ack(second_tag)
+    cluster.advance(0.5)
+    assert [seen(each) for each in (first, second, colleague)] == [[], [], []]
+    assert queue(cluster, "a").unacked_count == 0
+
+
 def test_a_deposed_leaders_ack_survives_the_failovers_that_it_applies_first(cluster):
     cluster.steps_per_turn = lambda _: 1
     for name in "123456":

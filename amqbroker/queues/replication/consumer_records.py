@@ -1,9 +1,8 @@
 """Lets a new leader keep the place and the messages of consumers whose node is silent.
 
-A new leader learns of consumers from their nodes' claims. Those are missing for the clients of a
-silent leader, and for the consumers that it had reserved (cluster/clients/reservations.py). The
-leader therefore stores a state record for each such consumer. Deliveries are not replicated, so
-its successor has to estimate which messages they hold.
+A new leader learns of consumers from their nodes' claims, which a silent node cannot send. The
+leader therefore stores a state record for each consumer. Deliveries are not replicated, so its
+successor has to estimate which messages they hold (cluster/clients/reservations.py).
 """
 
 from __future__ import annotations
