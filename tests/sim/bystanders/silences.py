@@ -2,7 +2,7 @@
 
 from pamqp.commands import Basic, Channel, Connection
 
-from amqbroker.cluster.membership.election import CONTACT_TIMEOUT_S
+from amqbroker.cluster.membership.election import FAILURE_TIMEOUT_S
 from amqbroker.management.policies import set_policy
 from tests.sim.bystanders import runs
 from tests.sim.bystanders.applications import Application
@@ -50,8 +50,9 @@ def play_return(seed):
         run.step_through(faults.hang(run.victim, seconds))
     else:
         run.step_through(faults.cut(run.victim, [faults.other_than(run.victim)], seconds))
-    # A leader serves its own clients until it notices that it is cut off.
-    doubts = [(began_at - LAG_S, began_at + (0.0 if is_pause else CONTACT_TIMEOUT_S + LAG_S))]
+    # A leader serves its own clients until it is cut off, which is at its removal if it
+    # still reaches the controller.
+    doubts = [(began_at - LAG_S, began_at + (0.0 if is_pause else FAILURE_TIMEOUT_S + LAG_S))]
     was_away, cluster.register_is_away, ended_at = cluster.register_is_away, False, cluster.now
     run.step_through(faults.recovery())
     if was_away:
