@@ -314,6 +314,7 @@ OTHERS: Settings = {
     "cluster.zone": "east",
     "cluster.rebalance_bytes_per_second": 100_000,
     "cluster.demote_lagging_nodes": False,
+    "cluster.absence_timeout_s": 45,
     "cluster.witness_timeout_s": 5,
     "cluster.bind": "127.0.0.3:0",
     "cluster.address": "127.0.0.3:7777",
