@@ -221,8 +221,10 @@ limits:
   # Time allowed for acknowledging a delivery, in milliseconds. 0 means no limit. Overridden by the x-consumer-timeout argument
   # of a consumer or queue, and by the consumer-timeout policy key.
   consumer_timeout_ms: 0
+  # The same for quorum queues only, as in RabbitMQ 4.3. It applies while consumer_timeout_ms is 0.
+  quorum_consumer_timeout_ms: 0
   # Action on a consumer timeout. cancel: requeue the overdue messages and cancel the consumer. close: close the channel with
-  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. NestJS and Dramatiq's .DQ queues always get close.
+  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. amqplib and Dramatiq's .DQ queues always get close.
   consumer_timeout_action: cancel
   # Size of each connection's send buffer. While it is full, the connection's consumers receive no more messages.
   outbox_bytes_max: 256KiB

@@ -304,6 +304,7 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
     )
     connections_max: Count = 0
     consumer_timeout_ms: Count = 0
+    quorum_consumer_timeout_ms: Count = 0
     consumer_timeout_action: Literal["cancel", "close"] = "cancel"
     outbox_bytes_max: Annotated[int, Meta(ge=4096, le=1_073_741_824, extra=SIZE)] = 262_144
     publish_buffer_bytes_max: Annotated[int, Meta(ge=0, le=4_294_967_296, extra=SIZE)] = 33_554_432

@@ -28,6 +28,8 @@ class Tenant:
         self.observations = {}
         #: Closed connections, cancelled consumers and nacks that no fault explains.
         self.interruptions = set()
+        #: The kinds of client problems that the application causes on purpose.
+        self.own_mistakes = set()
         #: Closed once the application has returned, and the findings have been read.
         self.resources = ExitStack()
 
@@ -84,7 +86,8 @@ class Tenant:
         return sorted(
             f"{each['kind']} {each['name']}: {each['reason']}"
             for each in report["findings"]
-            if each["vhost"] in (self.vhost, "") and each["kind"] in CLIENT_NOUNS
+            if each["vhost"] in (self.vhost, "")
+            and each["kind"] in CLIENT_NOUNS.keys() - self.own_mistakes
         )
 
     # Observations.

@@ -44,6 +44,9 @@ def read_settings(container: Container, options: dict[str, object]) -> Config:
     translate(translation, ())
     _check_foreign_variables(container, translation)
     _omit_missing_ipv6(translation)
+    if "AMQBROKER_LIMITS_CONSUMER_TIMEOUT_MS" in container.environ:
+        # A stated timeout replaces RabbitMQ's default, even if it is 0.
+        translation.settings.pop("limits.quorum_consumer_timeout_ms", None)
     config = None
     if not any(finding.verdict is Verdict.INVALID for finding in translation.findings):
         try:

@@ -49,9 +49,10 @@ def translate_limits(translation: Translation) -> None:
     if entries := translation.find("connection_max ranch_connection_max"):
         limits = filter(None, (_limit(translation, entry) for entry in entries))
         translation.set("limits.connections_max", min(limits, default=0), *entries)
-    timeout = translation.get("consumer_timeout")
-    milliseconds = _limit(translation, timeout) if timeout else CONSUMER_TIMEOUT_MS_DEFAULT
-    translation.set("limits.consumer_timeout_ms", milliseconds, timeout)
+    if timeout := translation.get("consumer_timeout"):
+        translation.set("limits.consumer_timeout_ms", _limit(translation, timeout), timeout)
+    else:
+        translation.set("limits.quorum_consumer_timeout_ms", CONSUMER_TIMEOUT_MS_DEFAULT)
     translation.set("limits.consumer_timeout_action", "close")
     if entry := translation.get("default_queue_type"):
         name = entry._replace(value=re.sub(r"^rabbit_(\w+)_queue$", r"\1", entry.value))

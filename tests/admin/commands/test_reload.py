@@ -266,6 +266,7 @@ OTHERS: Settings = {
     "limits.message_size_bytes_max": 1000,
     "limits.connections_max": 3,
     "limits.consumer_timeout_ms": 60_000,
+    "limits.quorum_consumer_timeout_ms": 60_000,
     "limits.consumer_timeout_action": "close",
     "limits.outbox_bytes_max": 8192,
     "limits.publish_buffer_bytes_max": 8192,

@@ -36,6 +36,12 @@ def test_only_the_files_admit_a_remote_guest(container, files, local):
     assert (config.loopback_users, config.first_start.password) == (local, "guest")
 
 
+def test_a_variable_turns_the_default_consumer_timeout_off(container):
+    assert read_settings(container({}), {}).limits.quorum_consumer_timeout_ms == 1_800_000
+    stated = container({}, AMQBROKER_LIMITS_CONSUMER_TIMEOUT_MS="0")
+    assert read_settings(stated, {}).limits.quorum_consumer_timeout_ms == 0
+
+
 def test_definitions_are_imported_with_their_links(container):
     made = container({"rabbitmq.conf": "load_definitions = ~/site.json", "/site.json": "{}"})
     definitions = read_settings(made, {}).definitions

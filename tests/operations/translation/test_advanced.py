@@ -10,6 +10,7 @@ def test_an_erlang_term_overrides_the_conf_keys_of_its_setting(translate):
     lines = ("consumer_timeout = 5", "loopback_users.ann = true")
     config = translate(*lines, files={"advanced.config": terms}).config
     assert (config.limits.consumer_timeout_ms, config.loopback_users) == (0, ("a.b",))
+    assert config.limits.quorum_consumer_timeout_ms == 0
 
 
 def test_an_ip_address_may_be_an_erlang_tuple(translate):

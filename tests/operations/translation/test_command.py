@@ -12,7 +12,8 @@ from tests.operations.translation.examples import MUTUAL_TLS, OAUTH
 def test_an_empty_file_gets_rabbitmqs_defaults(translate):
     config = translate().config
     assert list(map(str, config.listeners)) == ["0.0.0.0:5672", "[::]:5672"]
-    assert config.limits.consumer_timeout_ms == 1_800_000
+    assert config.limits.consumer_timeout_ms == 0
+    assert config.limits.quorum_consumer_timeout_ms == 1_800_000
     assert config.limits.consumer_timeout_action == "close"
     assert config.loopback_users == ("guest",)
 

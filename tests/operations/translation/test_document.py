@@ -19,4 +19,4 @@ def test_a_file_name_cannot_escape_from_its_comment(translate):
 def test_a_setting_names_its_line_or_says_that_it_is_a_default(translate):
     document = translate("", "heartbeat = 5").document
     assert "  # rabbitmq.conf:2: heartbeat\n  heartbeat_s: 5\n" in document
-    assert "  # RabbitMQ's default.\n  consumer_timeout_ms: 1800000\n" in document
+    assert "  # RabbitMQ's default.\n  quorum_consumer_timeout_ms: 1800000\n" in document

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from pamqp.commands import Basic, Tx
 from pamqp.common import FieldTable
 
@@ -24,6 +25,10 @@ LATE_S = 9.1
 def _policy(node: MemoryNode, timeout_ms: int) -> None:
     policy = Policy("timeout", "", ALL, 0, {"consumer-timeout": timeout_ms})
     set_policy(node.broker, node.vhost(), policy, False)
+
+
+def _configure(node: MemoryNode, **limits: int) -> None:
+    node.node.reconfigure(replace(node.broker.config, limits=Limits(**limits)), node.now)
 
 
 def _consume(ch: Channel, *bodies: bytes, **arguments: int) -> None:
@@ -171,10 +176,24 @@ def test_a_shortened_timeout_applies_to_existing_deliveries(node: MemoryNode, ch
 
 
 def test_the_configured_consumer_timeout_is_the_default(node: MemoryNode, ch: Channel) -> None:
-    node.broker.consumer_timeout_ms = TIMEOUT_MS
+    _configure(node, consumer_timeout_ms=TIMEOUT_MS)
     _consume(ch, b"1")
     node.advance(LATE_S)
     ch.expect(Basic.Cancel)
+
+
+@pytest.mark.parametrize(
+    ("kind", "stated_ms", "consumers"), [("classic", 0, 1), ("quorum", 0, 0), ("quorum", 60_000, 1)]
+)
+def test_the_timeout_of_quorum_queues_spares_others_and_yields_to_the_general_one(
+    node, ch, kind, stated_ms, consumers
+):
+    ch.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
+    ch.fill("q", b"1")
+    ch.consume("q")
+    _configure(node, consumer_timeout_ms=stated_ms, quorum_consumer_timeout_ms=TIMEOUT_MS)
+    node.advance(LATE_S)
+    assert len(node.queue("q").consumers.all) == consumers
 
 
 def test_changing_the_configured_timeout_affects_existing_consumers(
@@ -182,7 +201,7 @@ def test_changing_the_configured_timeout_affects_existing_consumers(
 ) -> None:
     _consume(ch, b"1")
     node.advance(60.0)
-    node.broker.change_consumer_timeout(TIMEOUT_MS)
+    _configure(node, consumer_timeout_ms=TIMEOUT_MS)
     node.advance(LATE_S)
     ch.expect(Basic.Cancel)
 
@@ -196,7 +215,6 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
     broker.config = Config(
         limits=Limits(consumer_timeout_ms=TIMEOUT_MS, consumer_timeout_action="close")
     )
-    broker.consumer_timeout_ms = TIMEOUT_MS
     if consumes:
         _consume(ch, b"1")
     else:
@@ -232,11 +250,11 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
     [
         ("jobs.DQ", "pika", b"{}", True),
         ("jobs", "amqplib", b'{"pattern":"job"}', True),
-        ("jobs", "amqplib", b"{}", False),
+        ("jobs", "amqplib", b'{"data":1,"pattern":"job"}', True),
         ("jobs", "pika", b'{"pattern":"job"}', False),
     ],
 )
-def test_a_timeout_closes_the_channels_of_dramatiq_and_nestjs(via, queue, product, body, closes):
+def test_a_timeout_closes_the_channels_of_dramatiq_and_amqplib(via, queue, product, body, closes):
     cluster = MemoryCluster()
     publisher = channel(cluster, "a")
     publisher.declare_queue(queue, durable=True, arguments={"x-consumer-timeout": 500})
