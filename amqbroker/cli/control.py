@@ -12,6 +12,7 @@ import click
 
 from amqbroker.cli.client import (
     EXIT_DATA,
+    EXIT_SOFTWARE,
     EXIT_UNAVAILABLE,
     BrokerCommand,
     Response,
@@ -48,7 +49,9 @@ def backup(destination: str) -> None:
 
     The broker keeps serving clients. The backup is consistent and contains every message confirmed
     before it began. On the same file system most files are hard links, so it takes little time or
-    space. To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
+    space. It fails rather than cause a disk alarm.
+
+    To restore, start a broker on the backup: amqbroker --data-dir DESTINATION.
 
     DESTINATION is on the broker's machine, also with --remote.
 
@@ -62,6 +65,13 @@ def backup(destination: str) -> None:
         )
     absolute = Path(destination).absolute()
     result = request_long_running("backup", cancel_by="cancel-backup", destination=str(absolute))
+    if not nodes and _is_missing(absolute):
+        fail(
+            EXIT_SOFTWARE,
+            f"the backup is not in {absolute} here, because the broker sees other directories: it "
+            "runs in a container, or its systemd unit has PrivateTmp, which deletes that copy at "
+            "the next stop. Choose a directory that you share with the broker",
+        )
     if wants_json():
         click.echo(json.dumps(result))
     else:
@@ -70,10 +80,21 @@ def backup(destination: str) -> None:
         links = format_count(_int_field(result, "linked"), "hard link")
         place = f"{absolute} on node '{nodes.node}'" if nodes else absolute
         click.echo(f"{place}: {files} ({links}), {size}, in {result.get('seconds')} s")
+        if note := result.get("note"):
+            click.echo(f"{note}.")
     # Brokers before 0.5.0 do not report damage.
     if isinstance(damage := result.get("damage"), list) and damage:
         warning = "warning: the backup was made, but it may lack data. Keep your earlier backups"
         fail(EXIT_DATA, warning, *damage)
+
+
+def _is_missing(path: Path) -> bool:
+    """Return whether a path is known not to exist. The caller may lack access to its parent."""
+    try:
+        path.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 @ctl_command()

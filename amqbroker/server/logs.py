@@ -14,6 +14,7 @@ from typing import Final, TextIO, final
 
 from amqbroker.runtime.log import LogLine
 from amqbroker.server.log_text import format_field, format_line, timestamp
+from amqbroker.server.systemd import level_prefixes
 
 ROOT_LOGGER: Final = "amqbroker"
 
@@ -67,12 +68,16 @@ def write_line(line: LogLine) -> None:
 class TextHandler(logging.StreamHandler[TextIO]):
     """The handler for the text log format."""
 
+    def __init__(self, stream: TextIO) -> None:
+        super().__init__(stream)
+        self._prefixes = level_prefixes(stream)
+
     def format(self, record: logging.LogRecord) -> str:
         """Format a record as a single line, escaping the newlines in any traceback."""
         fields = {
             key: value for key, value in vars(record).items() if key not in _STANDARD_ATTRIBUTES
         }
-        text = format_line(
+        text = self._prefixes.get(record.levelno, "") + format_line(
             record.created, record.levelname, record.name, record.getMessage(), fields
         )
         if record.exc_info:
@@ -87,7 +92,7 @@ class TextHandler(logging.StreamHandler[TextIO]):
         assert self.lock is not None
         try:
             with self.lock:
-                self.stream.write(text + self.terminator)
+                self.stream.write(self._prefixes.get(line.level, "") + text + self.terminator)
                 self.stream.flush()
         except (OSError, ValueError):
             pass
@@ -97,8 +102,13 @@ def _json_handler(stream: TextIO) -> logging.Handler:
     # Imported lazily, so that a broker that logs as text starts faster.
     from pythonjsonlogger.json import JsonFormatter
 
+    prefixes = level_prefixes(stream)
+
     class Formatter(JsonFormatter):
         """Formats an event as a JSON object with time, level, logger, message and extra fields."""
+
+        def format(self, record: logging.LogRecord) -> str:
+            return prefixes.get(record.levelno, "") + super().format(record)
 
         def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
             return timestamp(record.created)

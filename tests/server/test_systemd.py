@@ -1,13 +1,20 @@
 """The broker under systemd, and as the first process of a container."""
 
+import copy
+import logging
 import os
+import re
 import signal
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+from amqbroker.cli.common import fail
+from amqbroker.runtime.log import LogLine
+from amqbroker.server import logs
 from amqbroker.server.systemd import notify_ready
 from tests.support.polling import WAIT_S
 from tests.support.process import broker_process
@@ -29,6 +36,26 @@ def test_a_missing_notify_socket_logs_a_warning(tmp_path, monkeypatch, caplog):
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "none"))
     notify_ready()
     assert "cannot report readiness" in caplog.text
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+@pytest.mark.parametrize("is_journal", [True, False])
+def test_lines_for_the_journal_have_a_priority(tmp_path, monkeypatch, log_format, is_journal):
+    logger = logging.getLogger("amqbroker")
+    for name in ("handlers", "level", "propagate"):
+        monkeypatch.setattr(logger, name, copy.copy(getattr(logger, name)))
+    with open(tmp_path / "log", "w+") as stream:
+        status = os.stat(stream.name if is_journal else tmp_path)
+        monkeypatch.setenv("JOURNAL_STREAM", f"{status.st_dev}:{status.st_ino}")
+        logs.configure("info", log_format, stream)
+        logger.info("started")
+        logs.write_line(LogLine(logging.WARNING, "slow", {}))
+        logger.error("failed")
+        monkeypatch.setattr(sys, "stderr", stream)
+        with pytest.raises(SystemExit):
+            fail(2, "invalid")
+    found = re.findall(r"^<(\d)>", Path(stream.name).read_text(), re.M)
+    assert found == (["6", "4", "3", "3"] if is_journal else [])
 
 
 def test_signals_have_handlers_before_the_event_loop_runs(tmp_path):

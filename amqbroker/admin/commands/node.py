@@ -14,6 +14,7 @@ from typing import final
 
 import anyio
 import anyio.lowlevel
+from anyio import to_thread
 
 from amqbroker import __version__
 from amqbroker.admin.address import CONTROL_VERSION
@@ -29,7 +30,8 @@ from amqbroker.management.listings.state_columns import TOTALS
 from amqbroker.node import Node
 from amqbroker.server.encryption.rotation import keys_in_memory
 from amqbroker.server.resources.monitor import resident_bytes
-from amqbroker.store.io.backup import GrowingFiles
+from amqbroker.server.systemd import hidden_directory
+from amqbroker.store.io.backup import FULL_COPY, STEP_BYTES, GrowingFiles
 from amqbroker.store.io.files import DataDirectory
 
 logger = logging.getLogger("amqbroker")
@@ -159,19 +161,26 @@ class NodeCommands:
             raise ManagementError(
                 REFUSED, f"the journal has failed, so a backup would be incomplete: {failure}"
             )
-        if self._backup_scope is not None:
-            raise ManagementError(REFUSED, "another backup is in progress")
         started_at = time.monotonic()
         path = Path(destination)
         if not path.name or "\0" in str(path):
             raise ManagementError(BAD_ARGUMENT, f"'{path}' is not a valid name for a new directory")
+        if hidden := await to_thread.run_sync(hidden_directory, path):
+            raise ManagementError(
+                REFUSED,
+                f"the broker's systemd unit hides the real {hidden} from it (PrivateTmp or "
+                "ProtectHome), so the backup would not be there: choose another directory",
+            )
+        if self._backup_scope is not None:
+            raise ManagementError(REFUSED, "another backup is in progress")
+        reserve = self._node.broker.alarms.disk_free_limit + STEP_BYTES
         # Damage that is repaired during the backup may already have been copied.
         damage = DiskHealth(self._node.broker).describe_unrepaired()
         with anyio.CancelScope() as scope:
             self._backup_scope = scope
             try:
                 history = history_paths(self._directory.path)
-                backup = await self._directory.backup(path, self._growing_files, history)
+                backup = await self._directory.backup(path, self._growing_files, history, reserve)
             except DiskError as error:
                 raise ManagementError(FAILED, str(error)) from error
             finally:
@@ -184,6 +193,7 @@ class NodeCommands:
                 "bytes": backup.bytes,
                 "seconds": round(time.monotonic() - started_at, 3),
                 "damage": sorted(set(damage)),
+                "note": "" if backup.can_link else FULL_COPY,
             }
         raise ManagementError(CANCELLED, "the backup was cancelled and its files were removed")
 

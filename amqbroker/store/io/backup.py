@@ -4,6 +4,7 @@ The directory is consistent between any two journal batches, because recovery mu
 from there after a crash. At such a moment the backup records file names and sizes, and deletions
 are suspended (see store/pinned_disk.py). Copying can then take as long as it needs. Immutable files
 are hard-linked, or copied if linking fails. Growing files are copied up to their recorded size.
+Before each write, the backup checks that the rest of it leaves the broker enough disk space.
 
 The copy is built as `<destination>.partial` and renamed once it is durable, so a directory with the
 final name is always complete. Each step is a blocking call, meant for a worker thread.
@@ -28,8 +29,14 @@ from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTO
 from amqbroker.store.io.open_file import disk_error, sync_all
 
 PARTIAL_SUFFIX: Final = ".partial"
+FULL_COPY: Final = (
+    "Hard links are impossible, so the backup is a full copy. They need a directory on the data's "
+    "file system, and a systemd unit without ReadWritePaths or StateDirectory"
+)
 # Maximum number of bytes copied per step, which bounds the delay in cancelling a backup.
 STEP_BYTES: Final = 8 * 1024 * 1024
+# The most space that a backup leaves on another file system, which may hold ZooKeeper's data.
+OTHER_RESERVE_BYTES_MAX: Final = 128 * 1024 * 1024
 
 
 @final
@@ -68,10 +75,12 @@ class Backup:
         destination: Path,
         set_aside_reason: str = "",
         history: Iterable[Path] = (),
+        reserve_bytes: int = 0,
     ) -> None:
         """With `set_aside_reason`, the destination may be inside the data directory.
 
         `history` yields the history files. It is read in a thread, after the messages are copied.
+        The backup fails rather than leave the data directory less free space than `reserve_bytes`.
         """
         self.destination = destination
         self.files = 0
@@ -81,7 +90,11 @@ class Backup:
         self._partial_path = destination.with_name(destination.name + PARTIAL_SUFFIX)
         # Path of the incomplete backup directory, to be removed if the backup fails.
         self._incomplete_path: Path | None = None
-        self._can_link = True
+        self.can_link = True
+        self._reserve_bytes = reserve_bytes
+        self._had_reserve = False
+        # The size of all planned and small files.
+        self._total_bytes = 0
         # Contents of the snapshot and `journal.last`, read early because they may be replaced.
         self._small_files: dict[str, bytes] = {}
         if set_aside_reason:
@@ -138,6 +151,9 @@ class Backup:
                 self._small_files[SEEDS_NAME] = (self._source / SEEDS_NAME).read_bytes()
         except OSError as error:
             raise _disk_error("read", self._source, error) from error
+        self._total_bytes += sum(map(len, self._small_files.values()))
+        # Once the first file is copied, all that follow are copied too, so their size is known.
+        self._planned_files.sort(key=lambda planned: planned.grows)
 
     def copy_step(self) -> bool:
         """Hard-link the next file, or copy its next chunk. Return False if no files remain."""
@@ -147,6 +163,7 @@ class Backup:
         source, target = self._source / planned.name, self._partial_path / planned.name
         try:
             if planned.grows or not self._try_hard_link(source, target):
+                self._check_space(self._total_bytes - self.bytes - self._copied_bytes)
                 done = self._copy_chunk(source, target, planned.size)
             else:
                 self.linked_files += 1
@@ -174,6 +191,7 @@ class Backup:
             return True
         directory = self._partial_path / HISTORY_DIRECTORY
         try:
+            self._check_space(len(data) + sum(map(len, self._small_files.values())))
             directory.mkdir(mode=0o700, exist_ok=True)
             _write_synced(directory / source.name, data)
             _sync_directory(directory)
@@ -211,9 +229,28 @@ class Backup:
     def _plan_file(self, name: str, grows: bool) -> None:
         size = os.stat(self._source / name).st_size
         self._planned_files.append(_PlannedFile(name, size, grows))
+        self._total_bytes += size
+
+    def _check_space(self, needed: int) -> None:
+        """Raise DiskError if writing `needed` more bytes could cause a disk alarm."""
+        target, reserve = shutil.disk_usage(self._partial_path), self._reserve_bytes
+        if self._partial_path.stat().st_dev != self._source.stat().st_dev:
+            reserve = min(OTHER_RESERVE_BYTES_MAX, target.total // 20)
+            # Deletions are suspended, and the two file systems may share a pool of space.
+            has_reserve = shutil.disk_usage(self._source).free >= self._reserve_bytes
+            if self._had_reserve and not has_reserve:
+                raise DiskError(f"the backup was stopped, because {self._source} is nearly full")
+            self._had_reserve = has_reserve
+        # Some network file systems report no size.
+        if target.total and needed + reserve > target.free:
+            raise DiskError(
+                f"{self.destination.parent} has {target.free:,} bytes free, but the backup must "
+                f"copy {needed:,} and leave {reserve:,}: free some space, or choose another disk"
+                + ("" if self.can_link else f". {FULL_COPY}")
+            )
 
     def _try_hard_link(self, source: Path, target: Path) -> bool:
-        if not self._can_link:
+        if not self.can_link:
             return False
         try:
             os.link(source, target)
@@ -222,8 +259,8 @@ class Backup:
         except OSError:
             # The target is on another file system, or links are unsupported or exhausted. Fall back
             # to copying, which reports any other problem.
-            self._can_link = False
-        return self._can_link
+            self.can_link = False
+        return self.can_link
 
     def _copy_chunk(self, source: Path, target: Path, size: int) -> bool:
         """Copy the next chunk of a file. Return True once the whole file is copied and synced."""

@@ -435,7 +435,11 @@ class DataDirectory:
         return dict(sizes)
 
     async def backup(
-        self, destination: Path, growing: Callable[[], GrowingFiles], history: Iterable[Path] = ()
+        self,
+        destination: Path,
+        growing: Callable[[], GrowingFiles],
+        history: Iterable[Path] = (),
+        reserve_bytes: int = 0,
     ) -> Backup:
         """Back up the data directory to `destination`, and return the finished `Backup`.
 
@@ -443,7 +447,7 @@ class DataDirectory:
         batch is being written, and lists the segment files that may still grow. On a DiskError or
         cancellation, the partial copy is removed.
         """
-        backup = Backup(self.path, destination, history=history)
+        backup = Backup(self.path, destination, history=history, reserve_bytes=reserve_bytes)
         await self.copy(backup, growing)
         return backup
 

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import errno
+import itertools
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import anyio
 import pytest
@@ -136,6 +139,39 @@ def test_all_files_are_copied_if_hard_links_are_unavailable(
     monkeypatch.setattr(backup_module, "STEP_BYTES", 700)
     assert folder.back_up(tmp_path / "copy").linked_files == 0
     assert numbers(tmp_path / "copy") == EXPECTED
+
+
+def test_a_copy_that_would_use_the_reserve_is_refused_before_it_begins(
+    folder, tmp_path, monkeypatch
+):
+    free = 10**9
+    usage = shutil.disk_usage(tmp_path)._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    whole = folder.back_up(tmp_path / "whole")
+    reserve = free - whole.bytes + 1
+    assert anyio.run(folder.data.backup, tmp_path / "linked", folder.growing, (), reserve).can_link
+    monkeypatch.setattr(os, "link", fail_with(errno.EXDEV))
+    monkeypatch.setattr(os, "pwrite", fail_with(errno.EIO))
+    with pytest.raises(DiskError, match=f"must copy {whole.bytes:,} .* full copy"):
+        anyio.run(folder.data.backup, tmp_path / "copy", folder.growing, (), reserve)
+    assert not list(tmp_path.glob("copy*"))
+
+
+@pytest.mark.skipif(not os.path.ismount("/dev/shm"), reason="needs a second file system")
+@pytest.mark.parametrize(("free", "is_stopped"), [([9, 9, 1], True), ([1], False), ([9], False)])
+def test_a_backup_to_another_disk_stops_if_the_data_disk_fills_meanwhile(
+    folder, monkeypatch, free, is_stopped
+):
+    measure, readings = shutil.disk_usage, itertools.chain(free, itertools.repeat(free[-1]))
+
+    def usage(path):
+        return measure(path)._replace(free=next(readings)) if path == folder.path else measure(path)
+
+    monkeypatch.setattr(shutil, "disk_usage", usage)
+    with TemporaryDirectory(dir="/dev/shm") as other:
+        with pytest.raises(DiskError, match="nearly full") if is_stopped else nullcontext():
+            anyio.run(folder.data.backup, Path(other, "copy"), folder.growing, (), 5)
+        assert os.listdir(other) == ([] if is_stopped else ["copy"])
 
 
 @pytest.mark.parametrize("call", ["link", "open", "pwrite", "fsync", "rename", "stat"])

@@ -42,6 +42,7 @@ class Changes:
 
     def __init__(self, bundle: Bundle, layout: Layout, unit_directory: Path) -> None:
         self.bundle = bundle
+        self.unit_directory = unit_directory
         self.record = read_record(layout.config / RECORD_FILE)
         if self.record and (problems := list(succession_problems(bundle, self.record.bundle))):
             raise SetupError(*problems)

@@ -20,7 +20,8 @@ class _Output(io.FileIO):
 
 def survive_hangup() -> None:
     """Also make SIGTERM raise KeyboardInterrupt, so that a drained node is revived."""
-    signal.signal(signal.SIGHUP, lambda *_: None)
+    # A terminal signals its whole process group, and only an ignored signal is inherited.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if sys.stdout is sys.__stdout__:
         sys.stdout, sys.stderr = (

@@ -39,6 +39,7 @@ from amqbroker.operations.setup.installation import (
 from amqbroker.operations.setup.installation.changes import Changes
 from amqbroker.operations.setup.installation.fallback import Fallback, is_among
 from amqbroker.operations.setup.installation.running_broker import RunningBroker
+from amqbroker.operations.setup.installation.sandbox import Sandbox
 from amqbroker.operations.setup.installation.services import BROKER, USER, ZOOKEEPER, run
 from amqbroker.operations.setup.installation.start import (
     FORMER_LOGINS,
@@ -64,6 +65,10 @@ from amqbroker.store.io.files import RealDisk, lock_holder
 _ZOOKEEPER_FILES: Final = (
     *(SYSTEM.config / name for name in (ZOOKEEPER_CONFIG, NODE_PAIR, AUTHORITY)),
     services.UNIT_DIRECTORY / ZOOKEEPER,
+)
+_RESTRICTIONS: Final = (
+    f"the settings were tried as the user {USER}, whose unit hides /home and /root, and forbids "
+    "sudo. A drop-in with ProtectHome=no or NoNewPrivileges=no lifts that"
 )
 
 
@@ -97,6 +102,7 @@ class Installation:
         )
         # A reload cannot encrypt the data, and would take a new file's users for edits.
         self._needs_stop = self._changes.lacks_config or encryption.needs_conversion(self._changes)
+        self._changes_unit = services.UNIT_DIRECTORY / BROKER in self._changes.writes
         wait_s = 0 if options.dry_run else options.timeout
         self._broker = RunningBroker(self._layout.data, SYSTEM.config, wait_s, force=options.force)
         if not options.dry_run:
@@ -114,9 +120,8 @@ class Installation:
         _refuse(self._setting_problems())
         # New keys stop the whole cluster anyway.
         is_guarded = services.has_systemd() and not changes.has_new_keys
-        restarts = self._needs_stop or any(
-            is_among(key, SETTINGS_NEEDING_RESTART) for key in fallback.settings
-        )
+        restarts = self._needs_stop or self._changes_unit or self._broker.has_old_unit()
+        restarts |= any(is_among(key, SETTINGS_NEEDING_RESTART) for key in fallback.settings)
         takes_turn = is_guarded and not (options.dry_run or options.force)
         takes_turn &= options.restart or self._changes_zookeeper() or RESTART_MARKER.exists()
         with (
@@ -148,6 +153,8 @@ class Installation:
         self._stop()
         try:
             fallback.save()
+            if self._changes_unit and self._was_running:
+                self._broker.note_new_unit()
             self._write()
         except (DiskError, OSError):
             if self._was_running:
@@ -188,12 +195,16 @@ class Installation:
         """Check the settings, unless a running broker only reloads those that it has."""
         if self._was_running and not (self._options.restart or self._changes.settings):
             return []
-        problems = validation.config_problems(self._changes, _service_user())
-        if self._options.force or validation.has_own_environment(services.UNIT_DIRECTORY / BROKER):
-            for problem in problems:
-                click.echo(f"warning: {problem}", err=True)
-            return []
-        return problems
+        sandbox = Sandbox(self._changes, _service_user())
+        problems = validation.config_problems(self._changes, sandbox)
+        refusals = list(validation.access_problems(self._changes, sandbox))
+        if sandbox.is_exact:
+            problems, refusals = [], problems + refusals
+        for problem in problems + (refusals if self._options.force else []):
+            click.echo(f"warning: {problem}", err=True)
+        if refusals and not self._options.force:
+            return [*refusals, _RESTRICTIONS] if services.has_systemd() else refusals
+        return []
 
     def _changes_zookeeper(self) -> bool:
         return self._options.force_vote or any(x in self._changes.writes for x in _ZOOKEEPER_FILES)

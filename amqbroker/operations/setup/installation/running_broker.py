@@ -19,6 +19,8 @@ from amqbroker.operations.setup.installation.services import BROKER, run
 from amqbroker.store.io.files import lock_holder
 
 _POLL_S: Final = 1.0
+# Names the process that was running when its unit was replaced. A reboot deletes the file.
+_OLD_UNIT_MARKER: Final = Path("/run/amqbroker-old-unit")
 _ADVICE: Final = "correct that and repeat this command, or pass --force to accept an outage"
 
 
@@ -39,6 +41,14 @@ class RunningBroker:
     def has_own_alarm(self) -> bool:
         """Return whether this node, and not another, blocks the publishers."""
         return bool(self.ask("status").get("alarm_advice"))
+
+    def note_new_unit(self) -> None:
+        write_file(_OLD_UNIT_MARKER, lock_holder(self._data))
+
+    def has_old_unit(self) -> bool:
+        """Return whether the broker needs a restart, because its unit has been replaced."""
+        process = read_if_present(_OLD_UNIT_MARKER)
+        return bool(process) and self._data.is_dir() and process == lock_holder(self._data)
 
     def is_member(self) -> bool:
         """Return whether the broker works in a cluster. An election cuts it off only briefly."""

@@ -17,6 +17,7 @@ from amqbroker.server.installation import claim_command
 
 # The value that systemd gives its services.
 PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PROGRAM: Final = (sys.executable, "-P", "-m", "amqbroker")
 BROKER: Final = "amqbroker.service"
 ZOOKEEPER: Final = "amqbroker-zookeeper.service"
 UNIT_DIRECTORY: Final = Path("/etc/systemd/system")
@@ -28,7 +29,7 @@ Description={description}
 After=network-online.target{after}
 Wants=network-online.target
 RequiresMountsFor={data}
-StartLimitIntervalSec=0
+StartLimitIntervalSec=0{dependencies}
 
 [Service]
 User={user}
@@ -38,26 +39,36 @@ Restart=on-failure
 RestartSec=2
 TimeoutStopSec=60
 LimitNOFILE=65536
-ProtectSystem=strict
-ProtectHome=yes
-PrivateTmp=yes
+{protection}
 NoNewPrivileges=yes
 
 [Install]
 WantedBy=multi-user.target
 """
+_BOOT_WITHOUT_WAITING: Final = """
+# The boot does not wait for the broker, which may itself wait for other machines.
+DefaultDependencies=no
+After=basic.target
+Conflicts=shutdown.target
+Before=shutdown.target"""
+# The directories that ProtectSystem=full makes read-only.
+_READ_ONLY: Final = ("/usr", "/etc", "/boot", "/efi")
 
 
 def command_line(unit: str, layout: Layout) -> str:
-    program = f"{_plain(sys.executable)} -P -m amqbroker"
     if unit == ZOOKEEPER:
-        return f"{program} zookeeper {layout.config / ZOOKEEPER_CONFIG}"
-    return f"{program} --config {layout.config / BROKER_CONFIG}"
+        return f"{_program()} zookeeper {layout.config / ZOOKEEPER_CONFIG}"
+    return f"{_program()} --config {layout.config / BROKER_CONFIG}"
+
+
+def _program() -> str:
+    return " ".join([_plain(PROGRAM[0]), *PROGRAM[1:]])
 
 
 def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
     if unit == ZOOKEEPER:
         description, after = "ZooKeeper for amqbroker", ""
+        protection = "ProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes"
         values = {name: os.environ.get(name) for name in VARIABLES}
         settings = [
             *(f"Environment={name}={_plain(value)}" for name, value in values.items() if value),
@@ -68,23 +79,29 @@ def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
     else:
         # At a shutdown, the broker hands over its queues before ZooKeeper stops.
         description, after = "amqbroker, an AMQP 0-9-1 broker", f" {ZOOKEEPER}"
+        # Each writable path of `strict` is a mount, and a backup cannot hard-link across mounts.
+        protection = "ProtectSystem=full\nProtectHome=yes"
         settings = [
-            "ExecReload=/bin/kill -HUP $MAINPID",
+            f"ExecReload={_program()} ctl --config {layout.config / BROKER_CONFIG} reload",
             "Type=notify",
-            "TimeoutStartSec=300",
+            "TimeoutStartSec=infinity",
             "# A restart cannot fix an invalid configuration.",
             "RestartPreventExitStatus=2",
-            f"ReadWritePaths={_plain(str(layout.data))} -{BACKUP_DIRECTORY}",
         ]
+        data = Path(os.path.realpath(_plain(str(layout.data))))
+        if any(map(data.is_relative_to, _READ_ONLY)):
+            settings.append(f"ReadWritePaths=-{layout.data}")
         if claims_disk:
             settings.append(f"ExecStartPre=+/usr/bin/{claim_command(layout.data)}")
     return _UNIT.format(
         description=description,
         after=after,
         data=layout.zookeeper_data if unit == ZOOKEEPER else layout.data,
+        dependencies="" if unit == ZOOKEEPER else _BOOT_WITHOUT_WAITING,
         user=USER,
         command=command_line(unit, layout),
         settings="\n".join([*settings, f"SyslogIdentifier={unit.removesuffix('.service')}"]),
+        protection=protection,
     )
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import pwd
 import ssl
-import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -25,6 +25,7 @@ from amqbroker.operations.setup.generation.node_files import (
 from amqbroker.operations.setup.installation import encryption, peers, services
 from amqbroker.operations.setup.installation.changes import Changes
 from amqbroker.operations.setup.installation.running_broker import RunningBroker
+from amqbroker.operations.setup.installation.sandbox import Sandbox
 from amqbroker.operations.setup.installation.services import BROKER, USER, ZOOKEEPER, run
 from amqbroker.operations.setup.zookeeper import password as zookeeper_password
 from amqbroker.server.tls.certificates import make_client_context
@@ -80,12 +81,11 @@ class Start:
             run("systemctl", "stop", BROKER)
         if encryption.needs_conversion(self._changes):
             click.echo("Encrypting the data.")
-            convert = (sys.executable, "-P", "-m", "amqbroker", "journal", "convert", "--in-place")
             config = str(self._layout.config / BROKER_CONFIG)
-            try:
-                run("runuser", "-u", USER, "--", *convert, "--config", config)
-            except SetupError as error:
-                raise NotReadyError(*error.args) from None
+            convert = (*services.PROGRAM, "journal", "convert", "--in-place", "--config", config)
+            # The data must not need a key that only a process outside the unit can get.
+            if problems := Sandbox(self._changes, pwd.getpwnam(USER)).problems(*convert):
+                raise NotReadyError(*problems)
         was_running = lock_holder(self._layout.data)
         has_quorum = not self._node.server_id or self._start_zookeeper()
         try:
@@ -176,13 +176,14 @@ class Start:
             # This process has not read the new settings, which may be its repair.
             raise SetupError(*error.args) from None
         try:
-            result = request_in(self._layout.data, "reload")
+            result: dict[str, Any] = request_in(self._layout.data, "reload")
         except BrokerError as error:
             kind = ReloadError if error.code in (BAD_DATA, REFUSED) else NotReadyError
             raise kind(*error.plain_explanation.splitlines()) from None
         self._check_alarm()
-        restart, warnings = result.get("needs_restart"), result.get("warnings")
-        if isinstance(restart, list) and "cluster.name" in restart:
+        restart, warnings = result["needs_restart"], result.get("warnings")
+        restart += [BROKER] if self._broker.has_old_unit() else []
+        if "cluster.name" in restart:
             if not has_quorum:
                 raise SetupError(
                     f"{self._node.name} keeps serving as a single broker, because a cluster could "
@@ -193,10 +194,10 @@ class Start:
         elif restart and may_restart:
             click.echo("Restarting the broker.")
             self._broker.stop()
-        elif isinstance(restart, list) and restart:
+        elif restart:
             self.postponed = tuple(restart)
             click.echo(f"Repeat this command with --restart to apply: {', '.join(restart)}")
-        for warning in warnings if isinstance(warnings, list) else ():
+        for warning in warnings or ():
             click.echo(f"warning: {warning}", err=True)
 
     def _health(self) -> str | None:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import os
-import pwd
 import re
-import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,11 +13,13 @@ from amqbroker.operations.setup.files import read_if_present, write_file
 from amqbroker.operations.setup.generation.node_files import BROKER_CONFIG
 from amqbroker.operations.setup.installation import services
 from amqbroker.operations.setup.installation.changes import Changes
+from amqbroker.operations.setup.installation.sandbox import Sandbox
+from amqbroker.server.installation import is_empty
 
 
-def config_problems(changes: Changes, user: pwd.struct_passwd | None) -> list[str]:
-    """Run `check-config` on copies of the new files, as the broker's user if it exists."""
-    directory, group = changes.layout.config, user.pw_gid if user else -1
+def config_problems(changes: Changes, sandbox: Sandbox) -> list[str]:
+    """Run `check-config` on copies of the new files."""
+    directory, group = changes.layout.config, sandbox.user.pw_gid if sandbox.user else -1
     config = directory / BROKER_CONFIG
     # The copies include keys, so they stay in memory where possible.
     with TemporaryDirectory(dir="/run" if os.access("/run", os.W_OK) else None) as name:
@@ -33,26 +34,24 @@ def config_problems(changes: Changes, user: pwd.struct_passwd | None) -> list[st
         if Path(name, "operators").exists():
             text = text.replace(str(directory / "operators"), f"{name}/operators")
         write_file(Path(name, BROKER_CONFIG), text, 0o640, group)
-        done = subprocess.run(
-            [sys.executable, "-P", "-m", "amqbroker", "check-config", f"{name}/{BROKER_CONFIG}"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-            cwd="/",
-            env={"PATH": services.PATH, "HOME": user.pw_dir if user else "/"},
-            user=user.pw_uid if user else None,
-            group=user.pw_gid if user else None,
-            extra_groups=os.getgrouplist(user.pw_name, group) if user else None,
-        )
-    lines = done.stderr.replace(name, str(directory)).splitlines() if done.returncode else []
-    return [line.removeprefix("amqbroker: ") for line in lines]
+        lines = sandbox.problems(*services.PROGRAM, "check-config", f"{name}/{BROKER_CONFIG}")
+    return [line.replace(name, str(directory)) for line in lines]
 
 
-def has_own_environment(unit: Path) -> bool:
-    """Return whether a unit gives the broker variables, files or rights that the check lacks."""
-    paths = [unit, *unit.parent.glob(f"{unit.name}.d/*.conf")]
-    # The unit's own ExecStartPre only creates the data directory.
-    preparation = r"ExecStartPre=(?!\+/usr/bin/install -d )"
-    pattern = rf"^\s*(Environment|\w*Credential|\w*Group|Bind\w*Paths|WorkingDir|{preparation})"
-    return any(re.search(pattern, read_if_present(path) or "", re.M) for path in paths)
+def access_problems(changes: Changes, sandbox: Sandbox) -> Iterator[str]:
+    """Check that the unit may use the data directory and the ports."""
+    data, config = changes.layout.data.resolve(), changes.config
+    # An empty directory is created or handed over later.
+    parent = next(each for each in data.parents if each.exists())
+    if sandbox.problems("test", *(("-x", str(parent)) if is_empty(data) else ("-w", str(data)))):
+        yield f"the broker cannot write to {data}: choose another data_dir"
+    listeners = [*config.listeners, *config.tls_listeners, *config.control.listeners]
+    listeners += [*config.management.listeners, *config.management.tls_listeners]
+    listeners += [*config.management.metrics_listeners, config.cluster.bind]
+    for port in sorted({each.port for each in listeners if 0 < each.port < 1024}):
+        bind = f"import socket; socket.socket().bind(('127.0.0.1', {port}))"
+        if "PermissionError" in "".join(sandbox.problems(sys.executable, "-c", bind)):
+            yield (
+                f"only a privileged process may listen on port {port}: choose one above 1023, or "
+                "give the unit AmbientCapabilities=CAP_NET_BIND_SERVICE"
+            )

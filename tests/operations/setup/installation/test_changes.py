@@ -46,7 +46,7 @@ def test_edits_and_comments_survive_growth_renewal_and_replacement():
         result = install()
     assert "data_dir: /data  # the large disk" in CONFIG.read_text()
     assert [each.host for each in result.config.cluster.zookeeper.hosts] == ["a", "z", "c"]
-    assert "ReadWritePaths=/data " in Path("units/amqbroker.service").read_text()
+    assert "RequiresMountsFor=/data\n" in Path("units/amqbroker.service").read_text()
     assert CONFIG.stat().st_mode & 0o777 == 0o640
 
 

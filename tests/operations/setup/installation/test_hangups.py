@@ -5,11 +5,13 @@ import sys
 from subprocess import PIPE, Popen
 
 PROGRAM = """
-import click
+import click, subprocess
 from amqbroker.operations.setup.installation.hangups import survive_hangup
 survive_hangup()
 click.echo("started")
 input()
+# A terminal also signals the commands that are running.
+subprocess.run("kill -HUP $$", shell=True, check=True)
 click.echo("unread")
 click.echo("finished", err=True)
 """
