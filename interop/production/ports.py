@@ -24,7 +24,7 @@ def check_ports(machines: list[str]) -> None:
     listening = {
         line.split()[3].rpartition(":")[2]: machine
         for machine in machines
-        for line in shell(f"ssh {machine} ss -Hltn").splitlines()
+        for line in shell(f"ssh root@{machine} ss -Hltn").splitlines()
     }
     assert listening.keys() == documented.keys(), listening
     for port, expected in documented.items():
@@ -58,7 +58,7 @@ def check_old_keys(old: str, machines: list[str]) -> None:
     pairs.append([f"{old}/operators/admin/operator.{suffix}" for suffix in ("pem", "key")])
     plan = json.loads(Path(old, "plan.json").read_text())
     for host in machines:
-        listening = re.findall(r":(2567[23]|2281|[23]888) ", shell(f"ssh {host} ss -Hltn"))
+        listening = re.findall(r":(2567[23]|2281|[23]888) ", shell(f"ssh root@{host} ss -Hltn"))
         for port, pair in product(listening, pairs):
             context = _context()
             context.load_cert_chain(*pair)

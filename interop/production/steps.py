@@ -38,7 +38,9 @@ def step(title: str, load: Load | None = None, pause_max_s: float = WAIT_S) -> I
 
 def install(machine: str, bundle: str = "", options: str = "", refusal: str = "") -> str:
     bundle = bundle or f"east/{machine}.tgz"
-    return shell(f"ssh {machine} amqbroker cluster install {options} - < {bundle}", refusal=refusal)
+    return shell(
+        f"ssh {machine} sudo amqbroker cluster install {options} - < {bundle}", refusal=refusal
+    )
 
 
 def wait_until_whole(cluster: str, machines: str) -> None:
@@ -72,7 +74,7 @@ def cluster(pause_max_s: float) -> None:
         assert "mq3 is ready" in output, output
         load = Load("east")
         load.start(*(f"{each}_{role}" for each in LIBRARIES for role in ("publisher", "consumer")))
-        complaints = shell("ssh mq1 'systemd-analyze verify /etc/systemd/system/amqbroker*'")
+        complaints = shell("ssh root@mq1 'systemd-analyze verify /etc/systemd/system/amqbroker*'")
         assert "amqbroker" not in complaints, complaints
         check_ports(["mq1", "mq2", "mq3"])
         load.pauses_since(0)
@@ -86,11 +88,10 @@ def cluster(pause_max_s: float) -> None:
     with step("Take a backup, and upgrade", load, pause_max_s):
         shell(manual("Take a backup"))
         shell("tar -xf mq1-monday.tgz && amqbroker journal verify --data-dir monday")
-        shell("for host in mq1 mq2 mq3; do tar -c wheels | ssh $host tar -x; done")
-        _on_each_node("Restart or upgrade")
+        upgrade("mq1 mq2 mq3")
         shell("amqbroker ctl --remote east rebalance")
     with step("Cut off the first machine", load, max(pause_max_s, DEAD_MACHINE_PAUSE_S)):
-        assert len(shell("ssh mq1 ss -Htn sport :5671").splitlines()) >= 2 * len(LIBRARIES)
+        assert len(shell("ssh root@mq1 ss -Htn sport :5671").splitlines()) >= 2 * len(LIBRARIES)
         shell("machine cut mq1")
     with step("Replace it", load, pause_max_s):
         shell("machine wipe mq1 && machine boot mq1")
@@ -114,7 +115,7 @@ def cluster(pause_max_s: float) -> None:
         _expire_certificates()
         shell("machine boot mq4 mq3 mq2 mq1")
         for machine in ("mq1", "mq2", "mq3", "mq4"):
-            shell(f"ssh {machine} 'until ss -Hltn | grep -q :25673; do sleep 1; done'")
+            shell(f"ssh root@{machine} 'until ss -Hltn | grep -q :25673; do sleep 1; done'")
         shell(manual("Renew the certificates"))
         install("mq4")
         wait_until_whole("east", "mq1 mq2 mq3 mq4")
@@ -130,10 +131,10 @@ def cluster(pause_max_s: float) -> None:
         wait_until_whole("east", "mq1 mq2 mq3 mq4")
         shell("cp east/mq4.tgz .")
         shell(manual("Shrinking a cluster", PAGE.with_name("MAINTENANCE.md")))
-        shell(f"ssh mq4 '{manual('Uninstalling')}'")
+        shell(f"ssh root@mq4 '{manual('Uninstalling')}'")
         install("mq4", "old/mq4.tgz", refusal="has a newer bundle")
         install("mq4", "mq4.tgz", "--dry-run")
-        shell("ssh mq4 test ! -e /etc/amqbroker && machine wipe mq1 mq2 mq3 mq4")
+        shell("ssh root@mq4 test ! -e /etc/amqbroker && machine wipe mq1 mq2 mq3 mq4")
 
 
 def _outdated_count() -> int:
@@ -141,7 +142,7 @@ def _outdated_count() -> int:
 
 
 def _check_settings(machine: str) -> None:
-    shell(f"ssh {machine} ss -Hltn | grep 0.0.0.0:15692")
+    shell(f"ssh root@{machine} ss -Hltn | grep 0.0.0.0:15692")
     assert not shell(f"grep -rla argon2id {MACHINES / machine}/var/lib/amqbroker || true")
 
 
@@ -152,9 +153,9 @@ def _replace_keys(load: Load) -> None:
         load.trust("east/clients/ca.pem")
         install("mq1", refusal="pass --new-keys")
         shell("amqbroker cluster replace-keys east --finish", refusal="still have the old keys")
-        _add_firewall("mq2", "ip saddr 10.79.0.1 tcp dport 25673 reject")
+        add_firewall("mq2", "ip saddr 10.79.0.1 tcp dport 25673 reject")
         install("mq1", options="--new-keys --dry-run", refusal="before the cluster stops")
-        shell("ssh mq2 nft flush ruleset")
+        shell("ssh root@mq2 nft flush ruleset")
     with step("Install the new keys", load):
         shell(manual("Replace all keys", index=2))
     with step("Try the old keys"):
@@ -177,12 +178,10 @@ def _expire_certificates() -> None:
         path.write_text(json.dumps(record))
 
 
-def _on_each_node(heading: str) -> None:
-    # The test machines share /opt, so a reinstallation would replace the files of running nodes.
-    commands = manual(heading).replace("--force-reinstall", "")
-    # The clients return to mq1 when mq3 restarts.
-    for machine in ("mq1", "mq2", "mq3"):
-        shell(f"ssh {machine} {shlex.quote(commands)}")
+def upgrade(machines: str) -> None:
+    for machine in machines.split():
+        shell(f"tar -c wheels | ssh root@{machine} tar -x")
+        shell(f"ssh root@{machine} {shlex.quote(manual('Restart or upgrade'))}")
 
 
 def _restore(machines: str) -> None:
@@ -195,12 +194,12 @@ def _restore(machines: str) -> None:
     for machine in machines.split():
         shell(manual("Take a backup").replace("mq1", machine))
     shell(f"{ctl} delete_queue kept")
-    shell(f"for host in {machines}; do ssh $host systemctl stop amqbroker; done")
+    shell(f"for host in {machines}; do ssh root@$host systemctl stop amqbroker; done")
     for machine in machines.split()[:-1]:
-        shell(f"ssh {machine} amqbroker restore --node-only - < {machine}-monday.tgz")
+        shell(f"ssh root@{machine} amqbroker restore --node-only - < {machine}-monday.tgz")
     commands = manual("Backup and restore", PAGE.with_name("RECOVERY.md"))
     shell(commands.replace("restore -", "restore --partial -"))
-    shell("ssh mq4 systemctl start amqbroker")
+    shell("ssh root@mq4 systemctl start --no-block amqbroker")
 
     def has_message() -> bool:
         return "from the backup" in shell(f"{ctl} peek kept || true")
@@ -226,21 +225,29 @@ def _check_prometheus() -> None:
 
 def _revoke_and_renew() -> None:
     shell("amqbroker cluster revoke-operator east ann")
-    shell("ssh mq2 'echo \"disk: {free_limit: 60MB}\" >> /etc/amqbroker/amqbroker.yaml'")
+    shell("ssh root@mq2 'echo \"disk: {free_limit: 60MB}\" >> /etc/amqbroker/amqbroker.yaml'")
     before = {port: served_certificate("mq2", port) for port in (5671, 15671, 25672, 2281, 3888)}
-    process = shell("ssh mq2 cat /run/amqbroker.service.pid")
+    process = shell("ssh root@mq2 systemctl show -p MainPID amqbroker")
     shell(manual("Renew the certificates"))
     install("mq4")
     assert [port for port in before if served_certificate("mq2", port) == before[port]] == []
-    assert shell("ssh mq2 cat /run/amqbroker.service.pid") == process
-    shell("ssh mq2 grep 60MB /etc/amqbroker/amqbroker.yaml")
+    assert shell("ssh root@mq2 systemctl show -p MainPID amqbroker") == process
+    shell("ssh root@mq2 grep 60MB /etc/amqbroker/amqbroker.yaml")
     install("mq1", "old/mq1.tgz", refusal="has a newer bundle")
     shell("amqbroker ctl --remote old/operators/ann cluster_status", refusal="operator")
 
 
-def _add_firewall(machine: str, rule: str) -> None:
+def add_firewall(machine: str, rule: str) -> None:
     table = "table inet f { chain c { type filter hook input priority 0; " + rule + "; }; }"
-    shell(f"ssh {machine} nft -f - <<< '{table}'")
+    shell(f"ssh root@{machine} nft -f - <<< '{table}'")
+
+
+def drop_in(machine: str, lines: str) -> None:
+    """Replace the operator's additions to the broker's unit."""
+    directory = "/etc/systemd/system/amqbroker.service.d"
+    write = f"mkdir -p {directory} && cat >{directory}/own.conf && systemctl daemon-reload"
+    text = shlex.quote(f"[Service]\n{lines}")
+    shell(f"ssh root@{machine} 'umask 022 && {write}' <<< {text}")
 
 
 def growth() -> None:
@@ -252,10 +259,10 @@ def growth() -> None:
         wait_until(lambda: load.records("pika.confirmed"), "a message is confirmed", WAIT_S)
         add, _, installs = manual("Grow a single broker").partition("&&")
         shell(add)
-        _add_firewall("mq5", "ip saddr 10.79.0.6 reject")
-        _add_firewall("mq7", "ip saddr 10.79.0.6 drop")
+        add_firewall("mq5", "ip saddr 10.79.0.6 reject")
+        add_firewall("mq7", "ip saddr 10.79.0.6 drop")
         assert "nothing was changed" in install("mq6", "west/mq6.tgz", refusal="open these ports")
-        shell("ssh mq5 nft flush ruleset; ssh mq7 nft flush ruleset")
+        shell("ssh root@mq5 nft flush ruleset; ssh root@mq7 nft flush ruleset")
         shell(installs)
         wait_until_whole("west", "mq5 mq6 mq7")
         load.stop("publisher")
@@ -266,10 +273,12 @@ def growth() -> None:
     with step("Repair the software as after a new Python, and lose the data disk"):
         shell("machine wipe mq5 mq6 mq7 && machine boot mq8 && amqbroker cluster init north mq8")
         install("mq8", "north/mq8.tgz")
-        shell("tar -c wheels | ssh mq8 tar -x && rm -r /opt/amqbroker/lib")
-        shell(f"ssh mq8 {shlex.quote(manual('Upgrade the operating system'))}")
-        shell("ssh mq8 'systemctl stop amqbroker && mount -t tmpfs empty /var/lib/amqbroker'")
-        shell("ssh mq8 amqbroker --config /etc/amqbroker/amqbroker.yaml", refusal="has had data")
+        shell("tar -c wheels | ssh root@mq8 'tar -x && rm -r /opt/amqbroker/lib'")
+        shell(f"ssh root@mq8 {shlex.quote(manual('Upgrade the operating system'))}")
+        shell("ssh root@mq8 'systemctl stop amqbroker && mount -t tmpfs empty /var/lib/amqbroker'")
+        shell(
+            "ssh root@mq8 amqbroker --config /etc/amqbroker/amqbroker.yaml", refusal="has had data"
+        )
         shell("machine wipe mq8")
 
 
@@ -286,18 +295,18 @@ def previous() -> None:
         shell(
             f"rm -rf east east-load; machine boot mq1 mq2 mq3; {old} cluster init east mq1 mq2 mq3"
         )
-        _on_all(f"ssh $host {old} cluster install - < east/$host.tgz")
-        _on_all(f"""ssh $host 'set -e; cd /
+        _on_all(f"ssh root@$host {old} cluster install - < east/$host.tgz")
+        _on_all(f"""ssh root@$host 'set -e; cd /
             until {old} ctl check_ready; do sleep 1; done
             sed -i -e "/^management:/a\\  metrics_listeners: [0.0.0.0]" \\
                 -e "/^users:/a\\  - {{name: shop, password: shop}}" {config}
             {old} ctl reload'""")
-        _on_all(f"""ssh $host 'set -e; cd /; systemctl stop amqbroker
+        _on_all(f"""ssh root@$host 'set -e; cd /; systemctl stop amqbroker
             echo "encryption: {{key_file: /etc/amqbroker/keys}}" >> {config}
             {old} keys create --config {config}
             runuser -u amqbroker -- {old} journal convert --config {config} --in-place'""")
     with step("Upgrade it, with its old bundles"):
-        _on_all("ssh $host amqbroker cluster install - < east/$host.tgz")
+        _on_all("ssh root@$host amqbroker cluster install - < east/$host.tgz")
         load = Load("east")
         load.start("pika_publisher", "pika_consumer")
         wait_until_whole("east", "mq1 mq2 mq3")
@@ -306,15 +315,15 @@ def previous() -> None:
         shell("machine wipe mq1 && machine boot mq1")
         shell(manual("Replace a dead machine"), refusal="would store that in plaintext")
         shell(manual("Encrypt the data") + manual("Set up alerts"))
-        shell("for host in mq2 mq3; do ssh $host cat /etc/amqbroker/keys; done >> east/files/keys")
+        shell("for n in 2 3; do ssh root@mq$n cat /etc/amqbroker/keys; done >> east/files/keys")
         shell(manual("Change a setting").replace("--restart", "--restart --replace-edited"))
         _check_settings("mq1")
     with step("Rebuild a machine around its data disk", load):
-        shell("ssh mq2 'systemctl stop amqbroker && rm -r /etc/amqbroker'")
-        _add_firewall("mq2", "iif eth0 tcp dport 2281 tcp flags syn drop")
+        shell("ssh root@mq2 'systemctl stop amqbroker && rm -r /etc/amqbroker'")
+        add_firewall("mq2", "iif host0 tcp dport 2281 tcp flags syn drop")
         for timeout in ("--timeout 30", "--timeout 5"):
             install("mq2", options=timeout, refusal="timed out: mq1 cannot use ZooKeeper on mq2")
-        shell("ssh mq2 nft flush ruleset")
+        shell("ssh root@mq2 nft flush ruleset")
         install("mq2")
         shell(f"{ctl} -n mq2 reload && {ctl} authenticate_user shop shop")
     with step("Count the messages"):

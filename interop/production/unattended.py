@@ -4,11 +4,20 @@ from __future__ import annotations
 
 import json
 import shlex
+import sys
 from pathlib import Path
 
 from interop.production.load import WAIT_S, Load
-from interop.production.site import MACHINES, PAGE, install_release, manual, shell
-from interop.production.steps import DEAD_MACHINE_PAUSE_S, install, step, wait_until_whole
+from interop.production.site import HOME, MACHINES, PAGE, downgrade, install_release, manual, shell
+from interop.production.steps import (
+    DEAD_MACHINE_PAUSE_S,
+    add_firewall,
+    drop_in,
+    install,
+    step,
+    upgrade,
+    wait_until_whole,
+)
 from tests.promises.releases import LATEST_RELEASE
 from tests.support.polling import wait_until
 
@@ -16,20 +25,26 @@ ALL = "mq1 mq2 mq3"
 CTL = "amqbroker ctl --remote east"
 
 
-def _install_all(
-    code: int, text: str, machines: str = ALL, options: str = "", program: str = "amqbroker"
-) -> None:
+def _install_all(code: int, text: str, machines: str = ALL, options: str = "") -> None:
     """Install in parallel. Every command must exit with `code`, and print `text`."""
-    command = f"ssh $host {program} cluster install --restart {options} - < east/$host.tgz"
+    command = f"ssh $host sudo amqbroker cluster install --restart {options} - < east/$host.tgz"
     shell(f"set +e; for host in {machines}; do ({command}; echo $?) >$host.out 2>&1 & done; wait")
     for machine in machines.split():
         output = Path(f"{machine}.out").read_text()
         assert (output.split()[-1], text in output) == (str(code), True), output
 
 
-def _configure(settings: str, program: str = "amqbroker") -> None:
+def _run_ansible() -> str:
+    playbook = Path(__file__).with_name("install.yaml")
+    program = Path(sys.executable).with_name("ansible-playbook")
+    variables = f"LC_ALL=C.UTF-8 ANSIBLE_HOME={HOME}/ansible ANSIBLE_SSH_CONTROL_PATH_DIR={HOME}"
+    inventory = ALL.replace(" ", ",")
+    return shell(f"{variables} {program} -v -i {inventory} -e directory={HOME}/east {playbook}")
+
+
+def _configure(settings: str) -> None:
     Path("east/settings.yaml").write_text(settings)
-    shell(f"{program} cluster update east")
+    shell("amqbroker cluster update east")
 
 
 def _files() -> dict[Path, str]:
@@ -44,11 +59,11 @@ def _await(command: str) -> None:
 
 def _await_ready() -> None:
     for machine in ALL.split():
-        _await(f"ssh {machine} amqbroker ctl check_ready")
+        _await(f"ssh root@{machine} amqbroker ctl check_ready")
 
 
 def _await_log(machine: str, text: str) -> None:
-    _await(f"ssh {machine} journalctl -u amqbroker | grep -F {shlex.quote(text)}")
+    _await(f"ssh root@{machine} journalctl -u amqbroker | grep -F {shlex.quote(text)}")
 
 
 def _start_load() -> Load:
@@ -61,9 +76,23 @@ def _start_load() -> Load:
 
 def _blank_disk(machine: str, owner: str) -> None:
     data = "/var/lib/amqbroker"
-    shell(
-        f"ssh {machine} 'systemctl stop amqbroker && rm -r {data} && install -d -o {owner} {data}'"
-    )
+    shell(f"ssh root@{machine} systemctl stop amqbroker")
+    shell(f"ssh root@{machine} 'rm -r {data} && install -d -o {owner} {data}'")
+
+
+def _reboot(machine: str) -> None:
+    stops = f"ssh root@{machine} journalctl -t amqbroker | grep -c 'amqbroker stopped'"
+    before = int(shell(stops))
+    shell(f"ssh root@{machine} 'touch /run/old && systemctl reboot' || true")
+    _await(f"ssh -o ConnectTimeout=1 {machine} test ! -e /run/old")
+    assert "is ready" in install(machine)
+    assert int(shell(stops)) == before + 1
+
+
+def _move_data(machine: str, old: str, new: str) -> None:
+    shell(f"ssh root@{machine} 'systemctl stop amqbroker && mv {old} {new}'")
+    shell(f"ssh root@{machine} sed -i s,{old},{new}, /etc/amqbroker/amqbroker.yaml")
+    assert "is ready" in install(machine)
 
 
 def _reset() -> None:
@@ -74,8 +103,11 @@ def run(pause_max_s: float) -> None:
     with step("Install the first machine before the others exist"):
         shell(f"amqbroker cluster init east {ALL}; machine boot mq1")
         assert "starts serving when" in install("mq1")
-        shell("machine boot mq2 mq3")
-        _install_all(0, " is ")
+        # The boot does not wait for a broker that waits for the others, and systemd lets it wait.
+        shell("machine off mq1; machine boot mq1 mq2 mq3")
+        _await("ssh mq1 systemctl show amqbroker | grep -x SubState=start")
+        shell("ssh mq1 systemctl show amqbroker | grep -x TimeoutStartUSec=infinity")
+        _run_ansible()
         load = _start_load()
     _bad_settings(load, pause_max_s)
     dead_max_s = max(pause_max_s, DEAD_MACHINE_PAUSE_S)
@@ -91,24 +123,31 @@ def run(pause_max_s: float) -> None:
         _await_ready()
     with step("Restart all machines at once, with new certificates", load, pause_max_s):
         shell("amqbroker cluster renew east")
-        _install_all(0, "Draining")
-        shell(f"for host in {ALL}; do ssh $host ss -Hltn | grep 127.0.0.1:5672; done")
+        assert sum("Draining the node" in line for line in _run_ansible().splitlines()) == 3
+        shell(f"for host in {ALL}; do ssh root@$host ss -Hltn | grep 127.0.0.1:5672; done")
+    with step("Reboot the machines in turn", load, pause_max_s):
+        for machine in ALL.split():
+            _reboot(machine)
     with step("Lose a disk, and follow the advice", load, pause_max_s):
         _blank_disk("mq2", "root")
         advice = install("mq2", refusal="has had data").split("lost, run `")[1].split("`")[0]
-        shell(f"ssh mq2 '{advice} && systemctl start amqbroker'")
+        shell(f"ssh root@mq2 '{advice} && systemctl start amqbroker'")
         _await_ready()
     with step("Lose an ephemeral disk", load, pause_max_s):
         _configure('listeners: ["127.0.0.1:5672"]\ncluster: {ephemeral_disk: true}')
         _install_all(0, "is ready")
-        _blank_disk("mq3", "root")
+        # The data directory is below the mount point.
+        shell("ssh root@mq3 'mkdir /srv/local && echo local /srv/local tmpfs >> /etc/fstab'")
+        shell("ssh root@mq3 mount /srv/local")
+        _move_data("mq3", "/var/lib/amqbroker", "/srv/local/data")
         shell("machine off mq3; machine boot mq3")
-        _await_ready()
+        _await("ssh root@mq3 amqbroker ctl --data-dir /srv/local/data check_ready")
+        _move_data("mq3", "/srv/local/data", "/var/lib/amqbroker")
     with step("Lose all disks, and restore the cluster"):
         _back_up_backlog(load)
         for machine in ALL.split():
             _blank_disk(machine, "amqbroker")
-        shell(f"for host in {ALL}; do ssh $host systemctl start amqbroker; done")
+        shell(f"for host in {ALL}; do ssh root@$host systemctl start --no-block amqbroker; done")
         _install_all(1, "has not joined", "mq1", "--timeout 20")
         _restore_and_count(load)
     _reset()
@@ -127,10 +166,14 @@ def _bad_settings(load: Load, pause_max_s: float) -> None:
         _configure("disk: {free_limit: 900000GB}")
         _install_all(1, "has returned to its previous settings")
     with step("Install a setting with which no broker starts", load, pause_max_s):
-        _configure('listeners: ["127.0.0.1:1"]')
+        for machine in ALL.split():
+            drop_in(machine, "ExecStartPre=/bin/sh -c '! grep :5999 /etc/amqbroker/amqbroker.yaml'")
+        _configure('listeners: ["127.0.0.1:5999"]')
         assert "--restart to apply" in install("mq1")
         _install_all(1, "has returned to its previous settings")
         assert shell(f"{CTL} cluster_status").count("bundle outdated") == 3
+        for machine in ALL.split():
+            drop_in(machine, "")
     assert _files() == before
 
 
@@ -161,23 +204,36 @@ def latest_release(pause_max_s: float) -> None:
     with step(f"Install a cluster with {LATEST_RELEASE}, with encryption"):
         old = install_release(LATEST_RELEASE)
         shell(f"machine boot {ALL}; {old} cluster init east {ALL}; cp -r east plain")
+        downgrade(ALL)
         shell(manual("Encrypt the data") + f"{old} cluster update east")
-        _install_all(0, " is ", program=old)
+        _install_all(0, " is ")
         load = _start_load()
+    with step("Upgrade the software, under the units of that release", load, pause_max_s):
+        backup = "amqbroker backup /var/tmp/before"
+        upgrade("mq1")
+        shell(f"ssh mq1 sudo {backup}", refusal="PrivateTmp")
+        shell(f"{CTL} -n mq1 backup /var/tmp/before", refusal="PrivateTmp")
+        upgrade("mq2 mq3")
+    with step("Replace the units at once, with a bundle of that release", load, pause_max_s):
+        assert "--restart to apply: amqbroker.service" in install("mq1")
+        _install_all(0, "Draining")
+        shell(f"ssh mq1 sudo {backup} && ssh mq1 sudo ls /var/tmp/before")
+        assert "Restarting" not in install("mq1", options="--restart")
     with step("Keep a machine without the key out, although it was installed offline"):
-        shell("machine wipe mq3; machine boot mq3; machine cut mq3")
+        shell("machine wipe mq3; machine boot mq3")
+        add_firewall("mq3", "iif host0 ip saddr != 10.79.0.250 drop")
         install("mq3", "plain/mq3.tgz")
-        shell("machine plug mq3")
+        shell("ssh root@mq3 nft flush ruleset")
         _await_log("mq3", "would store that in plaintext")
         assert not shell(f"grep -rla pika {MACHINES}/mq3/var/lib/amqbroker || true")
         _install_all(0, "is ready", "mq3")
-    with step("Upgrade all machines at once, with a bundle of that release", load, pause_max_s):
-        shell(manual("Set up alerts") + f"{old} cluster update east")
-        _install_all(0, "Draining")
     with step("Restore the cluster over its data"):
         _back_up_backlog(load)
-        shell("ssh mq1 systemctl stop amqbroker")
-        shell("ssh mq1 amqbroker restore - < mq1-monday.tgz", refusal="stop the broker on mq2, mq3")
+        shell("ssh root@mq1 systemctl stop amqbroker")
+        shell(
+            "ssh root@mq1 amqbroker restore - < mq1-monday.tgz",
+            refusal="stop the broker on mq2, mq3",
+        )
         _restore_and_count(load)
         assert len(list(MACHINES.glob("mq?/var/lib/amqbroker/restore.old-*/node.id"))) == 3
     _reset()
