@@ -5,7 +5,8 @@ therefore asks every connected peer for an *offer*, and adopts the newest one wh
 
 A full member has every committed change. A demoted member, or one that left last, may have missed
 some. It offers only the queues that no full member holds, because these cannot have been served
-since. An earlier node's placements may be older than another node's, so it offers nothing.
+since. An earlier node's placements may be older than another node's, so it offers them only if it
+has every change that the candidate has stored.
 """
 
 from __future__ import annotations
@@ -71,7 +72,8 @@ class Inheritance:
     def _unseen_nodes(self, register: Register, own: Version, other: Version) -> list[str] | None:
         """Return the nodes that may have continued without this one, or None if that is unknown."""
         own_id, members = self._nodes.own_id, register.full_members()
-        if own.epoch == 0 or not (own_id in register.members or own_id in register.last_left):
+        is_recent = own_id in register.members or own_id in register.last_left
+        if own.epoch == 0 or (own.is_before(other) and not is_recent):
             return None
         return [] if own_id in members or own.is_same(other) else list(members)
 

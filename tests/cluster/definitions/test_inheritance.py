@@ -58,3 +58,21 @@ def test_an_offer_omits_the_unreplicated_queues_of_the_heir_and_of_unseen_nodes(
         channel(cluster, name).declare_queue(f"on-{name}")
     offer = broker(cluster, "b").cluster.cluster.commits.log.offer("a", ["c"])
     assert [change.key[-4:] for change in offer] == [b"on-b"]
+
+
+def test_a_node_that_left_earlier_keeps_its_queue_if_it_has_missed_no_change():
+    cluster = MemoryCluster("abcd", front="a")
+    definition = {"ha-mode": "nodes", "ha-params": ["node-b", "node-c"]}
+    set_policy(cluster.administered, "/", "bc", "^q$", definition)
+    ch = channel(cluster, "b")
+    ch.declare_queue("q")
+    ch.publish(b"job", key="q")
+    cluster.advance(1.0)
+    for hung in ("bc", "bcd"):
+        cluster.hung = set(hung)
+        cluster.advance(6.0)
+    assert cluster.register.last_left == ["d"]
+    cluster.nodes["d"].stop()
+    cluster.nodes["d"].start()
+    elect_restarted(cluster)
+    assert channel(cluster, "a").get_bodies("q") == [b"job"]
