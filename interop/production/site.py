@@ -61,9 +61,10 @@ def shell(script: str, *, refusal: str = "", timeout_s: float = 600) -> str:
     return done.stdout
 
 
-def manual(heading: str, page: Path = PAGE, index: int = 0) -> str:
-    """Return a shell block of a section of a page."""
-    section = page.read_text().partition(f"\n## {heading}\n")[2]
+def manual(heading: str, page: Path | None = None, index: int = 0) -> str:
+    """Return a shell block of a section of a page, by default of one of the operator's pages."""
+    pages = [page] if page else [*map(PAGE.with_name, ("BACKUP.md", "MAINTENANCE.md")), PAGE]
+    section = "".join(each.read_text() for each in pages).partition(f"\n## {heading}\n")[2]
     found = re.findall(r"^```(\w*)\n(.*?)^```", section, re.M | re.S)
     return [text for language, text in found if not language][index]
 

@@ -96,7 +96,7 @@ def cluster(pause_max_s: float) -> None:
     with step("Replace it", load, pause_max_s):
         shell("machine wipe mq1 && machine boot mq1")
         install("mq1", "east/mq2.tgz", refusal="which is not this machine")
-        shell(manual("Replace a dead machine"))
+        shell(manual("Replace a machine"))
         wait_until_whole("east", "mq1 mq2 mq3")
         _check_settings("mq1")
         assert _outdated_count() == 0
@@ -130,7 +130,7 @@ def cluster(pause_max_s: float) -> None:
     with step("Uninstall a node, and offer it other bundles"):
         wait_until_whole("east", "mq1 mq2 mq3 mq4")
         shell("cp east/mq4.tgz .")
-        shell(manual("Shrinking a cluster", PAGE.with_name("MAINTENANCE.md")))
+        shell(manual("Remove a node"))
         shell(f"ssh root@mq4 '{manual('Uninstalling')}'")
         install("mq4", "old/mq4.tgz", refusal="has a newer bundle")
         install("mq4", "mq4.tgz", "--dry-run")
@@ -185,7 +185,7 @@ def upgrade(machines: str) -> None:
 
 
 def _restore(machines: str) -> None:
-    """Follow the steps of RECOVERY.md, after a backup that has a queue which is then deleted."""
+    """Follow the steps of BACKUP.md, after a backup that has a queue which is then deleted."""
     ctl = "amqbroker ctl --remote east"
     Path("kept.json").write_text(json.dumps({"queues": [{"name": "kept", "vhost": "/"}]}))
     Path("body").write_text("from the backup")
@@ -197,7 +197,7 @@ def _restore(machines: str) -> None:
     shell(f"for host in {machines}; do ssh root@$host systemctl stop amqbroker; done")
     for machine in machines.split()[:-1]:
         shell(f"ssh root@{machine} amqbroker restore --node-only - < {machine}-monday.tgz")
-    commands = manual("Backup and restore", PAGE.with_name("RECOVERY.md"))
+    commands = manual("Restore a cluster")
     shell(commands.replace("restore -", "restore --partial -"))
     shell("ssh root@mq4 systemctl start --no-block amqbroker")
 
@@ -313,7 +313,7 @@ def previous() -> None:
     _replace_keys(load)
     with step("Replace a machine, after moving the edits to the directory", load):
         shell("machine wipe mq1 && machine boot mq1")
-        shell(manual("Replace a dead machine"), refusal="would store that in plaintext")
+        shell(manual("Replace a machine"), refusal="would store that in plaintext")
         shell(manual("Encrypt the data") + manual("Set up alerts"))
         shell("for n in 2 3; do ssh root@mq$n cat /etc/amqbroker/keys; done >> east/files/keys")
         shell(manual("Change a setting").replace("--restart", "--restart --replace-edited"))

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from interop.production.load import WAIT_S, Load
-from interop.production.site import HOME, MACHINES, PAGE, downgrade, install_release, manual, shell
+from interop.production.site import HOME, MACHINES, downgrade, install_release, manual, shell
 from interop.production.steps import (
     DEAD_MACHINE_PAUSE_S,
     add_firewall,
@@ -188,7 +188,7 @@ def _back_up_backlog(load: Load) -> None:
 
 
 def _restore_and_count(load: Load) -> None:
-    shell(manual("Backup and restore", PAGE.with_name("RECOVERY.md")))
+    shell(manual("Restore a cluster"))
     _await_ready()
     load.start("pika_consumer")
     load.account("pika")

@@ -1,4 +1,4 @@
-"""The steps that follow "Changing credentials and ZooKeeper" in docs/MAINTENANCE.md.
+"""The steps that change the certificates, the secret and ZooKeeper, as in docs/MAINTENANCE.md.
 
 Each ends with a restart of one node, because only new connections use the new settings.
 """

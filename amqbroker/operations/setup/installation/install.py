@@ -279,7 +279,7 @@ class Installation:
         if self._changes.has_new_keys and not options.new_keys:
             yield (
                 "the bundle replaces all keys, which stops the cluster until the other machines "
-                'have theirs: pass --new-keys (see "Replace all keys" in docs/PRODUCTION.md)'
+                'have theirs: pass --new-keys (see "Replace all keys" in docs/MAINTENANCE.md)'
             )
         elif self._changes.has_new_keys:
             yield from self._key_replacement_problems()
