@@ -190,6 +190,7 @@ class ClusterService:
         )
         self.file_definitions = FileDefinitions(runner, commands, cluster.election)
         self._joined = anyio.Event()
+        self.cancel_scope = anyio.CancelScope()  # Cancelling it ends `run`.
         # A copy that is cheap enough to read in every turn.
         self._has_joined = False
         self._gateway = gateway
@@ -202,6 +203,7 @@ class ClusterService:
         try:
             self._peers.listen(self._local_node.bound_socket)
             async with anyio.create_task_group() as tasks:
+                self.cancel_scope = tasks.cancel_scope
                 tasks.start_soon(self._encryption.run)
                 tasks.start_soon(self.reachability.run)
                 tasks.start_soon(self._ensemble.run)

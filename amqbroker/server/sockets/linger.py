@@ -73,7 +73,7 @@ class Linger(asyncio.BufferedProtocol):
 
     def _is_receiving(self, transport: asyncio.Transport) -> bool:
         """Return whether output remains, and the client has accepted some of it recently."""
-        if transport.is_closing() or not self._connection.is_sending():
+        if transport.is_closing() or self._connection.unreceived_bytes() == 0:
             return False
         now, acknowledged = self._loop.time(), bytes_acknowledged(transport)
         if acknowledged != self._acknowledged_bytes:

@@ -48,6 +48,7 @@ class Backlog:
         self.name = name
         self.share = OutputShare(budget)
         self.is_lost = False
+        self.size = 0  # of the chunks that have not been taken
         self._spool = spool
         self._on_read: Callable[[], None] | None = on_read
         self._on_spool = on_spool
@@ -61,6 +62,7 @@ class Backlog:
         chunk, room = Chunk(), 0
         for piece in pieces:
             self._added_bytes += len(piece)
+            self.size += len(piece)
             while len(piece) > 0:
                 if room == 0:
                     chunk, room = Chunk(), CHUNK_BYTES
@@ -107,6 +109,7 @@ class Backlog:
             self.free_until(self._added_bytes)
         pieces = self._chunks.popleft().pieces
         taken = list(pieces)
+        self.size -= sum([len(each) for each in taken])
         # A write in progress has the same list, and must neither store nor keep what is gone.
         pieces.clear()
         return taken
