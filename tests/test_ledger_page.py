@@ -1,4 +1,4 @@
-"""docs/internals/LEDGER.md lists every function that removes or refuses a message."""
+"""tests/queues/statistics/removals.md lists every function that removes or refuses a message."""
 
 import ast
 import re
@@ -51,7 +51,7 @@ def functions():
 
 def table(heading):
     """Return a section's table as a dictionary from each function to the text beside it."""
-    page = (ROOT / "docs" / "internals" / "LEDGER.md").read_text()
+    page = (ROOT / "tests" / "queues" / "statistics" / "removals.md").read_text()
     section = page.partition(f"## {heading}\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `(\S+\.py)` \| (.+?) \| (.+) \|$", section, re.MULTILINE)
     return {

@@ -13,7 +13,17 @@ env:
   REGISTRY: ghcr.io
 
 jobs:
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - name: Check that the tag matches the package version
+        run: test "$GITHUB_REF_NAME" = "v$(python3 -c 'import amqbroker; print(amqbroker.__version__)')"
+      - name: Check that Helm accepts the version
+        run: helm package config/chart --version "${GITHUB_REF_NAME#v}" --destination "$RUNNER_TEMP"
+
   complete:
+    needs: version
     uses: ./.github/workflows/complete.yaml
 
   sdist:
@@ -24,8 +34,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-      - name: Check that the tag matches the package version
-        run: test "$GITHUB_REF_NAME" = "v$(python -c 'import amqbroker; print(amqbroker.__version__)')"
       - run: PYTHON=python .ci/run sdist
       - uses: actions/upload-artifact@v4
         with:

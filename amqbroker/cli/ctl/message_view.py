@@ -72,7 +72,7 @@ def _message_fields(message: dict[str, Any]) -> Fields:
     notes = ", base64" if is_binary else ""
     notes += f", first {printed:,} shown (--json shows more)" if printed < size else ""
     yield "size", format_count(size, "byte") + notes
-    yield "exchange", fields.pop("exchange") or "(default)"
+    yield "exchange", fields.pop("exchange") or "amq.default"
     yield from ((name, value) for name, value in fields.items() if value is not None)
     yield from properties.items()
     yield from _header_fields(headers)

@@ -40,7 +40,7 @@ def record_startup_damage(broker: Broker, recovered: Recovered) -> None:
         broker.log(
             log.WARNING,
             "recent changes to users, permissions, policies, queues and bindings may be undone if "
-            "the journal has lost more than one sector, or was written by a version before 0.6.0. "
+            "the journal has lost more than one sector, or the only copy of a change. "
             "Check them with `amqbroker ctl export_definitions`",
         )
 

@@ -496,7 +496,7 @@ def _print_installs(
     # A single broker comes last, so that it serves until the cluster can start. Otherwise a new
     # machine does, because the other ZooKeeper servers must know its host name.
     last = [plan.founder] if is_founding else [node.name for node in new]
-    click.echo("Install the bundles, one machine at a time:")
+    click.echo("Install the bundles, in this order:" if any(last) else "Install the bundles:")
     for node in sorted(nodes, key=lambda node: node.name in last):
         path = shlex.quote(str(bundle_path(directory, node)))
         click.echo(f"  ssh {node.host} sudo amqbroker cluster install {option}- < {path}")

@@ -5,7 +5,7 @@ While one node leads a queue, this equation holds between turns:
     at_start + entered = held + removed
 
 `held` is computed from the queue's actual contents (`states.held_count`), so a removal that is not
-counted breaks the equation. docs/internals/LEDGER.md lists every place that counts.
+counted breaks the equation. See docs/internals/LEDGER.md.
 
 The counters start again when a node begins to serve the queue, as metrics expect. The totals before
 that are kept apart (stored.py), and reports add the two.

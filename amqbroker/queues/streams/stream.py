@@ -48,11 +48,9 @@ from amqbroker.runtime.scheduler import (
     Job,
 )
 from amqbroker.store.format.features import STREAMS
-from amqbroker.store.journal.journal import Journal
 from amqbroker.store.journal.queue_log import QueueLog
 
 if TYPE_CHECKING:
-    from amqbroker.queues.context import QueueContext
     from amqbroker.queues.queue import Queue
 
 # The maximum timer delay for a stream whose messages can expire, in case the wall clock is set
@@ -63,15 +61,6 @@ SLEEP_MAX_S: Final = 60.0
 NAME_LEAD_MAX: Final = 1000
 # A delivery pass visits every cursor. This many visits cost about as much as one delivery.
 CURSORS_PER_WORK_UNIT: Final = 16
-
-
-def mark_directory(context: QueueContext, journal: Journal) -> None:
-    """Prevent older releases from opening the data directory, which is about to hold a stream."""
-    if journal.require_feature(STREAMS):
-        context.log(
-            log.INFO,
-            "the data directory now has a stream, so releases before 0.4 can no longer open it",
-        )
 
 
 class StreamError(Exception):
@@ -121,7 +110,7 @@ class Stream(Job):
 
     def open(self) -> None:
         """Load the checkpoint. The queue has opened its log, but not yet stored its definition."""
-        mark_directory(self._queue.context, self.storage.journal())
+        self.storage.journal().require_feature(STREAMS)
         self.checkpoint.load()
         self._continue_numbering()
 
