@@ -26,7 +26,7 @@ def check_ports(machines: list[str]) -> None:
         for machine in machines
         for line in shell(f"ssh root@{machine} ss -Hltn").splitlines()
     }
-    assert listening.keys() == documented.keys(), listening
+    assert listening.keys() - {"22"} == documented.keys(), listening
     for port, expected in documented.items():
         host = listening[port]
         if "certificate" in expected:
