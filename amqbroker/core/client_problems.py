@@ -25,6 +25,8 @@ INEFFECTIVE_ARGUMENT: Final = "ineffective_argument"
 TLS_FAILED: Final = "tls_failed"
 CHANNEL_LIMIT: Final = "channel_limit"
 UNFINISHED_PUBLISH: Final = "unfinished_publish"
+NOT_READING: Final = "not_reading"
+AUTO_ACK_LOST: Final = "auto_ack_lost"
 # An error that healthy clients also cause. It is only a note.
 ROUTINE_ERROR: Final = "routine_error"
 

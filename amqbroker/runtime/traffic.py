@@ -17,6 +17,8 @@ SAMPLE_INTERVAL_S: Final = 5
 SAMPLES_MAX: Final = 721
 SAMPLES_DEFAULT: Final = 121
 SAMPLES_MIN: Final = 13
+# A position in `Traffic.counters`.
+DELIVERED_NO_ACK_INDEX: Final = 6
 
 NO_SAMPLE_NUMBERS: Final[list[int]] = []
 NO_ROWS: Final[list[bytes]] = []
@@ -181,6 +183,11 @@ class Traffic:
         # The part of `gets` that is due to moves. It is not sampled.
         self.moved: i64 = 0
         self.history = History()
+
+    def no_ack_deliveries_since(self, sample_number: i64) -> i64:
+        if self.history.first_known() > sample_number:
+            return self.delivered_no_ack
+        return self.delivered_no_ack - self.history.value_at(sample_number, DELIVERED_NO_ACK_INDEX)
 
     def counters(self) -> list[int]:
         """Return all counters, in the order of TRAFFIC_COUNTERS."""

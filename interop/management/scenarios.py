@@ -125,7 +125,14 @@ def selected_virtual_host(page: Page, api: Api) -> None:
     page.see("Exchanges", "h1")
     page.open("Queues")
     page.see("forgotten", "td")
+    page.open("Search")
+    page.see("virtual hosts (/, north", "span")
+    Select(page.field("Show virtual host")).select_by_value("north")
+    page.see('No messages match. Only the virtual host "north" was searched.')
     api.ask("DELETE", "vhosts/north")
+    page.open("Queues")
+    page.see("forgotten", "td")
+    assert "north" not in page.evaluate("location.hash")
 
 
 def partial_findings(page: Page, api: Api) -> None:

@@ -2,7 +2,7 @@
 
 import { closeDialog, resumeDialog, suspendDialog } from "./components/dialogs.js";
 import { card, emptyState, link, notice } from "./components/elements.js";
-import { dismissError } from "./components/toasts.js";
+import { dismissError, showError } from "./components/toasts.js";
 import { NetworkError, get, logInWithToken, logOut, recordOmissions, session } from "./lib/api.js";
 import { escapeBidi, h } from "./lib/dom.js";
 import { plural } from "./lib/format.js";
@@ -39,6 +39,11 @@ async function load() {
     fetchCluster(),
   ]);
   return () => {
+    const vhost = selectedVhost();
+    if (vhost && cluster.value && !cluster.value.vhosts.includes(vhost)) {
+      showError(`The virtual host "${vhost}" does not exist, or you may not access it. All virtual hosts are selected now.`);
+      return setQuery({ vhost: "", page: "", at: "", cursor: "", from: "", before: "" });
+    }
     if (cluster.value) renderCluster(cluster.value, omissions.nodes);
     // The overview's totals cover all virtual hosts, and its findings state their own scope.
     const hiddenVhosts = isDetail || route.id === "overview" ? 0 : omissions.vhosts;
@@ -78,7 +83,7 @@ function renderError(error, parent) {
     setAlarm(`${error.message} The data shown may be out of date. Retrying…`);
     return;
   }
-  const missing = (!parent && selectedVhost()) || currentRoute().names.at(-1);
+  const missing = currentRoute().names.at(-1);
   const [title, text] =
     error.status === 404
       ? ["Not found", `"${missing}" does not exist. It may have been deleted.`]

@@ -16,7 +16,7 @@ from amqbroker.exchanges.delayed import DelayedExchange
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.management.findings.wording import CHANNEL_ADVICE
 from amqbroker.queue_options import OPTIONS
-from amqbroker.sessions.monitoring.problems import AUTO_ACK_NOTE
+from amqbroker.sessions.monitoring.problems import AUTO_ACK_NOTE, NO_PREFETCH_NOTE
 from amqbroker.text.spelling import did_you_mean
 
 # The number of bindings, queues or exchanges among which the closest is sought.
@@ -25,7 +25,10 @@ CANDIDATES_MAX: Final = 200
 _BY_KIND: Final = {
     client_problems.MISSED_HEARTBEATS: "Unless the client or its network has died, its I/O loop "
     "was blocked. Do long work in another thread, and do not leave a blocking connection idle",
-    client_problems.CONSUMER_TIMEOUT: "Acknowledge every message, or raise the consumer timeout",
+    client_problems.CONSUMER_TIMEOUT: "Acknowledge or reject every message in time, or raise the "
+    "consumer timeout",
+    client_problems.AUTO_ACK_LOST: "With auto-ack, a message is removed when it is sent. Turn it "
+    "off, acknowledge after processing, and set a prefetch limit",
     client_problems.INEFFECTIVE_ARGUMENT: "Correct the declaration, and then delete the queue or "
     "change it with `amqbroker ctl change_queue`",
     client_problems.TLS_FAILED: "On this port, use amqps:// and certificates that both sides "
@@ -49,6 +52,10 @@ _BY_REASON: Final = {
     "- no (queue|exchange) ": "Declare it before you use it, and check its name and virtual host",
     "- no previously declared": "Name the queue",
     f"{AUTO_ACK_NOTE}$": "Turn auto-ack off, or do not acknowledge or reject",
+    f"{NO_PREFETCH_NOTE}$": "Set a prefetch limit (basic.qos), and turn auto-ack off, so that the "
+    "broker sends no more than the client can take",
+    "^the client has not read": "It was too busy, had hung, or lost its network. Lower its "
+    "prefetch limit, or raise limits.send_timeout_s",
     "- unknown delivery tag": "Acknowledge or reject each delivery only once, on the channel that "
     "received it, and not with auto-ack",
     "^RESOURCE_LOCKED": "Give each connection its own exclusive queue, or declare a shared queue "
@@ -130,6 +137,10 @@ def routing_advice(vhost: VirtualHost, name: str, key: str) -> str:
             return "The queue exists now. Declare it before you publish"
         hint = did_you_mean(key, [_closest(key, vhost.queues)])
         return f"Declare a queue with that name, or correct the routing key{hint}"
+    if exchange is not None and (other := exchange.alternate) is not None:
+        if other not in vhost.exchanges:
+            return f"Declare the missing alternate exchange '{other}', or bind a queue to this one"
+        return f"Bind a queue to it, or to its alternate exchange '{other}', which had no route"
     if exchange is None or not exchange.has_bindings():
         return "The exchange has no bindings. Bind a queue before you publish"
     routes_by_key = isinstance(exchange, DelayedExchange) and exchange.routes_by_key

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from amqbroker.queues.statistics.reasons import GIVEN_UP
+
 # The columns of `list_findings`. `count` is a number of messages, except that for BEHIND it is a
 # number of queues. `growth` is in messages per second. Each kind of queue finding also gets a
 # summary row with an empty name, whose `count` is the number of affected queues.
@@ -106,12 +108,12 @@ INFO_KINDS: Final = (
 
 # Those in quotes are reasons of the ledger.
 _UNINTENDED_LOSSES: Final = (
-    *("no_dead_letter_target", "cycle", "dead_letter_refused", "queue_deleted", "transient"),
-    *("damage", MESSAGES_LOST),
+    *("no_dead_letter_target", "cycle", "dead_letter_refused", "transient", "damage"),
+    MESSAGES_LOST,
 )
 LOSS_KINDS: Final = (
     *_UNINTENDED_LOSSES,
-    *(DROPPING, "unroutable", "no_listener", "expired", "overflow", "unaccounted"),
+    *(DROPPING, "unroutable", "no_listener", "expired", "overflow", "unaccounted", "queue_deleted"),
 )
 # These are about an exchange, and their `reason` has a routing key.
 ROUTING_KINDS: Final = ("unroutable", "returned", "no_listener")
@@ -148,14 +150,14 @@ NOTE: Final = "note"
 SEVERITIES: Final = (CRITICAL, WARNING, INFO, NOTE)
 
 
-def severity(kind: str, reason: str, name: str | None = None) -> str:
+def severity(kind: str, reason: str) -> str:
     """Return the severity of a finding that is not a note."""
     is_normal = kind == UNCONSUMED and reason in (HOLDS_DEAD_LETTERS_REASON, HOLDS_REPLIES_REASON)
     if kind in INFO_KINDS or is_normal:
         return INFO
     is_stalled = kind == IDLE and reason != PAUSED
-    # An event may have no subscriber, but the default exchange addresses one particular queue.
-    is_mistake = kind in _UNINTENDED_LOSSES or (kind == "unroutable" and name == "")
+    # A deployment ends temporary queues too, and leaves the messages for them unroutable.
+    is_mistake = kind in _UNINTENDED_LOSSES or reason == GIVEN_UP
     return CRITICAL if kind in CRITICAL_KINDS or is_mistake or is_stalled else WARNING
 
 

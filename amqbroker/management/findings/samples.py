@@ -20,6 +20,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.state_names import DEAD_LETTERING
 from amqbroker.queues.states import oldest_age_s
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.failures import REPEATS_MIN
 from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.wire.properties import expiration_ms, priority_of
 
@@ -62,7 +63,9 @@ def _consumer_problems(queue: Queue, size: int) -> Iterator[Problem]:
     traffic, totals = queue.traffic, queue.ledger.totals()
     has_settled = any(totals.get(reason.name) for reason in reasons.REMOVALS)
     has_redelivered = traffic.redelivered > 0 and traffic.delivered > queue.unacked_count
-    if has_redelivered and not has_settled and not _holds_timed_task(queue, size):
+    suspect = None if queue.failures is None else queue.failures.suspect
+    is_poison = suspect is not None and suspect.count >= REPEATS_MIN
+    if has_redelivered and not (has_settled or is_poison) and not _holds_timed_task(queue, size):
         yield Problem(kinds.NEVER_ACKNOWLEDGED, int(traffic.redelivered))
     consumers, hold = queue.consumers.all[:size], queue.holds and queue.holds.longest
     is_shared = queue.groups is None and not queue.consumers.is_single_active

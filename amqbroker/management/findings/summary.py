@@ -89,7 +89,7 @@ def _normalized(row: Finding) -> Finding:
     """Add the severity and the columns that links and client problems lack, and hide passwords."""
     row = row | {name: row.get(name) or blank for name, blank in kinds.EXTENSIONS.items()}
     row |= {name: without_url_passwords(row[name]) for name in ("name", "reason", "advice")}
-    severity = kinds.severity(row["kind"], row["reason"], row["name"])
+    severity = kinds.severity(row["kind"], row["reason"])
     row["severity"] = kinds.NOTE if row["is_note"] else severity
     row["loss"] = row["kind"] in kinds.LOSS_KINDS and not row["is_note"]
     return row

@@ -58,8 +58,8 @@ _BACKLOGS: Final = {
     "unconsumed": "{Queue} has no consumers, and {n:message} ready[: {reason}] | If it should have "
     "workers, start them, and check their queue name and virtual host",
     "paused": "{Queue} is paused, with {n:message} ready | Run `amqbroker ctl resume_queue`",
-    "idle": "{Queue} has stalled consumers, and {n:message} ready[: {reason}] | Acknowledge every "
-    "message, and restart the workers that hang",
+    "idle": "{Queue} has stalled consumers, and {n:message} ready[: {reason}] | Acknowledge or "
+    "reject every message, and restart the workers that hang",
     "blocked": "{Queue} has blocked message groups, with {n:message} blocked[: {reason}] | Find the"
     " groups with `amqbroker ctl list_blocked_groups`",
     "growing": "{Queue} is growing by {growth:message} per minute, and has {n} ready[: {reason}] | "
@@ -69,7 +69,8 @@ _BACKLOGS: Final = {
     "throttled": "{Queue} is throttled, with {n:message} ready[: {reason}] | Raise the rate limit "
     "if they wait too long",
     "unacknowledged": "{Queue} has a consumer that does not acknowledge, and {n:message} "
-    "unacknowledged[: {reason}] | Acknowledge every message, and restart the worker if it hangs",
+    "unacknowledged[: {reason}] | Acknowledge or reject every message, and restart the worker if "
+    "it hangs",
     "held_dead_letters": "{Queue} keeps {n:dead letter} waiting: {reason} | Give them a target with"
     " room, or purge the queue",
 }
@@ -83,6 +84,8 @@ CLIENT_NOUNS: Final = {
     "channel_limit": "exhausted channel limit",
     "unfinished_publish": "unfinished message",
     "missed_heartbeats": "heartbeat timeout",
+    "not_reading": "send timeout",
+    "auto_ack_lost": "lost auto-ack consumer",
     "consumer_timeout": "consumer timeout",
     "ineffective_argument": "ignored argument",
 }
@@ -101,7 +104,8 @@ TEMPLATES: Final = {
     " lives longer | Messages expire only at the head of a queue. Use a queue for each delay, or a "
     "delayed exchange",
     "never_acknowledged": "{Queue} has redelivered {n:message}, and no consumer has acknowledged "
-    "any | Acknowledge each message after processing it, or it returns when its consumer leaves",
+    "any | If the workers fail at them, fix that, or set a delivery limit and a dead-letter "
+    "exchange. If they succeed, they forget to acknowledge",
     "uneven": "{Queue} has an idle consumer, while another holds {n:message} | Lower the prefetch "
     "count (basic.qos), so that waiting messages stay available to all consumers",
     "channel_leak": "A connection{place} has {n:open channel} | Reuse channels, or close each one "

@@ -84,7 +84,7 @@ class DropSeries:
         plural = "" if count == 1 else "s"
         if self.reason is reasons.UNROUTABLE:
             # The default exchange has neither bindings nor an alternate exchange.
-            remedy = "Bind a queue, or set an alternate exchange"
+            remedy = "Bind a queue to it, or to an alternate exchange"
             return (
                 f"exchange {place} dropped {count} {more}unroutable message{plural} (latest "
                 f"routing key: '{self.detail}'). "

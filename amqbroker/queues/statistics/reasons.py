@@ -72,3 +72,5 @@ NO_LISTENER: Final = _declare("no_listener", "unroutable Celery broadcasts and l
 
 # These lose nothing, or a user has asked for them. Every other reason has a finding of its name.
 WITHOUT_FINDING: Final = (ACKNOWLEDGED, MOVED, DEAD_LETTERED, PURGED, DELETED)
+# The only cause of QUEUE_DELETED that an application has not chosen.
+GIVEN_UP: Final = "the cluster gave it up while its node was absent"

@@ -19,6 +19,7 @@ from amqbroker.exchanges.registry import DEFAULT_EXCHANGE
 from amqbroker.message import Message
 from amqbroker.queues.frameworks import GENERATED_NAME
 from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import is_for_one_client
 from amqbroker.runtime import log
 from amqbroker.sessions.error_source import cause_suffix
 from amqbroker.text.redaction import text_without_secrets
@@ -35,6 +36,9 @@ REASON_LENGTH_MAX: Final = 500
 # A client that asks for a lower limit probably means to reach it.
 CHANNEL_LIMIT_MIN: Final = 10
 AUTO_ACK_NOTE: Final = "on a channel that consumes with auto-ack"
+NO_PREFETCH_NOTE: Final = "and consumes without a prefetch limit"
+# Auto-ack deliveries within this many samples, or half a minute, may not have been processed yet.
+RECENT_SAMPLES: Final = 6
 
 _RESOURCE: Final = re.compile(r"(queue|exchange) '(.{0,255}?)' in vhost '")
 # Delivery tags, sizes and channel numbers differ between the repetitions of a problem.
@@ -153,6 +157,32 @@ def record_unfinished_publish(client: Client) -> None:
     if all(each.confirms is None for each in client.channels.values()):
         reason = "the connection ended in the middle of a message"
         record(client, client_problems.UNFINISHED_PUBLISH, "", "", reason)
+
+
+def close_stalled(client: Client, seconds: float) -> None:
+    """Record that a client has stopped reading, and abort its connection."""
+    reason, name = f"the client has not read any data for {seconds:.0f} s", ""
+    explanation = "It is too busy to read, has hung, or its network is down"
+    for each in client.consumers():
+        if each.no_ack or (each.prefetch == 0 and each.channel.prefetch_global == 0):
+            name = each.queue.name
+    if name:
+        reason = f"{reason}, {NO_PREFETCH_NOTE}"
+        explanation += ". Set a prefetch limit (basic.qos), which needs manual acknowledgements"
+    record(client, client_problems.NOT_READING, QUEUE if name else "", name, reason)
+    client.abort(reason, explanation)
+
+
+def record_auto_ack_loss(client: Client) -> None:
+    """Record that a connection was lost soon after auto-ack deliveries from a lasting queue."""
+    since = client.broker.context.sample_number - RECENT_SAMPLES
+    for each in client.consumers():
+        queue = each.queue
+        if each.no_ack and not (queue.auto_delete or is_for_one_client(queue)):
+            count = each.channel.traffic.no_ack_deliveries_since(since)
+            if count > 0 and queue.traffic.delivered_no_ack > 0:
+                reason = f"up to {count:,} of its latest deliveries may not have been processed"
+                record(client, client_problems.AUTO_ACK_LOST, QUEUE, queue.name, reason)
 
 
 def record_refusal(client: Client, user: str, reason: str) -> None:

@@ -7,7 +7,11 @@ from amqbroker.core.client_problems import PROBLEMS_PER_GROUP_MAX
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.management.findings.clients import LISTED_MAX
 from tests.support.client_problems import client_problems
+from tests.support.cluster.access import channel
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.cluster.replicas import declared
 from tests.support.peer import Peer
+from tests.support.sampling import sample
 
 UUID = "42d01bf5-595c-389b-8f3d-49e6440a7c03"
 
@@ -54,6 +58,62 @@ def test_the_advice_follows_the_topology(node, ch):
     assert only(node)["advice"].endswith("did you mean 'task_queue'?")
     ch.declare_queue("task-queue")
     assert "exists now" in only(node)["advice"]
+
+
+def test_the_advice_names_an_alternate_exchange_that_failed(node, ch):
+    ch.declare_exchange("x", arguments={"alternate-exchange": "spare"})
+    send_returned(ch, "x", "key")
+    assert "missing alternate exchange 'spare'" in only(node)["advice"]
+    ch.declare_exchange("spare")
+    assert only(node)["advice"].endswith("alternate exchange 'spare', which had no route")
+
+
+@pytest.mark.parametrize("via", ["a", "b"])
+def test_a_connection_that_is_lost_after_auto_ack_deliveries_is_listed(via):
+    cluster = MemoryCluster()
+    declared(cluster, "a").fill("q", b"1", b"2")
+    worker = channel(cluster, via)
+    worker.consume("q", no_ack=True)
+    cluster.advance(0.5)
+    worker.peer.drop()
+    (row,) = client_problems(cluster.nodes[via].node.broker)
+    assert (row["kind"], row["name"]) == ("auto_ack_lost", "q")
+    assert row["reason"].startswith("up to 2 ")
+
+
+@pytest.mark.parametrize(
+    ("samples", "options", "ending", "count"),
+    [
+        (3, {}, "drop", 1),
+        (8, {}, "drop", 0),
+        (0, {}, "close", 0),
+        (0, {"auto_delete": True}, "drop", 0),
+        (0, {"exclusive": True}, "drop", 0),
+    ],
+)
+def test_only_recent_auto_ack_deliveries_from_a_lasting_queue_are_in_doubt(
+    node, ch, samples, options, ending, count
+):
+    ch.declare_queue("q", **options)
+    ch.fill("q", b"1")
+    ch.consume("q", no_ack=True)
+    ch.expect_delivery()
+    for _ in range(samples):
+        sample(node)
+    getattr(ch.peer, ending)()
+    assert len(client_problems(node.broker)) == count
+
+
+@pytest.mark.parametrize(("prefetch", "advice"), [(0, "Set a prefetch"), (500, "Lower its")])
+def test_a_client_that_is_closed_for_not_reading_is_listed(node, ch, prefetch, advice):
+    ch.declare_queue("q")
+    ch.qos(prefetch)
+    ch.consume("q")
+    node.node.client_stalled(node.core_client(ch.peer).id, 30.0, node.now)
+    node.run()
+    row = only(node)
+    assert (row["kind"], advice in row["advice"]) == ("not_reading", True)
+    assert any("Set a prefetch" in line for line in node.log_lines) == (prefetch == 0)
 
 
 def test_replies_to_callers_that_have_left_are_routine(node, ch):

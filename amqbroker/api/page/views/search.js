@@ -104,7 +104,9 @@ const isFinished = (run) => run.remaining.length === 0;
 function emptyText(run) {
   if (!isFinished(run)) return "No matches so far.";
   if (omissionsOf(run).length) return "No matches among the messages that could be examined.";
-  return run.parameters.at ? "No more messages match." : "No messages match.";
+  const { at, vhost } = run.parameters;
+  const scope = vhost ? ` Only the virtual host "${vhost}" was searched.` : "";
+  return (at ? "No more messages match." : "No messages match.") + scope;
 }
 
 function someOf(names, count = names.length) {
@@ -164,6 +166,8 @@ function footer(run, fields) {
       run.isRunning && h("progress", { class: "accent", max: total || 1, value: run.examined }),
       `Examined ${number(run.examined)} of ${plural(total, "message")}`,
       run.isWide && ` in ${number(run.searched.size)} of ${plural(run.vhostCount, "virtual host")}`,
+      run.isWide && run.searched.size > 0 && ` (${someOf([...run.searched.keys()])})`,
+      fields.vhost && ` in the virtual host "${fields.vhost}" only`,
       run.other > 0 && `, ${number(run.other)} with other values`,
     ),
     h(
