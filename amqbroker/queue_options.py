@@ -393,7 +393,7 @@ _TABLE: Final = [
         GENERAL,
         integer(0, 255, reason="{max_value_exceeded,VALUE}"),
         "The highest message priority that the queue supports. Higher-priority messages are "
-        "delivered first. If unset, priorities are ignored.",
+        "delivered first. If unset, priorities are ignored. A quorum queue discards this argument.",
         argument_types=(CLASSIC,),
         changeable=False,
     ),
@@ -799,7 +799,8 @@ _TABLE: Final = [
         ANY_BOOLEAN,
         "Deliver higher priorities first. Priorities range from 0 to 31, and default to 4. "
         "Messages that were queued before this option changed are delivered first. Queues with "
-        "message groups ignore the policy key. Off by default.",
+        "message groups ignore the policy key. On by default, except for queues that were declared "
+        "before 0.10.",
         argument_types=(QUORUM,),
         policy_noun="strict priorities value",
         policy_types=(QUORUM,),

@@ -4,7 +4,7 @@
     make bench ARGS="headers_topics_tls --against ../before --workloads R1,R4"
     make bench ARGS="headers_topics_tls --rabbitmq PREFIX"    a conda prefix that contains RabbitMQ
 
-In R1 to R10, one connection publishes pre-encoded frames, and another consumes with auto-ack and
+In R1 to R13, one connection publishes pre-encoded frames, and another consumes with auto-ack and
 only counts. `fill` publishes persistent messages to a queue without consumers. `connect` opens
 connections with one channel each. The other workloads are everyday operations, and `--workloads
 everyday` selects nine of them. The brokers take turns, and each cell is a median in µs.
@@ -62,6 +62,10 @@ def celery_task(_: int) -> tuple[str, Properties]:
     }
 
 
+def three_priorities(number: int) -> tuple[str, Properties]:
+    return "k", {"priority": (0, 2, 9)[number % 3]}
+
+
 @dataclass(frozen=True)
 class Workload:
     """One kind of traffic. `message` returns the routing key and properties of the nth message."""
@@ -99,9 +103,10 @@ class Workload:
         return [("k", {"x-match": "all", "kind": "order"} if is_headers else {})]
 
 
+QUORUM: Properties = {"x-queue-type": "quorum"}
 WORKLOADS = {
     "R1": Workload("Celery's headers", celery_task),
-    "R2": Workload("the same, quorum queue", celery_task, "direct", {"x-queue-type": "quorum"}),
+    "R2": Workload("the same, quorum queue", celery_task, "direct", QUORUM),
     "R3": Workload("the same, priority queue", celery_task, "direct", {"x-max-priority": 10}),
     "R4": Workload("topic, unique keys", lambda n: (f"order.{n}.created", {}), "topic"),
     "R5": Workload("topic, 20 keys", lambda n: (f"order.{n % 20}.created", {}), "topic"),
@@ -112,6 +117,13 @@ WORKLOADS = {
     "R8": Workload("TLS, 100 bytes", uses_tls=True),
     "R9": Workload("TLS, 1 KiB", body_bytes=1024, uses_tls=True),
     "R10": Workload("TLS, 64 KiB", body_bytes=65536, uses_tls=True),
+    "R11": Workload("quorum queue, no priority", queue_arguments=QUORUM),
+    "R12": Workload("quorum queue, 3 priorities", three_priorities, queue_arguments=QUORUM),
+    "R13": Workload(
+        "the same, x-strict-priorities",
+        three_priorities,
+        queue_arguments=QUORUM | {"x-strict-priorities": True},
+    ),
 }
 EVERYDAY = {
     "retry": ("reject, wait in a TTL queue, return", _operations.retry),

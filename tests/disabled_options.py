@@ -73,9 +73,7 @@ _CHECKS_BY_FILE = {
         "group-delivery-rate": "a_throttled_group_holds_up_no_other_message",
         "group-delivery-burst": "a_throttled_group_holds_up_no_other_message",
     },
-    "queues/test_priorities.py": {
-        "strict-priorities": "higher_priorities_come_first_with_a_default_of_4_and_a_maximum_of_31"
-    },
+    "queues/test_priorities.py": {"strict-priorities": "a_policy_turns_priorities_off"},
     "sessions/consume/test_ack_timeouts.py": {
         "single-active-consumer": "the_next_single_active_consumer_gets_all_messages_in_order"
     },

@@ -219,7 +219,7 @@ def line_ids(recovered: Recovered) -> dict[int, list[int]]:
     A line is the subqueue that holds a queue's messages of one priority.
     """
     from amqbroker.queues.rules.effective import Rules
-    from amqbroker.store.line_ids import base_id
+    from amqbroker.store.line_ids import base_id, rank_of
 
     found: dict[int, list[int]] = {}
     for definition in decode_definitions(recovered):
@@ -227,10 +227,10 @@ def line_ids(recovered: Recovered) -> dict[int, list[int]]:
             queue_id, arguments = int(str(definition["id"])), definition.get("arguments")
             highest = int(Rules(arguments).max_priority) if isinstance(arguments, dict) else 0
             found[queue_id] = list(range(queue_id + max(highest, 0), queue_id - 1, -1))
-    for line_id in sorted(recovered.next_index, reverse=True):
+    for line_id in recovered.next_index:
         if base_id(line_id) != line_id and base_id(line_id) in found:
             found[base_id(line_id)].append(line_id)
-    return found
+    return {key: sorted(ids, key=rank_of, reverse=True) for key, ids in found.items()}
 
 
 def decode_definitions(recovered: Recovered) -> list[dict[str, object]]:

@@ -37,7 +37,7 @@ def first_unsupported_feature(cluster: ClusterApi | None, names: Iterable[str]) 
     Return two empty strings if every node supports every feature.
     """
     for name in names:
-        reason = _unsupported_reason(cluster, release_for([name]))
+        reason = unsupported_reason(cluster, release_for([name]))
         if reason:
             return name, reason
     return "", ""
@@ -46,7 +46,7 @@ def first_unsupported_feature(cluster: ClusterApi | None, names: Iterable[str]) 
 def check_arguments(cluster: ClusterApi | None, resource: str, arguments: Table) -> None:
     """Raise 406 for a queue argument that some cluster node may not support."""
     for name, value in arguments.items():
-        reason = _unsupported_reason(cluster, release_for_argument(name, value))
+        reason = unsupported_reason(cluster, release_for_argument(name, value))
         if reason:
             raise precondition_failed(
                 f"invalid arg '{name}' for {resource}: {reason}", f"{resource}: {name}: {reason}"
@@ -55,12 +55,12 @@ def check_arguments(cluster: ClusterApi | None, resource: str, arguments: Table)
 
 def check_exchange_type(cluster: ClusterApi | None, exchange: Exchange) -> None:
     """Raise 406 for an exchange whose type some cluster node may not support."""
-    reason = _unsupported_reason(cluster, exchange.first_release)
+    reason = unsupported_reason(cluster, exchange.first_release)
     if reason:
         raise precondition_failed(f"unsupported exchange type '{exchange.type_name}': {reason}")
 
 
-def _unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
+def unsupported_reason(cluster: ClusterApi | None, release: int) -> str:
     if cluster is None or release == 0:
         return ""
     return cluster.why_too_old(release, include_stopped=True)

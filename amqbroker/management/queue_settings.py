@@ -22,6 +22,7 @@ from amqbroker.management.errors import (
 from amqbroker.management.session import administrator
 from amqbroker.management.values import field_value_error
 from amqbroker.queue_options import ARGUMENTS
+from amqbroker.queues.priorities import uses_added_lines
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.arguments import GROUP_HEADER, same_value
 from amqbroker.queues.rules.effective import Rules
@@ -56,26 +57,27 @@ def change_queue(
     _validate(broker, user, queue, arguments)
     if same_value(arguments, before.arguments):
         return int(change_settings(broker, queue, before))
-    if _has_had_priorities(broker, queue, before):
-        if GROUP_HEADER in arguments and GROUP_HEADER not in before.arguments:
+    had, has = (_has_priorities(broker, queue, before, x) for x in (before.arguments, arguments))
+    if GROUP_HEADER in arguments and GROUP_HEADER not in before.arguments:
+        were_chosen = (had or before.had_priorities) and not before.default_priorities
+        if were_chosen or uses_added_lines(queue):
+            state = "has had strict" if were_chosen else "holds messages with"
             text = (
-                f"cannot add {GROUP_HEADER} to {queue_resource(name, vhost)}: it has had strict "
+                f"cannot add {GROUP_HEADER} to {queue_resource(name, vhost)}: it {state} "
                 "priorities. Declare another queue, bind it, and move the messages there"
             )
             raise ManagementError(REFUSED, text)
-        before = before.after_priorities()
+    if had != has or had != queue.has_priorities:
+        before = before._replace(had_priorities=True)
     _log_change(broker, queue, f"has new arguments: {arguments}, previously {before.arguments}")
     return int(change_settings(broker, queue, before.with_arguments(arguments)))
 
 
-def _has_had_priorities(broker: Broker, queue: Queue, settings: Settings) -> bool:
-    """Return whether a queue has or had strict priorities, counting changes not yet applied."""
+def _has_priorities(broker: Broker, queue: Queue, settings: Settings, arguments: Table) -> bool:
+    """Return whether a queue has strict priorities with these arguments and the latest policy."""
     assert queue.vhost is not None, queue.name
-    policies = broker.vhosts[queue.vhost.name].policies
-    rules = Rules(settings.arguments, policies.for_queue(queue.name, type_of(settings.arguments)))
-    return (
-        settings.had_priorities or rules.has_strict_priorities or queue.rules.has_strict_priorities
-    )
+    policy = broker.vhosts[queue.vhost.name].policies.for_queue(queue.name, type_of(arguments))
+    return Rules(arguments, policy).gives_priorities(settings.default_priorities)
 
 
 def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) -> Table:

@@ -11,6 +11,11 @@ A message enters the first phase of the right kind that does not precede a held 
 queue thus starts again at phase 0 or 1. The choice needs no stored state, so it is the same after a
 restart and on a new leader. A line is created when it receives its first message.
 
+A queue that has had priorities all its life needs no phases. Its base line serves as level 4, so it
+is a plain queue until a message has another priority. The other levels are those of SHARED_PHASE,
+where 31 to 5 are the urgent lines, which precede the base line. That phase is the last with levels,
+so a release that does not know this rule adds new messages behind all of them.
+
 Source: the number of levels and the default priority are those of RabbitMQ 4.3.
 """
 
@@ -20,7 +25,6 @@ from typing import TYPE_CHECKING, Final
 
 from mypy_extensions import i64
 
-from amqbroker.runtime.log import INFO
 from amqbroker.store.format.features import PRIORITIES
 from amqbroker.store.line_ids import ADDED, QUEUE_ID_MAX, SLOT_MAX, offset_of, slot_of
 from amqbroker.wire.properties import priority_of
@@ -37,17 +41,21 @@ DEFAULT_PRIORITY: Final = 4
 SLOTS_PER_CYCLE: Final = HIGHEST_PRIORITY + 2
 # A queue that reaches this phase ignores priorities until it has been empty.
 LAST_PHASE: Final = 2 * (SLOT_MAX // SLOTS_PER_CYCLE)
+SHARED_PHASE: Final = LAST_PHASE - 1
 
 
 def offset_for(queue: Queue, message: Message) -> i64:
-    """Return the offset of the line that a new message enters (store/line_ids.py)."""
+    """Return the offset of a new message's line, unless it `belongs_in_base_line`."""
     rules = queue.rules
     if rules.max_priority > 0:
         return min(priority_of(message.header, 0), rules.max_priority)
-    wants_levels = rules.has_strict_priorities and queue.id <= QUEUE_ID_MAX
-    phase = _last_used_phase(queue, 1 if wants_levels else 0)
-    if wants_levels != (phase % 2 == 1) and phase < LAST_PHASE:
-        phase += 1
+    if rules.group_header:
+        return 0
+    phase: i64 = SHARED_PHASE
+    if not queue.shares_base_line:
+        phase = _last_used_phase(queue, 1 if queue.has_priorities else 0)
+        if queue.has_priorities != (phase % 2 == 1):
+            phase = phase + 1 if phase + 1 < SHARED_PHASE else LAST_PHASE
     if phase == 0:
         return 0
     position = (phase - 1) // 2 * SLOTS_PER_CYCLE + HIGHEST_PRIORITY
@@ -58,16 +66,26 @@ def offset_for(queue: Queue, message: Message) -> i64:
     return offset_of(SLOT_MAX - position)
 
 
+def belongs_in_base_line(queue: Queue, message: Message) -> bool:
+    """Return whether the base line serves as the message's level."""
+    return (
+        queue.shares_base_line and priority_of(message.header, DEFAULT_PRIORITY) == DEFAULT_PRIORITY
+    )
+
+
 def _last_used_phase(queue: Queue, lowest: i64) -> i64:
     """Return the last phase that holds a message in any state, but at least `lowest`."""
     lines = queue.lines()
-    at: i64 = len(lines) - 1
-    while (phase := _phase_of(lines[at])) > lowest:
-        line = lines[at]
-        if line.ready.count > 0 or (line.log is not None and line.log.has_entries()):
-            return phase
-        at -= 1
+    if _phase_of(lines[0]) > lowest or _phase_of(lines[-1]) > lowest:
+        for line in lines:
+            if line.ready.count > 0 or (line.log is not None and line.log.has_entries()):
+                lowest = max(lowest, _phase_of(line))
     return lowest
+
+
+def uses_added_lines(queue: Queue) -> bool:
+    """Return whether an added line holds a message in any state."""
+    return _last_used_phase(queue, 0) > 0
 
 
 def _phase_of(line: Line) -> i64:
@@ -82,7 +100,7 @@ def _phase_of(line: Line) -> i64:
 def has_added_lines(queue: Queue) -> bool:
     """Return whether a queue has lines that strict priorities have added."""
     lines = queue.priority_lines
-    return lines is not None and lines[-1].id - queue.id >= ADDED
+    return lines is not None and max(lines[0].id, lines[-1].id) >= ADDED
 
 
 def recovered_offsets(queue: Queue, journal: Journal) -> list[int]:
@@ -97,10 +115,6 @@ def open_line_log(line: Line, journal: Journal) -> None:
     """Open the log of a new line. Releases that would discard an added line must not open the data
     directory afterwards.
     """
-    if line.id >= ADDED and journal.require_feature(PRIORITIES):
-        line.queue.context.log(
-            INFO,
-            "the data directory now has a queue with strict priorities, so releases before 0.5 can "
-            "no longer open it",
-        )
+    if line.id >= ADDED:
+        journal.require_feature(PRIORITIES)
     line.log = journal.open_queue(line.id)

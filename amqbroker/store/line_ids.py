@@ -8,7 +8,8 @@ range that no queue uses:
     bit    62   61 to 54   53 to 0
            1    slot       the queue's id
 
-Delivery order is by descending id, except that the base line precedes all added lines.
+Delivery order is by descending id, except that the base line precedes all added lines but the
+*urgent* ones (queues/priorities.py).
 """
 
 from __future__ import annotations
@@ -22,6 +23,8 @@ SLOT_SHIFT: Final = 54
 SLOT_MAX: Final = 255
 # The largest id of a queue that can have added lines.
 QUEUE_ID_MAX: Final = (1 << SLOT_SHIFT) - 1
+URGENT_SLOT_MIN: Final = 31
+URGENT_SLOT_MAX: Final = 57
 
 
 def offset_of(slot: i64) -> i64:
@@ -41,4 +44,7 @@ def base_id(line_id: i64) -> i64:
 
 def rank_of(line_id: i64) -> i64:
     """Return a line's rank. A queue delivers from the line with the highest rank first."""
-    return line_id if line_id < ADDED else line_id - ADDED - ADDED
+    if line_id < ADDED:
+        return line_id
+    is_urgent = URGENT_SLOT_MIN <= slot_of(line_id) <= URGENT_SLOT_MAX
+    return line_id - ADDED if is_urgent else line_id - ADDED - ADDED

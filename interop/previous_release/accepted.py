@@ -6,6 +6,12 @@ EXPECTED_FAILURES: tuple[ExpectedFailure, ...] = ()
 
 INTENDED = (
     Intended(
+        "*/mixed_publishers/order",
+        [1, 3, 0, 2],
+        "as in RabbitMQ 4.3, a message without a priority counts as 4",
+        "New quorum queues have priorities",
+    ),
+    Intended(
         "node/timed_out_workers/amqplib",
         "channel closed",
         "NestJS 11 ignores a cancel, and looks like any other user of amqplib",

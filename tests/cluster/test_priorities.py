@@ -2,22 +2,21 @@
 
 import pytest
 
-from amqbroker.management.policies import clear_policy, set_policy
+from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared, in_sync, kill_leader
+from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.queues.priorities import publish, take_all
 
 
 def switch(cluster, is_on):
-    if is_on:
-        set_policy(cluster.administered, "/", "p", "", {"strict-priorities": True})
-    else:
-        clear_policy(cluster.administered, "/", "p")
+    set_policy(cluster.administered, "/", "p", "", {"strict-priorities": is_on})
     cluster.advance(0.5)
 
 
 @pytest.mark.long
 def test_a_mirror_that_missed_the_switches_keeps_the_order_when_it_leads(cluster):
+    switch(cluster, False)
     ch = declared(cluster, "a")
     cluster.nodes["c"].stop()
     cluster.advance(8.0)
@@ -33,9 +32,32 @@ def test_a_mirror_that_missed_the_switches_keeps_the_order_when_it_leads(cluster
     assert take_all(ch) == "a1 b9 d9 c1 e1 f9 h9 g1"
 
 
-def test_the_queue_still_needs_its_release_after_the_policy_is_cleared(cluster):
+def test_the_queue_still_needs_its_release_after_priorities_are_turned_off(cluster):
     ch = declared(cluster, "a")
     switch(cluster, True)
     publish(ch, "a1")
     switch(cluster, False)
     assert queue(cluster, "b").settings().to_table()["needs"] == 5
+
+
+def test_the_first_priority_overtakes_a_backlog_after_a_failover(cluster):
+    publish(declared(cluster, "a"), "a b")
+    kill_leader(cluster)
+    ch = channel(cluster, "c")
+    publish(ch, "c1 d9")
+    assert take_all(ch) == "d9 a b c1"
+
+
+def test_a_queue_that_is_declared_beside_an_older_node_has_no_priorities(cluster):
+    run_version(cluster, "b", PREVIOUS_VERSION)
+    ch = declared(cluster, "a")
+    publish(ch, "a1 b9")
+    assert take_all(ch) == "a1 b9"
+
+
+def test_an_older_leader_is_admitted_and_its_backlog_is_never_overtaken(cluster):
+    declared(cluster, "b", **{"x-quorum-initial-group-size": 1})
+    run_version(cluster, "c", PREVIOUS_VERSION)
+    assert queue(cluster, "a").shares_base_line
+    run_version(cluster, "b", PREVIOUS_VERSION)
+    assert not queue(cluster, "a").shares_base_line

@@ -112,10 +112,10 @@ def change_queue(run):
     after = {key: value for key, value in before.items() if key not in rules.FEATURES[feature]}
     after |= rules.draw_options(run.random, [feature], 0.75)
     regroups = before.get("group-header") != after.get("group-header")
-    if after != rules.make_valid_arguments(queue.name, after) or (
-        regroups and queue.had_priorities
-    ):
+    if after != rules.make_valid_arguments(queue.name, after):
         return
+    if regroups and queue.rules.is_quorum and "group-header" not in before and queue.messages:
+        return  # some of them may have priorities
     if regroups and len(queue.having(WAITING)) < len(queue.messages):
         return  # the documentation requires that all messages are waiting
     changes = dict.fromkeys(before.keys() - after.keys()) | after

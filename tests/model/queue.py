@@ -23,6 +23,10 @@ STATES = (WAITING, DELAYED, SCHEDULED, UNACKNOWLEDGED, DEAD_LETTERING)
 # dead-lettered or moved to a classic queue may or may not survive the next restart.
 MAYBE = "maybe"
 
+# The phase of a queue that has always had strict priorities, and the one in which a queue that has
+# lost them ignores them until it has been empty.
+FIRST_PHASE, LAST_PHASE = -1, 14
+
 
 @dataclass(frozen=True)
 class Content:
@@ -160,7 +164,8 @@ class Queue:
     group_buckets: Buckets = field(default_factory=Buckets)
     # For each group's first deliverable message: how often each other group was served instead.
     passed_over: dict = field(default_factory=dict)
-    had_priorities: bool = False
+    # Whether the queue has ever been without strict priorities.
+    was_switched: bool = False
     has_lost_backoff: bool = False  # the backoff was removed in this step
     arrivals: int = 0
     freed: list = field(default_factory=list)  # groups with a slot freed during this step
@@ -414,12 +419,22 @@ class Queue:
             self.broker.doubtful_ids += message.former_ids
             message.former_ids, message.held_ids = message.former_ids + message.held_ids, []
 
+    def _next_phase(self):
+        """Return a new message's phase, which keeps it behind those from before a switch."""
+        is_on = self.rules.strict_priorities
+        if is_on and not self.was_switched:
+            return FIRST_PHASE
+        places = [each.place for each in self.messages]
+        phase = max([0, *(place[0] for place in places)])
+        if phase != LAST_PHASE and any(place[0] < 0 and place[1] != -4 for place in places):
+            return FIRST_PHASE if is_on else LAST_PHASE
+        return phase if phase == LAST_PHASE else phase + (phase % 2 != is_on)
+
     def _insert(self, content):
         self.arrivals += 1
-        # Messages stay behind those from before strict priorities were switched on or off.
-        phase = max((each.place[0] for each in self.messages), default=0)
-        phase += phase % 2 != bool(self.rules.strict_priorities)
-        place = (phase, -self.rules.priority_of(content), self.arrivals)
+        phase = self._next_phase()
+        priority = 0 if phase == LAST_PHASE else self.rules.priority_of(content)
+        place = (phase, -priority, self.arrivals)
         expires_at = self.broker.now + min(content.ttl, self.rules.ttl)
         message = Message(content, place, expires_at, self.stores_transient() or content.persistent)
         self.messages.append(message)
@@ -566,7 +581,7 @@ class Queue:
         self.buckets = self.buckets.changed(*rules.rate, self.broker.now)
         self.group_buckets = self.group_buckets.changed(*rules.group_rate, self.broker.now)
         self.passed_over = self.passed_over if rules.takes_turns else {}
-        self.had_priorities |= bool(rules.strict_priorities)
+        self.was_switched |= not rules.strict_priorities
         if before.holds_ids and not rules.holds_ids:
             self._release_ids()
         elif not before.holds_ids:

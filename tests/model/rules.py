@@ -201,7 +201,8 @@ class Rules:
         self.has_schedule = "schedule-header" in arguments
         self.has_groups = "group-header" in arguments
         self.group_limit = min(arguments.get("group-limit", 1), smallest("group-limit"))
-        self.strict_priorities = argument_first.get("strict-priorities") and not self.has_groups
+        self.strict_priorities = self.is_quorum and not self.has_groups
+        self.strict_priorities &= argument_first.get("strict-priorities", True)
 
         overflow = (policy_first if self.is_quorum else argument_first).get("overflow")
         self.buries_refused = overflow == "reject-publish-dlx" and not self.is_quorum

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from pamqp.commands import Basic, Queue
+import pytest
+from pamqp.commands import Basic
 from pamqp.common import FieldTable
 
 from tests.support.peer import Channel
@@ -96,16 +97,13 @@ def test_priorities_survive_a_restart(memory_bench: Bench) -> None:
         assert ch.must_get("after").body == b"another queue's"
 
 
-def test_quorum_queues_have_no_priorities(bench: Bench) -> None:
-    """As in RabbitMQ 3.13: the argument is refused, the property is ignored."""
+@pytest.mark.differs_on_reference("quorum queues have priorities since RabbitMQ 4")
+def test_quorum_queues_have_priorities(bench: Bench) -> None:
+    """As in RabbitMQ 4.3: the argument is ignored, and the property is not."""
     ch = bench.channel()
     queue = bench.name()
-    quorum: FieldTable = {"x-queue-type": "quorum"}
+    quorum: FieldTable = {"x-queue-type": "quorum", "x-max-priority": 1}
     ch.declare_queue(queue, durable=True, arguments=quorum)
     _publish(ch, queue, (b"low", 1), (b"high", 9), mode=2)
     ch.wait_ready(queue, 2)
-    assert ch.get_bodies(queue) == [b"low", b"high"]
-    ch.fails(
-        Queue.Declare(queue=bench.name(), durable=True, arguments={**quorum, "x-max-priority": 5}),
-        406,
-    )
+    assert ch.get_bodies(queue) == [b"high", b"low"]

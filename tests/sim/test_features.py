@@ -4,6 +4,7 @@ from contextlib import closing
 
 import pytest
 
+from amqbroker.store import line_ids
 from tests.disabled_options import disable
 from tests.sim.features import runs
 from tests.sim.features.queues import CHANCES
@@ -20,7 +21,6 @@ DETECTED = {
     "deduplication": ("message-deduplication", "times unmarked|copies of"),
     "groups": ("group-header", "one group of"),
     "dead letters": ("dead-letter-routing-key", "confirmed and lost|times unmarked"),
-    "priorities": ("strict-priorities", "more urgent"),
 }
 
 
@@ -52,3 +52,11 @@ def test_a_run_detects_a_disabled_feature(feature, monkeypatch):
     disable(option, monkeypatch.setattr)
     with pytest.raises(AssertionError, match=failure):
         play_with(feature, *range(5))
+
+
+@needs_interpreted
+@pytest.mark.nightly
+def test_a_run_detects_urgent_lines_that_follow_the_base_line(monkeypatch):
+    monkeypatch.setattr(line_ids, "URGENT_SLOT_MAX", 0)
+    with pytest.raises(AssertionError, match="more urgent"):
+        play_with("priorities", *range(5))

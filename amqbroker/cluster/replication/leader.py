@@ -288,7 +288,7 @@ class QueueLeader(Replicator):
         # compared by the sum of their indexes (replica_states.py), so none may be skipped.
         may_omit = (
             queue.deduplication is None
-            and queue.priority_lines is None
+            and not queue.may_have_lines()
             and queue.stream is None
             and source == led.publish_numbers.own_source_id
         )

@@ -143,8 +143,9 @@ class PolicyChange(Job):
             changed = Rules(queue.arguments, rules.policy, effective)
         else:
             changed = Rules(queue.arguments, effective, rules.operator_policy)
+        had_priorities = queue.has_priorities
         self._broker.change_rules(self._vhost, queue, changed)
-        if changed.has_strict_priorities != rules.has_strict_priorities:
+        if queue.has_priorities != had_priorities:
             record_priorities(self._broker, queue)
 
 

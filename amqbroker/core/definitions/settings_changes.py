@@ -41,14 +41,14 @@ def record_priorities(broker: Broker, queue: Queue) -> None:
     if broker.cluster is None or broker.journal.replicates_definitions():
         settings = decided_settings(broker, queue)
         if not settings.had_priorities:
-            change_settings(broker, queue, settings.after_priorities())
+            change_settings(broker, queue, settings._replace(had_priorities=True))
 
 
 def apply_settings(broker: Broker, queue: Queue, settings: Settings) -> i64:
     """Apply settings to a queue on this node, and return the journal position to wait for."""
     assert queue.vhost is not None, queue.name
     vhost, before = broker.vhosts[queue.vhost.name], queue.settings()
-    if settings.is_same(before):
+    if settings == before:
         return vhost.last_change_position(_definition_key(queue))
     queue.set_settings(settings)
     if settings.arguments != before.arguments:

@@ -14,6 +14,7 @@ from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.decoding import read_policy, read_queue, read_user, read_vhost
 from amqbroker.core.definitions.parameters import read_parameter
 from amqbroker.core.definitions.policy_changes import apply_all_policies
+from amqbroker.core.definitions.settings_changes import record_priorities
 from amqbroker.core.recovery.orphans import (
     ensure_vhost,
     has_orphans,
@@ -59,6 +60,11 @@ def restore(broker: Broker, recovered: Recovered) -> None:
             may_have_lost_messages=bool(recovered.problems),
             was_clean=recovered.clean and not recovered.problems,
         )
+        if queue.settings().default_priorities and not broker.context.damage.node_id:
+            broker.journal.state.is_release_stamped = True
+            if broker.journal.state.has_older_release_run:
+                # It has added messages of all priorities to the base line.
+                record_priorities(broker, queue)
     keep_orphans(broker, recovered)
     if not (broker.context.damage.node_id and has_orphans(broker)):
         move_orphans_to_lost_and_found(broker)

@@ -38,9 +38,9 @@ from amqbroker.queues.rules.arguments import (
     argument_error,
     check_queue_arguments,
     describe_invalid,
+    drop_max_priority,
     queue_type,
     same_value,
-    substitute_hint,
 )
 from amqbroker.queues.rules.policies import effective_definition, effective_value
 from amqbroker.queues.rules.settings import Settings
@@ -122,6 +122,7 @@ class TopologyChecker:
                 arguments["x-queue-type"] = reader.text("type")
         elif planned is not None:
             add_queue_type(planned, arguments, durable, False, auto_delete)
+        drop_max_priority(arguments)
         resource = queue_resource(name, vhost)
         if self._skip_if_reserved(reader, QUEUE, vhost, name):
             return
@@ -181,8 +182,7 @@ class TopologyChecker:
             if invalid is not None:
                 reader.add_error("arguments", invalid[1])
             elif key in ARGUMENTS and key not in accepted:
-                text = f"not valid for queues of type {kind.name}{substitute_hint(key, kind)}"
-                reader.add_error(f"arguments.{key}", text)
+                reader.add_error(f"arguments.{key}", f"not valid for queues of type {kind.name}")
             elif key.startswith("x-") and key not in (PARTITION_OF_ARGUMENT, *ARGUMENTS):
                 hint = did_you_mean(key, ARGUMENTS, MISSPELLING_SIMILARITY)
                 text = f"argument {key} of {resource} is stored but has no effect{hint}"
@@ -306,7 +306,8 @@ def _add_queue(
         return 0
     queue, position = broker.create_queue(found, name, durable, auto_delete, 0, settings.arguments)
     if settings.history:
-        position = max(position, change_settings(broker, queue, settings))
+        changed = queue.settings()._replace(history=settings.history)
+        position = max(position, change_settings(broker, queue, changed))
     return position
 
 

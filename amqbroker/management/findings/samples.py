@@ -49,7 +49,7 @@ def sampled_problems(queue: Queue, size: int) -> Iterator[tuple[Problem, bool]]:
         reason = kinds.HOLDS_DELAYS_REASON if purpose == DELAYS else kinds.HOLDS_REPLIES_REASON
         yield Problem(kinds.UNCONSUMED, count, 0.0, oldest_ready_s(queue), reason), True
     priorities = [priority_of(each.message.header) for each in entries]
-    if any(priorities) and rules.max_priority <= 0 and not rules.has_strict_priorities:
+    if any(priorities) and rules.max_priority <= 0 and not queue.has_priorities:
         # Equal priorities would not change the order.
         is_harmless = len(set(priorities)) == 1 or purpose != WORK
         yield Problem(kinds.PRIORITY_IGNORED, sum(map(bool, priorities))), is_harmless

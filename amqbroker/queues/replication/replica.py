@@ -586,6 +586,6 @@ def attach(line: Line, replicator: Replicator | None) -> Replica:
     # Replicas are compared by their indexes. With one line and no remembered ids, it does not
     # matter whether a replica has received messages that are already settled.
     queue = line.queue
-    log.records_every_index = queue.priority_lines is not None or queue.deduplication is not None
+    log.records_every_index = queue.may_have_lines() or queue.deduplication is not None
     replica.replicator = replicator
     return replica

@@ -19,6 +19,7 @@ from amqbroker.queue_options import (
     BOOLEAN,
     ID_HEADERS_MAX,
     INTEGER,
+    QUORUM,
     RATE,
     UNTIL_FINISHED_MODE,
     AllowedValues,
@@ -87,16 +88,18 @@ def check_queue_arguments(resource: str, arguments: Table) -> None:
         if key in ARGUMENTS and key not in kind.arguments:
             raise precondition_failed(
                 f"invalid arg '{key}' for {resource} of queue type rabbit_{kind.name}_queue",
-                f"{resource}: {key} is not supported by {kind.name} queues"
-                + substitute_hint(key, kind),
+                f"{resource}: {key} is not supported by {kind.name} queues",
             )
     kind.check_arguments(resource, arguments)
 
 
-def substitute_hint(key: str, kind: QueueType) -> str:
-    """Return advice to append to the refusal of an argument that this type lacks, or ""."""
-    has_substitute = key == "x-max-priority" and STRICT_PRIORITIES in kind.arguments
-    return f"; use {STRICT_PRIORITIES}" if has_substitute else ""
+def drop_max_priority(arguments: Table) -> None:
+    """Remove `x-max-priority` from the declaration of a quorum queue, as RabbitMQ 4.3 ignores it.
+
+    It must not be stored: an older release would use the following ids, which other queues have.
+    """
+    if queue_type(arguments) == QUORUM:
+        arguments.pop("x-max-priority", None)
 
 
 def _check_value(resource: str, key: str, arguments: Table) -> None:

@@ -25,7 +25,7 @@ from amqbroker.queue_options import (
     age_ms,
 )
 from amqbroker.queues.limits.delivery_rate import Rate, read_rate
-from amqbroker.queues.rules.arguments import GROUP_LIMIT
+from amqbroker.queues.rules.arguments import GROUP_LIMIT, STRICT_PRIORITIES
 from amqbroker.queues.rules.policies import Policy, effective_definition, effective_value
 from amqbroker.queues.types import QueueType, type_of
 from amqbroker.queues.waiting.backoff import read_backoff
@@ -63,6 +63,7 @@ class Rules:
     """
 
     __slots__ = (
+        "allows_priorities",
         "at_most_once",
         "backoff",
         "cache_size",
@@ -128,9 +129,10 @@ class Rules:
         self.schedule_header = options.string("schedule-header") or ""
         self.delivery_rate = options.rate("delivery-rate", "delivery-burst")
         self.group_rate = options.rate("group-delivery-rate", "group-delivery-burst")
-        self.has_strict_priorities = (
-            options.get("strict-priorities") is True and not self.group_header
-        )
+        stated = options.get("strict-priorities")
+        is_eligible = STRICT_PRIORITIES in self.queue_type.arguments and not self.group_header
+        self.allows_priorities = is_eligible and stated is not False
+        self.has_strict_priorities = is_eligible and stated is True
         self.dead_letter_exchange = options.string("dead-letter-exchange")
         self.dead_letter_key = options.string("dead-letter-routing-key")
         strategy = options.string("dead-letter-strategy")
@@ -157,6 +159,10 @@ class Rules:
             ttl_ms, size = LINK_ID_CACHE_TTL_MS, LINK_ID_CACHE_SIZE
         self.cache_ttl_ms: i64 = options.number("cache-ttl", ttl_ms)
         self.cache_size: i64 = options.number("cache-size", size)
+
+    def gives_priorities(self, default: bool) -> bool:
+        """Return whether a queue with this default has strict priorities."""
+        return self.has_strict_priorities or (default and self.allows_priorities)
 
     def has_length_limit(self) -> bool:
         """Return whether the number or the total size of ready messages is limited."""

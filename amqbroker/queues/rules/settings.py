@@ -7,7 +7,7 @@ that an upgrade does not change a queue's behaviour.
 
 from __future__ import annotations
 
-from typing import Final, final
+from typing import Final, NamedTuple
 
 from amqbroker.exchanges.base import Table
 from amqbroker.queues.rules.arguments import STRICT_PRIORITIES, same_value
@@ -17,39 +17,28 @@ from amqbroker.releases import QUEUE_SETTINGS_RELEASE, release_for_argument
 HISTORY_MAX: Final = 1000
 
 
-@final
-class Settings:
+class Settings(NamedTuple):
     """The current settings of a queue.
 
-    `arguments` are in effect now. `declared` holds the arguments of the original declaration, or
+    `arguments` are in effect now. `declared_arguments` are those of the original declaration, or
     None if they are unchanged. `history` holds the other earlier versions. A redeclaration may
     match any of these. `had_priorities` is set for good when strict priorities change, because the
-    lines that they added may still hold messages (queues/priorities.py).
+    lines that they added may still hold messages (queues/priorities.py). `default_priorities`
+    applies if no argument or policy decides. An older release ignores it, and drops it if it
+    rewrites the definition.
     """
 
-    __slots__ = ("arguments", "declared_arguments", "had_priorities", "history", "is_paused")
-
-    def __init__(
-        self,
-        arguments: Table,
-        declared: Table | None = None,
-        is_paused: bool = False,
-        history: tuple[Table, ...] = (),
-        had_priorities: bool = False,
-    ) -> None:
-        self.arguments = arguments
-        self.declared_arguments = declared
-        self.is_paused = is_paused
-        self.history = history
-        self.had_priorities = had_priorities
+    arguments: Table
+    declared_arguments: Table | None = None
+    is_paused: bool = False
+    history: tuple[Table, ...] = ()
+    had_priorities: bool = False
+    default_priorities: bool = False
 
     def previous_arguments(self) -> list[Table]:
         """Return the queue's previous argument tables."""
-        return (
-            list(self.history)
-            if self.declared_arguments is None
-            else [self.declared_arguments, *self.history]
-        )
+        declared = [] if self.declared_arguments is None else [self.declared_arguments]
+        return [*declared, *self.history]
 
     def with_arguments(self, arguments: Table) -> Settings:
         """Return a copy with new arguments, recording the current ones in the history."""
@@ -61,27 +50,11 @@ class Settings:
         ]
         declared = None if same_value(arguments, original) else original
         kept = tuple(history[-HISTORY_MAX:])
-        return Settings(arguments, declared, self.is_paused, kept, self.had_priorities)
+        return self._replace(arguments=arguments, declared_arguments=declared, history=kept)
 
     def with_pause(self, is_paused: bool) -> Settings:
-        """Return a copy that is paused or resumed."""
-        return Settings(
-            self.arguments, self.declared_arguments, is_paused, self.history, self.had_priorities
-        )
-
-    def after_priorities(self) -> Settings:
-        """Return a copy that has `had_priorities` set."""
-        return Settings(self.arguments, self.declared_arguments, self.is_paused, self.history, True)
-
-    def is_same(self, other: Settings) -> bool:
-        """Return whether all fields are equal."""
-        return (
-            self.arguments == other.arguments
-            and self.declared_arguments == other.declared_arguments
-            and self.is_paused == other.is_paused
-            and self.history == other.history
-            and self.had_priorities == other.had_priorities
-        )
+        """Return these settings, paused or resumed."""
+        return self if is_paused == self.is_paused else self._replace(is_paused=is_paused)
 
     def to_table(self) -> Table:
         """Encode the settings for storage in the queue's definition. The field `needs` is the
@@ -97,13 +70,15 @@ class Settings:
             needs = max(needs, QUEUE_SETTINGS_RELEASE)
         if self.had_priorities:
             needs = max(needs, release_for_argument(STRICT_PRIORITIES, True))
-        # The history does not affect the required release. An older node that ignores the history
-        # merely rejects more redeclarations.
-        history: Table = {"history": list(self.history)} if self.history else {}
+        # These fields do not affect the required release. An older node that ignores them merely
+        # rejects more redeclarations, and delivers in the order of arrival.
+        optional: Table = {"history": list(self.history)} if self.history else {}
+        if self.default_priorities:
+            optional["default_priorities"] = True
         if needs == 0:
             stored = self.arguments if self.declared_arguments is None else self.declared_arguments
-            return {"arguments": stored, **history}
-        table: Table = {"arguments": self.arguments, "needs": needs, **history}
+            return {"arguments": stored, **optional}
+        table: Table = {"arguments": self.arguments, "needs": needs, **optional}
         if self.declared_arguments is not None:
             table["declared"] = self.declared_arguments
         if self.is_paused:
@@ -129,6 +104,7 @@ def read_settings(table: Table) -> Settings:
         table.get("paused") is True,
         tuple(history),
         table.get("had_priorities") is True,
+        table.get("default_priorities") is True,
     )
 
 

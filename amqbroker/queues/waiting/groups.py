@@ -44,6 +44,7 @@ from amqbroker.queues.limits.delivery_rate import Rate, RateLimit, limit_for
 from amqbroker.queues.limits.stored_tokens import GROUP_RATE
 from amqbroker.queues.paging.memory import LONG_WAIT_BYTES
 from amqbroker.queues.paging.page_in import page_in
+from amqbroker.queues.priorities import uses_added_lines
 from amqbroker.queues.sorted_entries import BY_EXPIRY, SortedEntries
 from amqbroker.queues.waiting.base import WAITING_ENTRY_BYTES, WaitingMessages
 from amqbroker.queues.waiting.group_cache import GroupCache
@@ -133,9 +134,9 @@ def format_key(key: bytes) -> str:
 
 def groups_for(queue: Queue, groups: MessageGroups | None) -> MessageGroups | None:
     """Return the group state that a queue's current rules require, reusing `groups` if the header
-    is unchanged.
+    is unchanged. Groups need a single line, so they wait until no other holds a message.
     """
-    header = queue.rules.group_header
+    header = "" if uses_added_lines(queue) else queue.rules.group_header
     if groups is not None and groups.header == header:
         groups.set_rate(queue.rules.group_rate)
         groups.limit_changed()

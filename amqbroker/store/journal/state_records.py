@@ -6,7 +6,7 @@ sync of their own. Only the last value before a batch is written, and none while
 
 An older release keeps the records without updating them. To detect that, each journal file is
 *stamped* with its own number. Every start begins a new file, so the records are out of date if the
-newest file has no stamp.
+newest file has no stamp. A second stamp likewise shows whether a release before 0.10 has run.
 
 Horizons (queues/replication/horizon.py) go out of date with every run, even one that writes
 nothing. A start therefore takes them out of the records, and deletes them with its first stamp.
@@ -25,7 +25,7 @@ from amqbroker.store.recovery.replay import Recovered
 NAME_PREFIX: Final = b"state."
 # The kind and the length of the name precede the name in a key.
 NAME_OFFSET: Final = 2
-STAMP_NAME: Final = "state-file"
+_STAMP_KEYS: Final = (local_key("state-file"), local_key("priorities-file"))
 HORIZON_PREFIX: Final = "horizon."
 # In place of a queue id, for the records that a clean stop leaves for the next start.
 WHOLE_NODE: Final = 0
@@ -49,8 +49,11 @@ class StateRecords:
         # Whether the next run will ignore this run's horizons (store/horizon_seal.py).
         self.is_seal_revoked = False
         self.was_stopped_cleanly = recovered.clean
-        stamp = int(definitions.get(local_key(STAMP_NAME), b"0"))
+        stamp, release_stamp = [int(definitions.get(key, b"0")) for key in _STAMP_KEYS]
         is_current = stamp >= recovered.newest_written_file()
+        self.has_older_release_run = release_stamp < recovered.newest_written_file()
+        # Whether files need stamps even without records, because a queue has default priorities.
+        self.is_release_stamped = False
         has_run_since = any(file.number > stamp for file in recovered.files)
         trusts_horizons = recovered.is_sealed and not (has_run_since or recovered.problems)
         for key, value in definitions.items():
@@ -92,11 +95,15 @@ class StateRecords:
         """Have the batch's first block, if it gets one, stamp a file that needs it."""
         if self._keys_in_flight:
             self._keys_in_flight = {}
-        if self.by_queue and self._stamped_file != file_number:
+        if self._lacks_stamps(file_number):
             # Some of the outdated keys may be in use again.
             riders = [(key, self._definitions.get(key)) for key in self._outdated_keys]
-            riders.append((local_key(STAMP_NAME), str(file_number).encode()))
+            riders.extend([(key, str(file_number).encode()) for key in _STAMP_KEYS])
             writer.riders = riders
+
+    def _lacks_stamps(self, file_number: i64) -> bool:
+        is_needed = self.is_release_stamped or len(self.by_queue) > 0
+        return is_needed and self._stamped_file != file_number
 
     def encode(self, writer: BlockWriter) -> None:
         """Encode the unwritten changes."""
@@ -108,9 +115,10 @@ class StateRecords:
 
     def blocks_taken(self, file_number: i64) -> None:
         """Note that the batch has at least one block."""
-        if self.by_queue and self._stamped_file != file_number:
+        if self._lacks_stamps(file_number):
             self._stamped_file = file_number
-            self._definitions[local_key(STAMP_NAME)] = str(file_number).encode()
+            for key in _STAMP_KEYS:
+                self._definitions[key] = str(file_number).encode()
 
     def batch_written(self) -> None:
         if self._outdated_keys and self._stamped_file != 0:

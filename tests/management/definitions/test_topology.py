@@ -142,8 +142,7 @@ def test_invalid_partition_arguments_are_refused(node: MemoryNode) -> None:
     ]
 
 
-def test_a_quorum_queue_with_a_maximum_priority_is_refused_with_the_substitute() -> None:
+def test_a_quorum_queue_with_a_maximum_priority_is_accepted() -> None:
     arguments = {"x-queue-type": "quorum", "x-max-priority": 5}
     document = {"queues": [{"name": "q", "vhost": "/", "arguments": arguments}]}
-    (problem,) = check(MemoryNode(), document).problems
-    assert problem.endswith("not valid for queues of type quorum; use x-strict-priorities")
+    assert not check(MemoryNode(), document).problems

@@ -26,7 +26,7 @@ def new_argument(monkeypatch):
     ],
 )
 def test_settings_round_trip_through_their_table(settings):
-    assert read_settings(settings.to_table()).is_same(settings)
+    assert read_settings(settings.to_table()) == settings
 
 
 def test_an_argument_that_an_earlier_release_ignored_has_no_effect():
@@ -59,4 +59,4 @@ def test_argument_history_keeps_the_original_and_the_most_recent_versions():
         *range(2, HISTORY_MAX + 1),
         -1,
     ]
-    assert read_settings(settings.to_table()).is_same(settings)
+    assert read_settings(settings.to_table()) == settings

@@ -74,7 +74,7 @@ class Client:
     def new_record(self, queue):
         self.count += 1
         record = self.ledger.add(f"{self.name}.{self.count}", queue, self.random.choice(GROUPS))
-        record.priority = self.random.randrange(3)
+        record.priority = queue.priority_for(self.count, self.random.randrange(3))
         record.connection = self.peer
         return record
 

@@ -5,6 +5,7 @@ from tests.support.peer import Peer
 
 ID, GROUP = "x-deduplication-header", "customer"
 DELAYED_EXCHANGE = "later"
+DEFAULT_PRIORITY, PLAIN_MESSAGES = 4, 10
 # The queues for dead letters, for the output of transactions, and for moved messages.
 DEAD, OUTPUT, MOVED = "dead", "output", "moved"
 
@@ -58,6 +59,14 @@ class DrawnQueue:
     def __repr__(self):
         return f"{self.name} ({self.replication}, {', '.join(self.options)})"
 
+    def priority_for(self, number, choice):
+        """Return the priority of a publisher's message, given a choice from 0 to 2."""
+        if not self.is_quorum or self.group_limit:
+            return choice
+        # The queue starts as a plain one, and the first priorities meet its backlog.
+        has_priority = self.has_strict_priorities and number > PLAIN_MESSAGES
+        return DEFAULT_PRIORITY + 3 * (choice - 1) * has_priority
+
     def _set(self, random, settings):
         """Use either arguments or the policy for these settings."""
         if random.random() < 0.3:
@@ -72,10 +81,6 @@ class DrawnQueue:
             self.arguments["x-group-header"] = GROUP
         elif "priorities" in self.options and not self.is_quorum:
             self.arguments["x-max-priority"] = 2
-        elif "switched priorities" in self.options:
-            self.policy["strict-priorities"] = True
-        elif self.has_strict_priorities:
-            self.arguments["x-strict-priorities"] = True
         if self.group_limit > 1:
             self.arguments["x-group-limit"] = self.group_limit
         if "retries" in self.options:
