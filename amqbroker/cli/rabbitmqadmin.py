@@ -9,6 +9,7 @@ The broker serves this file at http://HOST:15672/cli/rabbitmqadmin. It runs stan
     rabbitmqadmin publish routing_key=orders payload=hello
     rabbitmqadmin get queue=orders ackmode=ack_requeue_false
     rabbitmqadmin export definitions.json
+    rabbitmqadmin queues declare --name orders --type quorum    (as in version 2)
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import ssl
 import sys
 from collections.abc import Iterable, Sequence
 from inspect import signature
+from itertools import pairwise
 from typing import Any
 from urllib.parse import quote, urlsplit
 
@@ -73,13 +75,55 @@ JSON = ("arguments", "definition", "value", "properties", "priority")
 # Arguments whose values are parsed as booleans.
 FLAGS = ("auto_delete", "durable", "internal", "tracing")
 FORMATS = ("table", "tsv", "long", "kvp", "bash", "raw_json", "pretty_json")
+# The options with which rabbitmqadmin 2 gives a command its arguments.
+ARGUMENTS_2 = (
+    "name type durable auto-delete arguments source destination destination-type routing-key file "
+    "default-queue-type description password-hash tags configure write read component value "
+    "pattern apply-to priority definition"
+)
 
 
 class CommandError(Exception):
     """A command failed; the message is shown to the user."""
 
 
-def read_options(argv: Sequence[str] | None) -> argparse.Namespace:
+def convert_version_2(argv: Sequence[str]) -> Sequence[str]:
+    """Rewrite a command of rabbitmqadmin 2, which has options in place of `name=value` words."""
+    for at, pair in enumerate(pairwise(argv)):
+        before, after = argv[:at], argv[at + 2 :]
+        # `-V queues list users` is not `queues list`.
+        is_noun_first = pair[0].endswith("s") and (not after or after[0].startswith("-"))
+        verb, noun = pair[::-1] if is_noun_first and pair[1] in COMMANDS else pair
+        kind = noun.replace("policies", "policy").removesuffix("s")
+        if verb in COMMANDS and kind in (*RESOURCES, "binding", "definition"):
+            break
+    else:
+        return argv
+    if verb == "list":
+        return [*before, verb, noun, *after]
+    parser = argparse.ArgumentParser("rabbitmqadmin", add_help=False, allow_abbrev=False)
+    own = {"user": ["password"], "permission": ["user", "username"]}.get(kind, [])
+    for name in (*ARGUMENTS_2.split(), *own):
+        parser.add_argument(f"--{name}", default=argparse.SUPPRESS)
+    parsed, rest = parser.parse_known_args(after)
+    given = vars(parsed)
+    # In version 1, --username and --password can follow the command, and are the login.
+    if not given or any(word[:1] != "-" and "=" in word for word in rest):
+        return argv
+    if "file" in given:
+        return [*before, *rest, "--vhost=", verb, given["file"]]  # for all virtual hosts
+    if kind == "binding" and verb == "delete":
+        if json.loads(given.get("arguments", "{}")):
+            raise CommandError("use `delete binding` with properties_key= from `list bindings`")
+        given["properties_key"] = quote(given.get("routing_key", ""), safe="") or "~"
+    defaults = {"exchange": {"type": "direct"}, "user": {"tags": ""}}.get(kind, {})
+    names = {"username": "user", "apply_to": "apply-to"}
+    names |= {"type": "queue_type"} if kind == "queue" else {}
+    words = [f"{names.get(name, name)}={value}" for name, value in (defaults | given).items()]
+    return [*before, *rest, verb, kind, *words]
+
+
+def read_options(argv: Sequence[str]) -> argparse.Namespace:
     """Parse the command line, with defaults from the configuration file.
 
     The command and its arguments are returned in `words`.
@@ -109,6 +153,14 @@ def read_options(argv: Sequence[str] | None) -> argparse.Namespace:
     add("-S", "--sort")
     add("-R", "--sort-reverse", action="store_true")
     add("-d", "--depth", type=int, default=1, help="accepted for compatibility; ignored")
+    add("--use-tls", dest="ssl", action="store_true")
+    add("--tls-ca-cert-file", dest="ssl_ca_cert_file")
+    add("--non-interactive", dest="format", action="store_const", const="tsv")
+    add("--idempotently", action="store_true", help="let `delete` succeed if nothing is found")
+    for name in ("TARGET_HOST", "TARGET_PORT", "TARGET_VHOST", "USERNAME", "PASSWORD", "BASE_URI"):
+        if value := os.environ.get(f"RABBITMQADMIN_{name}"):
+            option = name.lower().removeprefix("target_")
+            parser.set_defaults(**{"hostname" if option == "host" else option: value})
     add("words", nargs="*", metavar="command", help="list, show, declare, delete, purge, ...")
     file = configparser.ConfigParser()
     known, _ = parser.parse_known_args(argv)
@@ -172,6 +224,8 @@ class Broker:
             raise CommandError(f"Could not connect to {address}: {error}") from None
         finally:
             connection.close()
+        if response.status == 404 and method == "DELETE" and options.idempotently:
+            return None
         if response.status >= 400:
             raise CommandError(f"{response.status} {response.reason}: {_error_reason(data)}")
         return json.loads(data) if data else None
@@ -418,10 +472,10 @@ def _print_table(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> None
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return the exit code."""
-    options = read_options(argv)
-    commands = Commands(options)
-    name, *words = options.words or [""]
     try:
+        options = read_options(convert_version_2(sys.argv[1:] if argv is None else argv))
+        commands = Commands(options)
+        name, *words = options.words or [""]
         if name not in COMMANDS:
             raise CommandError(f"expected one of the commands {', '.join(COMMANDS)}; see --help")
         command = getattr(commands, COMMANDS[name])
