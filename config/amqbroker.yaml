@@ -218,6 +218,8 @@ limits:
   message_size_bytes_max: 128MiB
   # Maximum number of client connections. 0 means no limit.
   connections_max: 0
+  # The prefetch limit of each consumer, in messages, unless its channel sets one. A reload affects new channels. 0 means no limit.
+  default_prefetch: 0
   # Time allowed for acknowledging a delivery, in milliseconds. 0 means no limit. Overridden by the x-consumer-timeout argument
   # of a consumer or queue, and by the consumer-timeout policy key.
   consumer_timeout_ms: 0
@@ -307,7 +309,7 @@ server_properties:
 # except that existing queues and exchanges are left unchanged. A cluster imports the file only when it is created.
 # On a single broker, the password, tags, permissions and limits that `users` states take precedence over the file.
 definitions:
-  # Path of the file. If empty, nothing is imported.
+  # Path of the file, or of a directory whose files are imported in the order of their names. If empty, nothing is imported.
   file: ""
   # Whether to import the file's shovels and federation upstreams, which start at once. Existing links are kept in either case.
   import_links: true
@@ -398,6 +400,8 @@ management:
   # Listeners for Prometheus metrics and health checks, without authentication. The default port is 15692.
   metrics_listeners:
     - "127.0.0.1:15692"
+  # Whether /metrics has a series for each queue, channel and connection instead of the totals, as /metrics/per-object does.
+  metrics_per_object: false
 
 # `amqbroker ctl --remote`, over mutual TLS (docs/CTL.md). An operator has full control of the node and its cluster.
 control:

@@ -303,6 +303,7 @@ class Limits(Struct, frozen=True, forbid_unknown_fields=True):
         134_217_728
     )
     connections_max: Count = 0
+    default_prefetch: UInt16 = 0
     consumer_timeout_ms: Count = 0
     quorum_consumer_timeout_ms: Count = 0
     consumer_timeout_action: Literal["cancel", "close"] = "cancel"
@@ -456,6 +457,7 @@ class Management(Struct, frozen=True, forbid_unknown_fields=True):
     tls: ManagementTls = field(default_factory=ManagementTls)
     basic_auth: bool = True
     metrics_listeners: tuple[MetricsListener, ...] = (MetricsListener("127.0.0.1"),)
+    metrics_per_object: bool = False
 
 
 class Control(Struct, frozen=True, forbid_unknown_fields=True):

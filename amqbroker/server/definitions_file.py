@@ -1,7 +1,8 @@
-"""Imports the configured definitions file at start-up, or checks it without starting."""
+"""Imports the configured definitions at start-up, or checks them without starting."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -24,57 +25,62 @@ class DefinitionsError(Exception):
     """The definitions file cannot be used. The message has one line per problem."""
 
 
-def import_file(broker: Broker, file: str) -> None:
-    """Import a definitions file before clients are accepted. Raises DefinitionsError."""
-    importer = _checked_import(broker, read_definitions(file))
-    if not importer.problems:
-        for _ in importer.apply():
-            pass
-    errors = importer.problems + importer.failures
-    if errors:
-        raise DefinitionsError("\n".join(f"{file}: {line}" for line in truncate_lines(errors)))
+def import_file(broker: Broker, path: str) -> None:
+    """Import a file or a directory before clients are accepted. Raises DefinitionsError."""
+    for _, importer in _imports(broker, path, is_trial=False):
+        log_import(broker, importer, event="import_definitions")
     if broker.cluster is None:
         override_imported_users(broker)
-    log_import(broker, importer, event="import_definitions")
     warn_if_no_users(broker)
 
 
 def check_file(config: Config) -> tuple[list[str], list[str]]:
-    """Check the configured definitions file as if it were imported into an empty broker.
+    """Check the configured definitions as if they were imported into an empty broker.
 
     Return the errors, and warnings about settings that would be ignored.
     """
-    file = config.definitions.file
+    broker = Node(config, Journal(), None, Random(0), 0.0).broker
+    warnings: list[str] = []
     try:
-        document = read_definitions(file)
+        for file, importer in _imports(broker, config.definitions.file, is_trial=True):
+            warnings += _cite(file, importer.notes) + _cite(file, importer.losses)
     except DefinitionsError as error:
-        return [str(error)], []
-    node = Node(config, Journal(), None, Random(0), 0.0)
-    importer = _checked_import(node.broker, document)
-    return (
-        [f"{file}: {line}" for line in truncate_lines(importer.problems)],
-        [
-            f"{file}: {line}"
-            for line in truncate_lines(importer.notes) + truncate_lines(importer.losses)
-        ],
-    )
+        return str(error).splitlines(), warnings
+    return [], warnings
 
 
-def find_omissions(config: Config) -> list[str]:
-    """Return the unsupported parts of the file that affect messages. Raises DefinitionsError."""
-    file = config.definitions.file
-    node = Node(config, Journal(), None, Random(0), 0.0)
-    importer = _checked_import(node.broker, read_definitions(file))
-    skipped = [note for note in importer.notes if note.endswith(SKIPPED_WITH_BINDINGS)]
-    return [f"{file}: {line}" for line in truncate_lines(skipped + importer.losses)]
+def find_omissions(config: Config) -> Iterator[str]:
+    """Yield the unsupported definitions that affect messages. Raises DefinitionsError."""
+    broker = Node(config, Journal(), None, Random(0), 0.0).broker
+    for file, importer in _imports(broker, config.definitions.file, is_trial=True):
+        skipped = [note for note in importer.notes if note.endswith(SKIPPED_WITH_BINDINGS)]
+        yield from _cite(file, skipped + importer.losses)
 
 
-def _checked_import(broker: Broker, document: dict[str, object]) -> DefinitionsImport:
+def _imports(broker: Broker, path: str, is_trial: bool) -> Iterator[tuple[str, DefinitionsImport]]:
+    """Import each file. A trial only checks the last, on which no other file depends."""
+    try:
+        # Kubernetes keeps the data of a mounted directory in hidden entries.
+        paths = sorted(each for each in Path(path).iterdir() if each.name[0] != ".")
+        files = [str(each) for each in paths if not each.is_dir()]
+    except OSError:
+        files = [path]
     skip_links = not broker.config.definitions.import_links
-    importer = DefinitionsImport(broker, document, skip_links=skip_links, at_start=True)
-    for _ in importer.check():
-        pass
-    return importer
+    for file in files:
+        document = read_definitions(file)
+        importer = DefinitionsImport(broker, document, skip_links=skip_links, at_start=True)
+        for _ in importer.check():
+            pass
+        if not importer.problems and not (is_trial and file == files[-1]):
+            for _ in importer.apply():
+                pass
+        if errors := importer.problems + importer.failures:
+            raise DefinitionsError("\n".join(_cite(file, errors)))
+        yield file, importer
+
+
+def _cite(file: str, lines: list[str]) -> list[str]:
+    return [f"{file}: {line}" for line in truncate_lines(lines)]
 
 
 def read_definitions(file: str) -> dict[str, object]:

@@ -4,6 +4,7 @@ A step applies an operation to both and then calls `follow`. A queue named `witn
 of every dead letter, which shows which messages were dead-lettered, why, and in which order.
 """
 
+from msgspec.structs import replace
 from pamqp.commands import Queue
 
 from amqbroker.message import ENTRY_OVERHEAD_BYTES
@@ -68,11 +69,20 @@ class Run(Driver):
         if connection is None:
             connection = self.number()
             self.peers[connection] = self.node.memory_node.connect()
+        # As if a reload had changed the default, which affects only new channels.
+        prefetch = 2 if connection % 5 == 0 else 0
+        self._set_default_prefetch(prefetch)
         wire = self.peers[connection].open_channel()
-        channel = Channel(self.model, connection, wire.number)
+        self._set_default_prefetch(0)
+        channel = Channel(self.model, connection, wire.number, prefetch=prefetch)
         self.model.channels.append(channel)
         self.wires[channel] = wire
         return channel
+
+    def _set_default_prefetch(self, count):
+        for broker in self.node.brokers():
+            limits = replace(broker.config.limits, default_prefetch=count)
+            broker.config = replace(broker.config, limits=limits)
 
     # The comparison.
 

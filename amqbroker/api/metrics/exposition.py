@@ -94,9 +94,9 @@ class Metrics:
     async def render(self, path: str, query: list[tuple[str, str]]) -> list[bytes]:
         """Return the chunks of the response body for this path. Raises 404."""
         path = path.rstrip("/")
-        if path == "/metrics":
+        if path == "/metrics" and not self._api.broker.config.management.metrics_per_object:
             return [*await self._all_node_metrics("aggregated"), *await self._aggregated_metrics()]
-        if path == "/metrics/per-object":
+        if path in ("/metrics", "/metrics/per-object"):
             node = await self._all_node_metrics("per-object")
             return node + await self._render_per_object(PREFIX, [], [])
         if path == "/metrics/detailed":

@@ -271,6 +271,7 @@ OTHERS: Settings = {
     "limits.outbox_bytes_max": 8192,
     "limits.publish_buffer_bytes_max": 8192,
     "limits.send_timeout_s": 20,
+    "limits.default_prefetch": 50,
     "store.journal_file_size_bytes": 1_000_000,
     "store.settle_delay_ms": 9,
     "store.journal_pending_bytes_max": 1_000_000,
@@ -335,6 +336,7 @@ OTHERS: Settings = {
     "management.listeners": ["127.0.0.3:0"],
     "management.tls_listeners": ["127.0.0.3:0"],
     "management.metrics_listeners": ["127.0.0.3:0"],
+    "management.metrics_per_object": True,
 }
 # Settings that name certificate files, which are tested above.
 FILES = (

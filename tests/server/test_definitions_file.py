@@ -1,0 +1,35 @@
+"""A directory of definitions is imported file by file."""
+
+import json
+
+import pytest
+
+from amqbroker.config import load
+from amqbroker.server.definitions_file import DefinitionsError, check_file, import_file
+from tests.support.node import MemoryNode
+
+QUEUE = {"name": "q", "vhost": "shop", "durable": True}
+
+
+def write(directory, **documents):
+    for name, document in documents.items():
+        (directory / name).write_text(json.dumps(document))
+    return load(options={"definitions": {"file": str(directory)}})
+
+
+def test_a_file_can_depend_on_an_earlier_one(tmp_path):
+    (tmp_path / "..data").mkdir()
+    (tmp_path / ".gitkeep").touch()
+    config = write(tmp_path, b={"queues": [QUEUE]}, a={"vhosts": [{"name": "shop"}]})
+    assert check_file(config) == ([], [])
+    broker = MemoryNode().node.broker
+    import_file(broker, str(tmp_path))
+    assert "q" in broker.vhosts["shop"].queues
+
+
+def test_an_error_names_its_file(tmp_path):
+    config = write(tmp_path, a={}, b={"queues": [QUEUE]})
+    (error,), _ = check_file(config)
+    assert error.startswith(f"{tmp_path}/b: queues[0]")
+    with pytest.raises(DefinitionsError, match=f"{tmp_path}/b: queues"):
+        import_file(MemoryNode().node.broker, str(tmp_path))
