@@ -1,291 +1,356 @@
-"""Test both images in place of RabbitMQ's, with the services of compose_files.toml.
+"""Test the images with Docker Compose and Testcontainers. container.py provides the engine.
 
-container.py calls `replay` in its private namespaces. Clients use a second address of the loopback
-interface, so that the broker takes them for those of another container.
+The services are those of compose_files.toml. Clients use published ports, so that the broker takes
+them for those of another host.
 """
 
 from __future__ import annotations
 
-import copy
+import json
+import os
 import re
-import shlex
 import subprocess
+import sys
 import tempfile
 import tomllib
+import warnings
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
+from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pika
-import yaml
+from testcontainers.rabbitmq import RabbitMqContainer
 
-from tests.support.polling import wait_until
-from tests.support.program import Program
+ROOT = Path(__file__).parents[1]
+sys.path.append(str(ROOT))
 
-if TYPE_CHECKING:
-    from container import Stage
+from tests.support.polling import wait_until  # noqa: E402
 
 SERVICES = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 CAUSES = SERVICES.pop("replacement")
-RECIPE = Path(__file__).parents[1] / "config/migrate-volume.yaml"
-ADDRESS = "192.0.2.1"
-# Testcontainers waits for this text.
+RECIPE = ROOT / "config/migrate-volume.yaml"
+STANDARD, REPLACEMENT, ORIGINAL = "amqbroker", "amqbroker-rabbitmq", "debian-rabbitmq"
+# Scripts and Testcontainers wait for this text.
 READY = "Server startup complete"
 WAIT_S = 300
 OWN_DATA = "/var/lib/amqbroker"
 RABBITMQ_DATA = "/var/lib/rabbitmq"
 GUEST = {"environment": {"RABBITMQ_DEFAULT_USER": "guest"}, "login": ["guest", "guest", "/"]}
+COMPOSE_KEYS = ("user", "command", "hostname", "cap_drop", "cap_add", "read_only")
+SCRATCH = tempfile.TemporaryDirectory()
+numbers = count()
+
+
+def run(*words: object, code: int | None = 0, **variables: str) -> subprocess.CompletedProcess[str]:
+    command, environment = [*map(str, words)], os.environ | variables
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=WAIT_S)
+    assert code in (None, done.returncode), f"{command}: {done.stdout}{done.stderr}"
+    return done
+
+
+def new_directory(mode: int = 0o755) -> Path:
+    directory = Path(tempfile.mkdtemp(dir=SCRATCH.name))
+    directory.chmod(mode)
+    return directory
 
 
 class Service:
-    """A compose service. Its volumes outlive each of its containers."""
+    """A compose file with one service. `mounts` has a volume's name or a host's path by target."""
 
-    def __init__(self, image: Stage, settings: dict[str, Any]) -> None:
-        self.image = copy.copy(image)
-        self.image.environment = image.environment | settings.get("environment", {})
-        self.health = settings.get("health", shlex.join(image.health_check))
-        self.image.user = settings.get("user", image.user)
+    def __init__(self, image: str, settings: dict[str, Any]) -> None:
+        self.image = image
+        self.project = f"project{next(numbers)}"
+        self.name = f"{self.project}-mq"
+        self.keys = {key: settings[key] for key in COMPOSE_KEYS if key in settings}
+        if "health" in settings:
+            self.keys["healthcheck"] = {"test": settings["health"]}
+        self.environment = dict(settings.get("environment", {}))
         self.login = settings.get("login", GUEST["login"])
         self.port = settings.get("port", 5672)
-        self.mounts = {path: self.new_volume(path) for path in settings.get("volumes", ())}
+        self.mounts: dict[str, str | Path] = {}
+        for path in settings.get("volumes", ()):
+            self.mounts[path] = f"volume{next(numbers)}"
         for path in settings.get("binds", ()):
-            self.mounts[path] = self._new_path()
-            self.mounts[path].mkdir()
+            self.mounts[path] = new_directory(settings.get("mode", 0o755))
         for path, text in settings.get("files", {}).items():
             self.mount_file(path, text)
 
-    def _new_path(self) -> Path:
-        return Path(tempfile.mkdtemp(dir=self.image.root.parent), "mounted")
-
-    def new_volume(self, path: str) -> Path:
-        """Create a volume as Docker does, with the owner and contents of the image's directory."""
-        volume = self._new_path()
-        if self.image.path(path).exists():
-            subprocess.run(["cp", "-a", self.image.path(path), volume], check=True)
-        volume.mkdir(exist_ok=True)
-        return volume
-
     def mount_file(self, path: str, text: str) -> None:
-        self.mounts[path] = self._new_path()
-        self.mounts[path].write_text(text)
+        file = self.mounts[path] = new_directory() / "file"
+        file.write_text(text)
+
+    def compose(self, *words: str) -> None:
+        service = self.keys | {
+            "image": self.image,
+            "container_name": self.name,
+            "environment": self.environment,
+            "ports": [f"127.0.0.1:5672:{self.port}"],
+            "volumes": [f"{source}:{path}" for path, source in self.mounts.items()],
+        }
+        volumes = {each: {"name": each} for each in self.mounts.values() if isinstance(each, str)}
+        file = Path(SCRATCH.name, "compose.json")
+        text = json.dumps({"services": {"mq": service}, "volumes": volumes})
+        file.write_text(text.replace("$", "$$"))
+        run("docker-compose", "-p", self.project, "-f", file, *words)
+
+    def log(self) -> str:
+        done = run("podman", "logs", self.name)
+        return done.stdout + done.stderr
+
+    def state(self) -> dict[str, Any]:
+        return json.loads(run("podman", "inspect", self.name).stdout)[0]["State"]
+
+    def start(self) -> None:
+        """Create or replace the container, and wait until it has started or exited."""
+        self.compose("up", "-d", "--force-recreate", "-t", "60")
+        wait_until(lambda: READY in self.log() or not self.state()["Running"], "started", WAIT_S)
 
     @contextmanager
-    def container(self, *command: str) -> Iterator[Program]:
-        """Start a new container, with new anonymous volumes and its own /etc/rabbitmq."""
-        image = self.image
-        fresh = {path: self.new_volume(path) for path in (*image.volumes, "/etc/rabbitmq")}
-        fresh["/dev/shm"] = self.new_volume("/var/tmp")
-        with ExitStack() as stack:
-            for path, source in (fresh | self.mounts).items():
-                target = image.path(path)
-                if not target.exists():
-                    (target.mkdir if source.is_dir() else target.touch)()
-                    stack.callback(target.rmdir if source.is_dir() else target.unlink)
-                subprocess.run(["mount", "--bind", source, target], check=True)
-                stack.callback(subprocess.run, ["umount", "--lazy", target], check=True)
-            words = [*image.entrypoint, *(command or image.arguments)]
-            program = Program(image.inside(words, image.user))
-            program.start()
-            stack.callback(program.kill)
-            yield program
-
-    @contextmanager
-    def up(self, *command: str) -> Iterator[Program]:
+    def up(self) -> Iterator[None]:
         """Run a container, which must pass its health check and stop cleanly."""
-        with self.container(*command) as program:
-            program.expect_log(READY, timeout_s=WAIT_S)
-            self.execute(self.health)
-            yield program
-            assert program.stop() == 0, program.log_tail()
+        self.start()
+        assert self.state()["Running"], self.log()
+        if self.image != ORIGINAL:
+            health = run("podman", "healthcheck", "run", self.name, code=None)
+            assert (health.returncode, health.stdout) == (0, ""), (self.state(), self.log())
+        yield
+        self.compose("stop", "-t", "60")
+        assert self.state()["ExitCode"] == 0, self.log()
+        self.compose("down")
 
     def expect_refusal(self, *patterns: str) -> None:
-        with self.container() as program:
-            assert program.wait(WAIT_S) == 2, program.log_tail()
-            assert all(map(program.find_log, patterns)), program.log_tail()
+        self.start()
+        assert self.state()["ExitCode"] == 2, self.log()
+        self.expect_log(*patterns)
+        self.compose("down")
+
+    def expect_log(self, *patterns: str) -> None:
+        log = self.log()
+        assert all(re.search(each, log) for each in patterns), log
+
+    def expect_notes(self, *beginnings: str) -> None:
+        """Check that the image has printed exactly these messages."""
+        notes = re.findall("(?m)^amqbroker: (.*)", self.log())
+        assert len(notes) == len(beginnings), notes
+        assert all(map(str.startswith, notes, beginnings)), notes
 
     def execute(self, script: str) -> str:
         """Run a shell script in the running container, and return its output."""
-        command = self.image.inside(["sh", "-ec", script], self.image.user)
-        return subprocess.check_output(command, text=True, timeout=WAIT_S)
+        return run("podman", "exec", self.name, "sh", "-ec", script).stdout
 
-    def publish(self) -> int | None:
+    def publish(self, login: list[str] | None = None) -> int | None:
         """Store a message. Return the number of earlier ones, or None if the login is refused."""
-        user, password, vhost = self.login
-        login = pika.PlainCredentials(user, password)
+        user, password, vhost = login or self.login
+        credentials = pika.PlainCredentials(user, password)
         try:
-            client = pika.BlockingConnection(
-                pika.ConnectionParameters(ADDRESS, self.port, vhost, login)
-            )
+            return publish(pika.ConnectionParameters("127.0.0.1", 5672, vhost, credentials))
         except pika.exceptions.ProbableAuthenticationError:
             return None
-        with client, client.channel() as channel:
-            channel.confirm_delivery()
-            count = channel.queue_declare("work", durable=True).method.message_count
-            channel.basic_publish("", "work", b"", pika.BasicProperties(delivery_mode=2))
-        return count
 
 
-def expect_notes(program: Program, *beginnings: str) -> None:
-    """Check that the image has printed exactly these messages."""
-    notes = [line.split(" ", 1)[1] for line in program.lines if line.startswith("amqbroker: ")]
-    assert len(notes) == len(beginnings), notes
-    assert all(map(str.startswith, notes, beginnings)), notes
+def publish(parameters: pika.ConnectionParameters) -> int:
+    with pika.BlockingConnection(parameters) as client, client.channel() as channel:
+        channel.confirm_delivery()
+        earlier = channel.queue_declare("work", durable=True).method.message_count
+        channel.basic_publish("", "work", b"", pika.BasicProperties(delivery_mode=2))
+    return earlier
 
 
-def check_service(image: Stage, settings: dict[str, Any]) -> None:
+def check_service(settings: dict[str, Any]) -> None:
     """Start the service as it is. Then follow the image's advice, and replace the container."""
-    service, remedy = Service(image, settings), settings.get("remedy", {})
-    command = []
-    with service.up() as program:
-        expect_notes(program, *settings.get("notes", ()))
+    service, remedy = Service(STANDARD, settings), settings.get("remedy", {})
+    with service.up():
+        service.expect_notes(*settings.get("notes", ()))
         assert service.publish() == (None if remedy else 0)
-        if program.find_log("translate-config"):
-            command = ["--config", "/etc/amqbroker.yaml"]
+        if "translate-config" in service.log():
+            service.keys["command"] = ["--config", "/etc/amqbroker.yaml"]
             translated = service.execute("amqbroker translate-config /etc/rabbitmq")
-            service.mount_file(command[1], translated)
-    service.image.environment |= remedy
+            service.mount_file("/etc/amqbroker.yaml", translated)
+    service.environment |= remedy
     has_message = RABBITMQ_DATA in service.mounts and not remedy
-    if remedy or command or has_message:
-        with service.up(*command):
+    if remedy or "command" in service.keys or has_message:
+        with service.up():
             assert service.publish() == int(has_message)
-            service.execute(f"nc -z {ADDRESS} 15672")
+            service.execute('nc -z "$(hostname)" 15672')
 
 
-def check_commands(image: Stage) -> None:
-    service = Service(image, GUEST | {"volumes": [f"{RABBITMQ_DATA}/mnesia"]})
+def check_commands() -> None:
     script = "rabbitmq-plugins enable --offline rabbitmq_shovel && exec rabbitmq-server"
-    with service.up("bash", "-c", script) as program:
-        assert program.find_log(f"data in {RABBITMQ_DATA}/mnesia/amqbroker")
+    settings = {"volumes": [f"{RABBITMQ_DATA}/mnesia"], "command": ["bash", "-c", script]}
+    service = Service(STANDARD, GUEST | settings)
+    with service.up():
+        service.expect_log(f"data in {RABBITMQ_DATA}/mnesia/amqbroker")
         service.execute("rabbitmqadmin declare queue name=orders")
         assert "orders" in service.execute("rabbitmqctl list_queues")
+        service.execute(
+            "python3 -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'"
+        )
+        assert (
+            service.execute("amqbroker sample-config")
+            == (ROOT / "config/amqbroker.yaml").read_text()
+        )
+        assert service.execute("ls /opt/amqbroker/bin").count("pip") == 0
         service.execute("rabbitmq-queues check_if_node_is_quorum_critical; rabbitmq-upgrade drain")
-    with service.container("--version") as program:
-        assert program.wait(WAIT_S) == 0
-        assert "(compiled)" in program.lines[0]
+    assert "(compiled)" in run("podman", "run", "--rm", STANDARD, "--version").stdout
+    run("podman", "run", "--rm", "amqbroker-zookeeper", "--help")
 
 
-def check_used_volumes(image: Stage) -> None:
-    service = Service(image, GUEST | {"volumes": [OWN_DATA]})
-    with service.up("rabbitmq-server"):
+def check_example() -> None:
+    compose = ("docker-compose", "-f", ROOT / "config/compose.yaml")
+    run(*compose, "up", "--wait", "--no-build", AMQP_PASSWORD="secret")
+    assert Service(STANDARD, {}).publish(["app", "secret", "/"]) == 0
+    run(*compose, "down", AMQP_PASSWORD="secret")
+
+
+def check_testcontainers() -> None:
+    for image in (STANDARD, REPLACEMENT):
+        with RabbitMqContainer(image, username="app", password="secret") as container:
+            assert publish(container.get_connection_params()) == 0
+
+
+def check_used_volumes() -> None:
+    service = Service(STANDARD, GUEST | {"volumes": [OWN_DATA], "command": ["rabbitmq-server"]})
+    with service.up():
         assert service.publish() == 0
-    volume = service.mounts[RABBITMQ_DATA] = service.new_volume(RABBITMQ_DATA)
-    (volume / "mnesia/rabbit@host").mkdir()
-    with service.up() as program:
-        expect_notes(program, f"the volume at {RABBITMQ_DATA} is not used", "RabbitMQ's users")
+    volume = service.mounts[RABBITMQ_DATA] = new_directory()
+    (volume / "mnesia/rabbit@host").mkdir(parents=True)
+    with service.up():
+        service.expect_notes(f"the volume at {RABBITMQ_DATA} is not used", "RabbitMQ's users")
         assert service.publish() == 1
 
     del service.mounts[OWN_DATA]
-    volume.chmod(0o755)
-    with service.container() as program:
-        assert program.wait(WAIT_S) == 2
-        expect_notes(program, "RabbitMQ's users", f"user {image.user} cannot write to the volume")
-    subprocess.run(["install", "-d", "-o", image.user, volume / "amqbroker"], check=True)
+    service.expect_refusal("RabbitMQ's users", "user 5672 cannot write to the volume")
+    run("install", "-d", "-o", 5672, volume / "amqbroker")
     with service.up():
         assert service.publish() == 0
 
 
-def check_cause(replacement: Stage, settings: dict[str, Any]) -> None:
-    service, command = Service(replacement, settings), settings.get("command", ())
+def check_cause(settings: dict[str, Any]) -> None:
+    service = Service(REPLACEMENT, settings)
     if "refusal" in settings:
         service.expect_refusal(*settings["refusal"])
-        service.image.environment |= settings["remedy"]
-    for count in range(2 if "binds" in settings else 1):
-        with service.up(*command) as program:
-            assert Path(f"/proc/{program.pid}").stat().st_uid != 0
-            assert service.publish() == count
-            assert all(map(program.find_log, settings.get("log", ()))), program.log_tail()
+        service.environment |= settings.get("remedy", {})
+        service.keys |= settings.get("remedy_keys", {})
+    for earlier in range(2 if "binds" in settings else 1):
+        with service.up():
+            assert READY in run("podman", "logs", service.name).stdout
+            assert service.execute("stat -c %u /proc/1") != "0\n"
+            assert service.publish() == earlier
+            service.expect_log(*settings.get("log", ()))
             service.execute(settings.get("check", "true"))
             if "refused" in settings:
-                assert Service(replacement, {"login": settings["refused"]}).publish() is None
+                assert service.publish(settings["refused"]) is None
 
 
-def check_change_of_image(image: Stage, replacement: Stage) -> None:
+def check_setup_container() -> None:
+    service = Service(REPLACEMENT, {"volumes": [RABBITMQ_DATA]})
+    command = (REPLACEMENT, "rabbitmqctl", "-n", "rabbit@mq", "add_vhost", "app")
+    with service.up():
+        assert "data volume" in run("podman", "run", "--rm", *command, code=69).stderr
+        run("podman", "run", "--rm", "--volumes-from", service.name, *command)
+        assert "app" in service.execute("rabbitmqctl list_vhosts")
+
+
+def check_change_of_image() -> None:
     """Each image finds the other's data, and the replacement takes over nothing else."""
     for path in (OWN_DATA, RABBITMQ_DATA, f"{RABBITMQ_DATA}/mnesia"):
-        old, new = Service(image, GUEST | {"volumes": [path]}), Service(replacement, GUEST)
-        new.mounts = old.mounts
-        data = old.mounts[path] / ("" if path == OWN_DATA else "amqbroker")
+        old, new = Service(STANDARD, GUEST), Service(REPLACEMENT, GUEST)
+        volume = old.mounts[path] = new.mounts[path] = new_directory()
+        os.chown(volume, 5672, 0)
+        data = volume / ("" if path == OWN_DATA else "amqbroker")
         with old.up():
             assert old.publish() == 0
         (data / "file").symlink_to("/etc/passwd")
         (data / "directory").symlink_to("/etc")
         with new.up():
             assert new.publish() == 1
-        assert replacement.path("/etc/passwd").stat().st_uid == 0
-    old.expect_refusal(f"chown -R {image.user}")
-    subprocess.run(["chown", "-R", image.user, data], check=True)
+            assert new.execute("stat -c %u /etc /etc/passwd").split() == ["0", "0"]
+    old.expect_refusal("chown -R 5672")
+    run("chown", "-R", 5672, data)
     with old.up():
         assert old.publish() == 2
 
 
-def read_recipe(**values: str) -> dict[str, Any]:
-    """Return the services of the migration's compose file, with its variables replaced."""
-    values = {"OLD_HOST": "localhost", "ADMIN_USER": "app", "ADMIN_PASSWORD": "changed"} | values
-    variable = re.compile(r"\$\$|\$\{(\w+).*?\}")
-    text = variable.sub(lambda at: values.get(at[1], "") if at[1] else "$", RECIPE.read_text())
-    return yaml.safe_load(text)["services"]
+def migrate(code: int = 0, **variables: str) -> None:
+    """Run the migration as the manual says. With `--rm`, podman 4.3 would lose the exit code."""
+    variables = {
+        "OLD_IMAGE": ORIGINAL,
+        "ADMIN_USER": "app",
+        "ADMIN_PASSWORD": "changed",
+    } | variables
+    run("docker-compose", "-f", RECIPE, "run", "-T", "migrate", code=code, **variables)
+    run("docker-compose", "-f", RECIPE, "down", "--remove-orphans", "-t", "60", **variables)
 
 
-def check_migration(replacement: Stage, original: Stage) -> None:
+def check_migration() -> None:
     """Move a volume from RabbitMQ, back, and forward again. A client counts the messages."""
     variables = {"RABBITMQ_DEFAULT_USER": "app", "RABBITMQ_DEFAULT_PASS": "initial"}
-    settings = {"environment": variables, "login": ["app", "changed", "/"]}
-    ours = Service(replacement, settings | {"volumes": [RABBITMQ_DATA]})
-    theirs, recipe = Service(original, settings), read_recipe()["rabbitmq"]
+    settings = {"environment": variables, "login": ["app", "changed", "/"], "hostname": "mq"}
+    ours = Service(REPLACEMENT, settings | {"volumes": [RABBITMQ_DATA]})
+    theirs = Service(ORIGINAL, settings)
     theirs.mounts = ours.mounts
-
-    @contextmanager
-    def rabbitmq(*command: str) -> Iterator[None]:
-        with theirs.container(*command) as program:
-            program.expect_log(READY, timeout_s=WAIT_S)
-            health = f"{recipe['healthcheck']['test']} && echo healthy || true"
-            wait_until(lambda: theirs.execute(health), "RabbitMQ is healthy", WAIT_S, 1)
-            yield
-            theirs.execute("rabbitmqctl stop")
-            program.wait(WAIT_S)
-
-    def migrate(code: int = 0, **values: str) -> None:
-        step = read_recipe(**values)["migrate"]
-        service = Service(replacement, step)
-        service.mounts = ours.mounts
-        with service.container(*step["command"]) as program:
-            assert min(program.wait(WAIT_S), 1) == code, "\n".join(program.lines)
-
-    with rabbitmq():
+    volume = {"VOLUME": str(ours.mounts[RABBITMQ_DATA]), "OLD_HOST": "mq"}
+    with theirs.up():
         theirs.execute("rabbitmqctl change_password app changed")
         assert [theirs.publish() for _ in range(100)][-1] == 99
     ours.expect_refusal(RECIPE.name, "AMQBROKER_START_EMPTY")
-    with rabbitmq(*recipe["command"]):
-        migrate(1, ADMIN_USER="stranger")
-        ours.expect_refusal(RECIPE.name)
-        migrate()
-    with ours.up() as program:
-        expect_notes(program)
+    migrate(1, ADMIN_USER="stranger", **volume)
+    ours.expect_refusal(RECIPE.name)
+    migrate(**volume)
+    with ours.up():
+        ours.expect_notes()
         assert ours.publish() == 100
         assert not re.search("guest|stranger", ours.execute("rabbitmqctl list_users"))
-    with rabbitmq(*recipe["command"]):
-        migrate(OPTIONS="--rollback")
+    migrate(OPTIONS="--rollback", **volume)
+    with theirs.up():
         assert theirs.publish() == 101
-    with rabbitmq(*recipe["command"]):
-        migrate()
+    migrate(**volume)
     with ours.up():
         assert ours.publish() == 102
     print("100 messages moved from RabbitMQ's volume, 101 back, and 102 forward again")
 
 
-def replay(image: Stage, replacement: Stage, original: Stage) -> None:
-    """Run all checks, and raise at the first failure."""
-    subprocess.run(["ip", "address", "add", ADDRESS, "dev", "lo"], check=True)
-    for name, settings in SERVICES.items():
-        print(f"--- {name}: {settings['source']}", flush=True)
-        check_service(image, settings)
-    check_commands(image)
-    check_used_volumes(image)
-    Service(image, CAUSES["password file"]).expect_refusal("anyone could log in as 'app'")
-    for name, settings in CAUSES.items():
-        print(f"--- replacement: {name}", flush=True)
-        check_cause(replacement, settings)
-    check_change_of_image(image, replacement)
-    check_migration(replacement, original)
-    print(f"the images passed the checks of {len(SERVICES) + len(CAUSES)} services, and of volumes")
+def check_anonymous_volume() -> None:
+    """Change only the image of a service without volumes. Fetch RabbitMQ's message later."""
+    service = Service(ORIGINAL, {})
+    service.start()
+    assert service.publish() == 0
+    host = service.execute("hostname").strip()
+    service.image = REPLACEMENT
+    service.start()
+    service.expect_notes("warning: RabbitMQ's users")
+    assert service.publish() == 0
+    volume = run("podman", "inspect", "-f", "{{(index .Mounts 0).Name}}", service.name).stdout
+    service.compose("stop", "-t", "60")
+    migrate(VOLUME=volume.strip(), OLD_HOST=host, ADMIN_USER="guest", ADMIN_PASSWORD="guest")
+    with service.up():
+        service.expect_notes()
+        assert service.publish() == 2
+
+
+def check_password_file() -> None:
+    Service(STANDARD, CAUSES["password file"]).expect_refusal("anyone could log in as 'app'")
+
+
+def main(patterns: list[str]) -> None:
+    """Run the checks whose names contain one of the patterns, and raise at the first failure."""
+    checks = [(name, check_service, settings) for name, settings in SERVICES.items()]
+    checks += [(f"replacement: {name}", check_cause, each) for name, each in CAUSES.items()]
+    for check in (
+        *(check_example, check_testcontainers, check_commands, check_used_volumes),
+        *(check_password_file, check_setup_container, check_change_of_image),
+        *(check_anonymous_volume, check_migration),
+    ):
+        checks.append((check.__name__, check))
+    for name, check, *arguments in checks:
+        if any(each in name for each in patterns or [""]):
+            print(f"--- {name}", flush=True)
+            check(*arguments)
+    print("the images passed the checks")
+
+
+if __name__ == "__main__":
+    warnings.simplefilter("ignore", DeprecationWarning)
+    main(sys.argv[1:])

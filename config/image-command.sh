@@ -1,14 +1,10 @@
 #!/bin/sh
-# The commands of the container images. The Containerfile links each of their names to this script,
+# The commands of the container images. The Containerfile installs this script under each of their names,
 # so that the broker, health checks and `docker exec` all select the same data directory.
 set -eu
-python=/opt/amqbroker/bin/python root=/
+python=/opt/amqbroker/bin/python root=/ name=${0##*/}
 
-case ${0##*/} in
-docker-entrypoint.sh)
-    # The arguments are a program, as for RabbitMQ's image, or else those of `amqbroker`.
-    if command -v -- "${1:-serve}" >/dev/null; then exec "$@"; fi
-    ;;
+case $name in
 gosu | su-exec)
     user=${1%%:*}
     case $1 in
@@ -20,5 +16,12 @@ gosu | su-exec)
     ;;
 rabbitmq-server) if [ "$*" = -detached ]; then exec setsid --fork "$0"; fi ;;
 rabbitmqadmin) exec $python -m amqbroker.cli.rabbitmqadmin "$@" ;;
+amqbroker | rabbitmqctl* | rabbitmq-*) ;;
+*)
+    # The entry point, which a derived image may have renamed. The arguments are a program, as for
+    # RabbitMQ's image, or else those of `amqbroker`.
+    if command -v -- "${1:-serve}" >/dev/null; then exec "$@"; fi
+    name=docker-entrypoint.sh
+    ;;
 esac
-exec $python -Pm amqbroker.operations.image $root "${0##*/}" "$@"
+exec $python -Pm amqbroker.operations.image $root "$name" "$@"

@@ -1,5 +1,5 @@
 # Moves RabbitMQ's users, queues and messages to amqbroker, on the volume that both use.
-# See "A container's volume" in docs/MOVING.md. No other container may use the volume meanwhile.
+# See "Migrate a volume" in docs/CONTAINERS.md. No other container may use the volume meanwhile.
 name: migrate-volume
 services:
   rabbitmq:

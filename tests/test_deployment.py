@@ -38,6 +38,11 @@ def web_ports(text="", **variables):
     return [each.port for each in (*management.listeners, *management.metrics_listeners)]
 
 
+def test_only_the_package_and_its_build_files_precede_the_compilation():
+    before = (CONFIG / "Containerfile").read_text().partition("pip install")[0]
+    assert not re.search(r"(?m)^COPY.* (config|README|\. )", before)
+
+
 def test_a_file_overrides_the_image_and_variables_override_both():
     assert unknown_variables(IMAGE) == []
     assert [each.host for each in load(environ=IMAGE).management.listeners] == ["0.0.0.0"]

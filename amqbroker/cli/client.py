@@ -237,6 +237,15 @@ def node_option() -> tuple[str | None, bool]:
     return meta.get(_NODE_KEY), bool(meta.get(_LONG_NAMES_KEY))
 
 
+def node_advice() -> str:
+    """Return the end of a message about a missing broker, for a user who has named a node."""
+    advice = (
+        ". A node's name reaches no other machine or container: mount the broker's data volume "
+        "here too, run the command in the broker's container, or use `rabbitmqadmin --host`"
+    )
+    return advice if _node() or os.environ.get("RABBITMQ_NODENAME") else ""
+
+
 def _node() -> str:
     return node_option()[0] or ""
 
@@ -334,7 +343,7 @@ def _ask_local(
     except (FileNotFoundError, ConnectionRefusedError):
         text = (
             f"no broker is running in the data directory {path}; select another with --data-dir "
-            "or --config, or use `amqbroker ctl --remote`"
+            f"or --config, or use `amqbroker ctl --remote`{node_advice()}"
         )
     except PermissionError:
         text = (

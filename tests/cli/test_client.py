@@ -180,3 +180,9 @@ def test_data_dir_may_precede_or_follow_the_command_and_the_last_wins(tmp_path: 
     CliRunner().invoke(group, ["--data-dir", "/a", "command", "--data-dir", "/b"])
     CliRunner().invoke(group, ["--config", str(file), "command"])
     assert found == [Path("/a"), Path("/a"), Path("/b"), Path("/c")]
+
+
+@pytest.mark.parametrize("command", [("add_vhost", "app"), ("await_startup", "--timeout", "0.01")])
+def test_a_node_in_another_container_gets_advice(tmp_path: Path, command: tuple[str, ...]) -> None:
+    result = invoke("rabbitmqctl", "-n", "rabbit@mq", *command, "--data-dir", str(tmp_path))
+    assert "mount the broker's data volume" in result.stderr

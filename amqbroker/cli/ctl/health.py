@@ -18,6 +18,7 @@ from amqbroker.cli.client import (
     BrokerError,
     Response,
     data_dir,
+    node_advice,
     remote,
     request,
     request_rows,
@@ -80,7 +81,7 @@ def wait_for_startup() -> None:
             raise BrokerError("failed", EXIT_SOFTWARE, text)
         if time.monotonic() >= end:
             text = f"no broker started in the data directory {directory} within {wait_s:g} s"
-            raise BrokerError("timeout", EXIT_TIMEOUT, text)
+            raise BrokerError("timeout", EXIT_TIMEOUT, text + node_advice())
         time.sleep(POLL_INTERVAL_S)
 
 

@@ -15,6 +15,7 @@ from amqbroker.operations.image.container import (
     DATA_DIR,
     DEFAULT_DATA_DIR,
     Container,
+    become_rabbitmq,
     has_data,
 )
 
@@ -53,12 +54,19 @@ def run(root: str, name: str, *arguments: str) -> None:
         # Imported lazily, to keep health checks fast.
         from amqbroker.operations.image.start import prepare_start
 
+        if container.replaces_rabbitmq:
+            # Scripts wait for RabbitMQ's lines on standard output.
+            os.dup2(1, 2)
         data, reader = prepare_start(container, arguments[first == "serve" :])
         # Sidecars and monitors find the broker by its process name.
         with suppress(OSError):
             Path("/proc/self/comm").write_text("amqbroker")
     else:
         data = container.running_data_dir()
+        # Without CAP_DAC_OVERRIDE, root cannot reach the broker's control socket.
+        closed = (at for at in (data, *data.parents) if not os.access(at, os.X_OK))
+        if container.replaces_rabbitmq and os.getuid() == 0 and any(map(os.path.isdir, closed)):
+            become_rabbitmq()
     os.environ[DEFAULT_DATA_DIR] = str(data)
     # No configuration file makes the broker start empty beside its data.
     if os.environ.get(DATA_DIR) or has_data(data):

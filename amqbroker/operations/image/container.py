@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pwd
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Final, final
 
 import click
 
+from amqbroker.cli.common import EXIT_USAGE, fail
 from amqbroker.cli.output import printable
 
 DATA_DIR: Final = "AMQBROKER_DATA_DIR"
@@ -22,6 +24,17 @@ START_EMPTY: Final = "AMQBROKER_START_EMPTY"
 def say(text: str) -> None:
     """Print a note in the container's log."""
     click.echo(f"amqbroker: {printable(text)}", err=True)
+
+
+def become_rabbitmq() -> None:
+    """Give up root's rights for those of the user `rabbitmq`, or exit."""
+    user = pwd.getpwnam("rabbitmq")
+    try:
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setgid(user.pw_gid)
+        os.setuid(user.pw_uid)
+    except OSError as error:
+        fail(EXIT_USAGE, f"cannot give up root's rights: {error.strerror}: set `user: rabbitmq`")
 
 
 def has_data(directory: Path) -> bool:

@@ -32,7 +32,8 @@ _FOREIGN_VARIABLES: Final = {
     "LOAD_DEFINITIONS|DEFINITIONS_FILE": "load_definitions",
     "ENABLE_LDAP": "auth_backends",
     "NODE_PORT_NUMBER": "listeners.tcp",
-    "USERNAME|PASSWORD(_FILE)?": "default_pass",
+    "USERNAME": "default_user",
+    "PASSWORD(_FILE)?": "default_pass",
 }
 # With these values, such a variable asks for the default.
 _DEFAULT_VALUES: Final = ("", "no", "false", "5672", FirstStart().password)
@@ -84,22 +85,26 @@ def _refusals(translation: Translation, accepted: list[str]) -> list[str]:
 
 
 def _check_foreign_variables(container: Container, translation: Translation) -> None:
-    """Report the variables of other images, unless RabbitMQ's own settings cover their subject."""
+    """Report the variables of other images, unless RabbitMQ's own settings cover their subject.
+
+    They forbid the start only if ignoring them would turn off TLS, or leave the default password.
+    """
+    has_password = translation.get("default_pass") or "definitions.file" in translation.settings
+    protected = ["ssl_options", "management.ssl"]
+    protected += [] if has_password else ["default_pass", "load_definitions", "auth_backends"]
+    # Bitnami has no such variable, but scripts that call add_user often do.
+    is_script = container.environ.get("RABBITMQ_USER") and not translation.get("default_user")
     for pattern, key in _FOREIGN_VARIABLES.items():
-        is_imported = key in ("default_pass", "load_definitions")
-        if translation.find(f"{key} {key}.**") or (
-            is_imported and "definitions.file" in translation.settings
-        ):
+        if translation.find(f"{key} {key}.**") or (is_script and key == "default_pass"):
             continue
         advice = f"{key} in rabbitmq.conf"
-        if key == "default_pass":
-            if container.environ.get("RABBITMQ_USER") and not translation.find("default_user"):
-                continue  # Bitnami has no such variable, but scripts that call add_user often do.
+        if key.startswith("default_"):
             advice = "RABBITMQ_DEFAULT_USER and RABBITMQ_DEFAULT_PASS"
+        verdict = Verdict.UNSAFE if key in protected else Verdict.WARNING
         for name, value in container.environ.items():
             if re.fullmatch(f"RABBITMQ_({pattern})", name) and value not in _DEFAULT_VALUES:
                 reason = f"RabbitMQ's official image does not read this variable: set {advice}"
-                translation.report(Verdict.UNSAFE, reason, Entry(name, "", ENVIRONMENT))
+                translation.report(verdict, reason, Entry(name, "", ENVIRONMENT))
 
 
 def _omit_missing_ipv6(translation: Translation) -> None:

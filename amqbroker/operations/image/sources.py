@@ -19,7 +19,7 @@ ENVIRONMENT: Final = "environment"
 # Other variables with this prefix are harmless, or belong to applications that share an env file.
 _SETTING: Final = re.compile(
     r"RABBITMQ_(DEFAULT_(USER|PASS|VHOST)|NODE_(PORT|IP_ADDRESS)|SERVER_\w+_ARGS"
-    r"|MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR)"
+    r"|MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR|NODENAME)"
 )
 # A word of Erlang's command line. A comma or an opening bracket continues it after a space.
 _WORD: Final = re.compile(r"""(?:"[^"]*"|[,\[{]\s*|\s*[\]}]|\S)+""")
@@ -45,22 +45,33 @@ def read_sources(container: Container) -> Translation:
 def _find_files(container: Container, translation: Translation) -> Files:
     def find(variable: str, name: str, *suffixes: str) -> Path | None:
         path = container.path(variable, container.etc / name)
-        ends = suffixes if suffixes and path.suffix not in suffixes else ("",)
-        found = next(filter(_may_be_file, (Path(f"{path}{end}") for end in ends)), None)
+        candidates = (Path(f"{path}{end}") for end in ("", *suffixes))
+        found = next(filter(_may_be_file, candidates), None)
         if found is None and container.environ.get(variable):
             translation.warn(f"{variable}: there is no file {path}")
         return found
 
-    more = container.path("RABBITMQ_CONFIG_FILES", container.etc / "conf.d")
-    matches = sorted(map(Path, glob.glob(str(more)))) if "*" in str(more) else [more]
-    additional = additional_files(translation, more) if os.path.isdir(more) else matches
+    # Only in conf.d does RabbitMQ ask for a suffix.
+    if more := container.environ.get("RABBITMQ_CONFIG_FILES"):
+        additional = _matches(os.path.join(more, "*") if os.path.isdir(more) else more)
+    else:
+        additional = additional_files(translation, container.etc / "conf.d")
     return Files(
         find("RABBITMQ_CONFIG_FILE", "rabbitmq", ".config", ".conf"),
         list(filter(_may_be_file, additional)),
-        find("RABBITMQ_ADVANCED_CONFIG_FILE", "advanced", ".config"),
+        find("RABBITMQ_ADVANCED_CONFIG_FILE", "advanced.config", ".config"),
         container.plugins_file if _may_be_file(container.plugins_file) else None,
         find("RABBITMQ_CONF_ENV_FILE", "rabbitmq-env.conf"),
     )
+
+
+def _matches(pattern: str) -> list[Path]:
+    """Expand one of Erlang's wildcards, which match hidden files and can have `{a,b}`."""
+    if choice := re.search(r"\{([^{}]*)\}", pattern):
+        patterns = (pattern.replace(choice[0], each, 1) for each in choice[1].split(","))
+        return sorted({path for each in patterns for path in _matches(each)})
+    # Without a match, the pattern reveals a directory that cannot be read.
+    return sorted(map(Path, glob.glob(pattern, recursive=True, include_hidden=True) or [pattern]))
 
 
 def _may_be_file(path: Path) -> bool:

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import os
 import pwd
+import signal
+import socket
+import stat
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -21,12 +25,16 @@ from amqbroker.operations.image.container import (
     DEFAULT_DATA_DIR,
     START_EMPTY,
     Container,
+    become_rabbitmq,
     has_data,
     say,
 )
 from amqbroker.operations.image.ignored import check_first_password, report_ignored_settings
 from amqbroker.operations.image.settings import read_settings
 from amqbroker.operations.image.sources import read_sources
+from amqbroker.server.encryption.keys import COMMAND_LOCK
+
+_DATA_VARIABLES: Final = "RABBITMQ_(MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR)"
 
 
 def prepare_start(
@@ -37,12 +45,14 @@ def prepare_start(
         options = serve.make_context("amqbroker", list(arguments)).params
     except click.UsageError as error:
         fail(EXIT_USAGE, error.format_message())
+    signal.signal(signal.SIGCHLD, _reap_orphans)
+    _reap_orphans()
     file, given = options["config_file"], options["data_dir"]
     data = Path(given).expanduser() if given else _configured_directory(container, file)
     if container.replaces_rabbitmq:
         _read_secret_files(container)
         if os.getuid() == 0:
-            _restart_as_rabbitmq(data)
+            _restart_as_rabbitmq(container, data)
         check_data_settings(container, data)
     elif not given:
         _report_unused_volumes(container, data)
@@ -63,6 +73,15 @@ def prepare_start(
         report_ignored_settings(container)
     check_first_password(container, file, data)
     return data, None
+
+
+def _reap_orphans(*_signal: object) -> None:
+    """Remove the zombies that PID 1 inherits, but never take the key command's exit status."""
+    if COMMAND_LOCK.acquire(blocking=False):
+        with suppress(ChildProcessError):
+            while os.waitpid(-1, os.WNOHANG)[0]:
+                pass
+        COMMAND_LOCK.release()
 
 
 def _link_data_dir(container: Container, data: Path) -> None:
@@ -118,29 +137,37 @@ def _read_secret_files(container: Container) -> None:
                 fail(EXIT_USAGE, f"{name}_FILE: {error}: correct the file, or set only {name}")
 
 
-def _restart_as_rabbitmq(data: Path) -> None:
+def _restart_as_rabbitmq(container: Container, data: Path) -> None:
     """Give the data directory to the user `rabbitmq`, and run this command again as that user."""
     user = pwd.getpwnam("rabbitmq")
     if user.pw_uid == 0:
         return
-    # Some volumes forbid this but are usable, so _check_writable decides. Links are not followed,
-    # because an unprivileged user may have placed them.
+    # Some volumes and containers forbid these steps but are usable, so _check_writable decides.
+    # Links are not followed, because an unprivileged user may have placed them.
+    for volume in (container.rabbitmq_dir, container.rabbitmq_dir / "mnesia"):
+        with suppress(OSError):
+            if ~volume.lstat().st_mode & (stat.S_IROTH | stat.S_IXOTH):
+                os.lchown(volume, user.pw_uid, -1)
     with suppress(OSError):
         if data.resolve() == data.absolute():
-            data.mkdir(0o700, parents=True, exist_ok=True)
-            for _, _, files, directory in os.fwalk(data):
-                for name in (".", *files):
-                    os.chown(
-                        name, user.pw_uid, user.pw_gid, dir_fd=directory, follow_symlinks=False
-                    )
-    try:
-        os.initgroups(user.pw_name, user.pw_gid)
-        os.setgid(user.pw_gid)
-        os.setuid(user.pw_uid)
-    except OSError as error:
-        fail(EXIT_USAGE, f"cannot give up root's rights: {error.strerror}: set `user: rabbitmq`")
+            _take_over(data, user)
+    become_rabbitmq()
     # After setuid, a process cannot read all of /proc/self until it executes a program.
     os.execv(sys.executable, sys.orig_argv)
+
+
+def _take_over(data: Path, user: pwd.struct_passwd) -> None:
+    # Where the broker can create its directory, a start that fails leaves none behind.
+    data.parent.mkdir(parents=True, exist_ok=True)
+    if (parent := data.parent.stat()).st_uid != user.pw_uid and ~parent.st_mode & stat.S_IWOTH:
+        data.mkdir(0o700, exist_ok=True)
+    # Root may lack the right to enter a directory once it has given it away.
+    for _, _, files, directory in os.fwalk(data, topdown=False):
+        for name in (*files, "."):
+            with suppress(OSError):
+                os.chown(name, user.pw_uid, user.pw_gid, dir_fd=directory, follow_symlinks=False)
+    if data.stat().st_uid == 0 and not data.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+        data.rmdir()
 
 
 def _check_writable(data: Path) -> None:
@@ -168,7 +195,7 @@ def _data_settings(container: Container) -> dict[Path, str]:
         for mount in container.mounts()
         if any(map(mount.is_relative_to, (container.mnesia_base, container.root / "bitnami")))
     }
-    for entry in read_sources(container).find("RABBITMQ_(MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR)"):
+    for entry in read_sources(container).find(_DATA_VARIABLES):
         places[Path(entry.value)] = f"{entry.where}: {entry.key}"
     return places
 
@@ -179,11 +206,32 @@ def check_data_settings(container: Container, data: Path) -> None:
         return
     for place, source in _data_settings(container).items():
         if any(place.is_relative_to(at) != data.is_relative_to(at) for at in container.mounts()):
-            fail(
-                EXIT_USAGE,
+            text = (
                 f"{source} is not used, so the data would be in {data}: mount the data volume at "
-                f"{container.rabbitmq_dir} instead, or name a directory with {DATA_DIR}",
+                f"{container.rabbitmq_dir} instead, or name a directory with {DATA_DIR}"
             )
+            if _would_use(container, place):
+                fail(EXIT_USAGE, text)
+            say(f"warning: {text}")
+
+
+def _would_use(container: Container, place: Path) -> bool:
+    """Return whether RabbitMQ, in this container, would keep its data in this directory."""
+    sources = read_sources(container)
+    named = [Path(entry.value) for entry in sources.find(_DATA_VARIABLES)]
+    bitnami = container.root / "bitnami"
+    if place.is_relative_to(bitnami) and not any(each.is_relative_to(bitnami) for each in named):
+        # Only Bitnami's image uses this volume.
+        try:
+            return bool(os.listdir(bitnami / "rabbitmq/mnesia"))
+        except OSError as error:
+            return isinstance(error, PermissionError)
+    if "@" not in place.name or place in named:
+        return True
+    node = sources.text(sources.get("RABBITMQ_NODENAME"), "rabbit")
+    node += "" if "@" in node else f"@{socket.gethostname()}"
+    # The domain depends on further settings, and a `$` on the shell.
+    return "$" in node or node.split(".")[0] == place.name.split(".")[0]
 
 
 def _rabbitmq_nodes(container: Container) -> list[Path]:
@@ -210,14 +258,16 @@ def _started_at(node: Path) -> float:
 
 
 def check_rabbitmq_data(container: Container, data: Path) -> None:
-    """Report RabbitMQ's data. The replacement image exits rather than start empty beside it."""
+    """Report RabbitMQ's data. The replacement exits rather than ignore what RabbitMQ loads."""
     nodes = _rabbitmq_nodes(container)
     if not nodes:
         return
-    text = f"RabbitMQ's users, queues and messages in {nodes[0]} are neither read nor changed"
+    loaded = [each for each in nodes if _would_use(container, each)]
+    node = (loaded or nodes)[0]
+    text = f"RabbitMQ's users, queues and messages in {node} are neither read nor changed"
     if len(nodes) > 1:
-        text += f", nor are those of {len(nodes) - 1} older nodes"
-    advice = "to move them, use config/migrate-volume.yaml (docs/MOVING.md, A container's volume)"
+        text += f", nor are those of {len(nodes) - 1} other nodes"
+    advice = "to move them, use config/migrate-volume.yaml (docs/CONTAINERS.md)"
     if not container.replaces_rabbitmq:
         say(f"{text}: {advice}")
     elif has_data(data):
@@ -231,6 +281,8 @@ def check_rabbitmq_data(container: Container, data: Path) -> None:
             f"a migration is unfinished, and {unfinished} may have the only copy of some messages: "
             "run config/migrate-volume.yaml again, to finish it or to roll it back",
         )
+    elif not loaded:
+        say(f"warning: {text}. RabbitMQ would start empty too, under another node name: {advice}")
     elif container.environ.get(START_EMPTY, "").lower() not in ("true", "yes", "1"):
         fail(
             EXIT_USAGE,

@@ -35,6 +35,7 @@ _RENAMED: Final = {
     "rabbitmq_management.rates_mode": "management.rates_mode",
     "rabbitmq_management.path_prefix": "management.path_prefix",
     "rabbitmq_prometheus.tcp_config": "prometheus.tcp",
+    "rabbitmq_prometheus.return_per_object_metrics": "prometheus.return_per_object_metrics",
     "rabbitmq_auth_backend_cache.cached_backend": "auth_cache.cached_backend",
     "rabbitmq_auth_backend_cache.cache_ttl": "auth_cache.cache_ttl",
     "rabbitmq_auth_backend_oauth2.extra_scopes_source": "auth_oauth2.additional_scopes_key",
@@ -64,12 +65,14 @@ def add_terms(translation: Translation, file: str, applications: tuple[Term, ...
             path, where = f"{application.items[0].text}.{name.text}", f"{file}:{setting.line}"
             key = name.text if _SAME_NAME.fullmatch(path) else _RENAMED.get(path)
             if key is None:
-                translation.add(Entry(path, "", where))
+                is_local = value.is_pair() and value.items[0].text == "false"
+                # The default prefetch is {IsGlobal, Count}. No other value here is used.
+                translation.add(Entry(path, value.items[1].text if is_local else "", where))
                 continue
             converted = list(_convert(key, value))
             for replaced in translation.find(f"{key} {key}.**"):
                 translation.report(Verdict.NO_EFFECT, f"overridden by {where}", replaced)
-                del translation.entries[replaced.key]
+                translation.entries.pop(replaced.key, None)
             for each_key, term in converted:
                 translation.add(Entry(each_key, term.text, f"{file}:{term.line}"))
 

@@ -87,7 +87,7 @@ def read_configuration(path: Path, plugins: Path | None, environ: Mapping[str, s
 def read_files(translation: Translation, files: Files, environ: Mapping[str, str]) -> Translation:
     """Return `translation` with the files' entries, or a refusal if they expand too far."""
     main = files.main
-    advanced = main if main and main.suffix == ".config" else files.advanced
+    advanced = main if main and _has_terms(main) else files.advanced
     budget = _Budget()
     try:
         if main is not None and main != advanced:
@@ -107,6 +107,13 @@ def read_files(translation: Translation, files: Files, environ: Mapping[str, str
     if files.script is not None:
         add_variables(translation, str(files.script), _read(translation, files.script))
     return translation
+
+
+def _has_terms(main: Path) -> bool:
+    """Return whether the main file is in Erlang's syntax. Without a suffix, its text decides."""
+    if main.suffix in (".conf", ".config") or not os.path.isfile(main):
+        return main.suffix == ".config"
+    return re.sub(r"%.*", "", _read(Translation(), main)).lstrip().startswith("[")
 
 
 def _existing(directory: Path, name: str) -> Path | None:

@@ -34,6 +34,8 @@ def translate_limits(translation: Translation) -> None:
     ):
         if entry := translation.get(key):
             translation.set(path, translation.integer(entry, low, low, high), entry)
+    if (entry := translation.get("rabbit.default_consumer_prefetch")) and entry.value:
+        translation.set("limits.default_prefetch", translation.integer(entry, 0, 0, 65_535), entry)
     if entry := translation.get("frame_max"):
         # Unlike the sizes of the alarms, this one has binary units.
         size = translation.size(entry._replace(value=re.sub("(?i)(?<=[kmg])b$", "iB", entry.value)))
@@ -115,7 +117,7 @@ def translate_log(translation: Translation) -> None:
             _replace_log_setting(translation, "log.format", "json" if is_json else "text", entry)
     for entry in translation.find("log.(file|dir|syslog|journald|exchange)"):
         verdict = Verdict.NO_EFFECT if entry.value == "false" else Verdict.UNSUPPORTED
-        translation.report(verdict, "the log goes to standard error", entry)
+        translation.report(verdict, "the log goes only to the console", entry)
 
 
 def _replace_log_setting(translation: Translation, path: str, value: str, entry: Entry) -> None:

@@ -81,6 +81,8 @@ def translate_metrics(translation: Translation) -> None:
         translation.set(path, [], comment=f"Empty, as {reason}.")
         translation.report(Verdict.NO_EFFECT, reason, *keys)
         return
+    if entry := translation.get("prometheus.return_per_object_metrics"):
+        translation.set("management.metrics_per_object", translation.boolean(entry), entry)
     reason = "the metrics listener cannot use TLS"
     translation.report(Verdict.UNSUPPORTED, reason, *translation.find("prometheus.ssl.**"))
     login = translation.get("prometheus.authentication.enabled")

@@ -13,9 +13,11 @@ UNSAFE: Final = Verdict.UNSAFE
 
 # Entries that ask for the behaviour that amqbroker has anyway, by value.
 _ALREADY_SO: Final = {
-    "true": "deprecated_features.permit.* queue_types.*.enabled",
+    "true": "deprecated_features.permit.* queue_types.*.enabled log.console",
     "false": "management.restrictions.*.disabled management.oauth_(enabled|disable_basic_auth)"
-    " message_interceptors.**",
+    " message_interceptors.** reverse_dns_lookups tcp_listen_options.keepalive"
+    " prevent_startup_if_node_was_reset shovel.topology.predeclared",
+    "amqp_0_9_1": "event_exchange.protocol",
     "binary": "tcp_listen_options.[0-9]+",
     "infinity": "channel_max_per_node consumer_max_per_channel vhost_max"
     " cluster_(queue|exchange)_limit",
@@ -60,7 +62,7 @@ _KEY_RULES: Final = (
         "this feature cannot be switched off",
         "deprecated_features.permit.* queue_types.*.enabled",
     ),
-    (UNSUPPORTED, "consumers must set their own prefetch", "rabbit.default_consumer_prefetch"),
+    (UNSUPPORTED, "a default cannot be global", "rabbit.default_consumer_prefetch"),
     (UNSUPPORTED, "new passwords are not checked against rules", "credential_validator.**"),
     (UNSUPPORTED, "clients always need credentials", "anonymous_login_(user|pass)"),
     (UNSUPPORTED, "there is no LDAP back end", "auth_ldap.** rabbitmq_auth_backend_ldap.**"),
@@ -94,23 +96,30 @@ _KEY_RULES: Final = (
         " management.(cors|csp|hsts|headers).** prometheus.path",
     ),
     (UNSUPPORTED, "events are published in the virtual host /", "event_exchange.vhost"),
+    (
+        Verdict.WARNING,
+        "there is no such option, and clients, monitors or operators can notice that",
+        "log.(channel|connection|federation|mirroring|queue|upgrade).(level|file) rabbit.log"
+        " log.console log.console.stdio log.console.formatter.** *.filter_aggregated_queue_\\w+"
+        " reverse_dns_lookups tcp_listen_options.(keepalive|tos|priority) ssl_handshake_timeout"
+        " (cluster|node)_tags.* product.* motd_file prevent_startup_if_node_was_reset raft.data_dir"
+        " shovel.topology.predeclared event_exchange.protocol",
+    ),
     (NO_EFFECT, "the log has one level and one format", "log.** (lager|syslog).** rabbit.log\\w*"),
     (
         NO_EFFECT,
         "statistics and metrics need no settings",
         "collect_statistics(_interval)? (rabbitmq_)?management_agent.**"
         " management.(rates_mode|disable_stats|enable_queue_totals|db_cache_multiplier)"
-        " management.delegate_count management.sample_retention_policies.**"
-        " prometheus.(return_per_object_metrics|filter_aggregated_queue_metrics_pattern)",
+        " management.delegate_count management.sample_retention_policies.**",
     ),
     (
         NO_EFFECT,
         "it tunes RabbitMQ's sockets",
-        "tcp_listen_options tcp_listen_options.(backlog|nodelay|keepalive|exit_on_close|reuseaddr)"
+        "tcp_listen_options tcp_listen_options.(backlog|nodelay|exit_on_close|reuseaddr)"
         " tcp_listen_options.(buffer|sndbuf|recbuf|(high|low)_\\w+|delay_send|send_timeout_close)"
-        " tcp_listen_options.(priority|tos|packet|linger) tcp_listen_options.linger.*"
-        " num_acceptors.* socket_writer.* initial_frame_max"
-        " reverse_dns_lookups ssl_handshake_timeout ssl_allow_poodle_attack"
+        " tcp_listen_options.(packet|linger) tcp_listen_options.linger.*"
+        " num_acceptors.* socket_writer.* initial_frame_max ssl_allow_poodle_attack"
         " management.listener.server.* (management|prometheus).(tcp|ssl).(compress|backlog)"
         " (management|prometheus).(tcp|ssl).(max_keepalive|\\w+_timeout)"
         " rabbit.num_(tcp|ssl)_acceptors",
@@ -121,19 +130,19 @@ _KEY_RULES: Final = (
         "(raft|ra|osiris|aten|mnesia|metadata_store|classic_queue|quorum_queue).**"
         " (rabbit\\W)?(mnesia_table_loading|mirroring_sync|queue_index|msg_store)_\\w+"
         " queue_(master|leader)_locator message_store_shutdown_timeout vhost_restart_strategy"
-        " vm_memory_high_watermark_paging_ratio prevent_startup_if_node_was_reset",
+        " vm_memory_high_watermark_paging_ratio",
     ),
     (
         NO_EFFECT,
         "it concerns RabbitMQ's runtime",
-        "(erlang|kernel|sysmon_handler|credentials_obfuscation|aws|product|tracing).**"
-        " (cluster|node)_tags.* (rabbit\\W)?(background_gc_\\w+|delegate_count) hipe_compile"
-        " default_worker_pool_size memory_monitor_interval vm_memory_calculation_strategy motd_file"
+        "(erlang|kernel|sysmon_handler|credentials_obfuscation|aws|tracing).**"
+        " (rabbit\\W)?(background_gc_\\w+|delegate_count) hipe_compile"
+        " default_worker_pool_size memory_monitor_interval vm_memory_calculation_strategy"
         " rabbit.(credit_flow_default_credit|config_entry_decoder) exchange_types.**"
         " rabbit.(channel_(tick_interval|operation_timeout)|\\w+_gc_\\w+|fhc_\\w+)"
         " rabbit.(vm_memory_calculation_strategy|quorum_commands_soft_limit|disk_monitor_\\w+)"
         " rabbit.(classic_queue_\\w+|cluster_keepalive_interval) (os_mon|sasl).**"
-        " (federation|shovel).** event_exchange.protocol",
+        " (federation|shovel).**",
     ),
     (NO_EFFECT, "new passwords are hashed with argon2id", "(rabbit\\W)?password_hashing_module"),
     (NO_EFFECT, "the plugin rabbitmq_trust_store is not supported", "trust_store.**"),
@@ -176,7 +185,10 @@ def judge_remainder(translation: Translation) -> None:
         entries = [entry for entry in translation.unhandled(keys) if entry.value == value]
         translation.report(NO_EFFECT, "amqbroker always behaves like this", *entries)
     plugins = list((translation.plugins or {}).values())
-    for entries, rules in ((translation.unhandled(), _KEY_RULES), (plugins, _PLUGIN_RULES)):
+    # RabbitMQ reads no other variable that concerns clients or data, so none stops a start.
+    ignored = [(Verdict.WARNING, "this variable is ignored", "RABBITMQ_\\w+")]
+    key_rules = (*_KEY_RULES, *(ignored if translation.replaces_rabbitmq else ()))
+    for entries, rules in ((translation.unhandled(), key_rules), (plugins, _PLUGIN_RULES)):
         for entry in entries:
             verdict, reason = next(
                 (rule[:2] for rule in rules if key_pattern(rule[2]).fullmatch(entry.key)),

@@ -13,6 +13,8 @@ from amqbroker.config.sizes import parse_size
 INTEGER_MAX: Final = 2_147_483_647
 # One part of a key. A backslash escapes a dot inside it.
 _WORD: Final = r"(?:\\\.|[^.])+"
+# The names of RabbitMQ 4.3. Their entries are found by the older names.
+_ALIASES = {"max_connections": "connection_max", "max_channels_per_connection": "channel_max"}
 
 
 class Entry(NamedTuple):
@@ -90,9 +92,10 @@ class Translation:
 
     def add(self, entry: Entry) -> None:
         """Add an entry, which replaces an earlier one with the same key."""
-        if self.get(entry.key) != entry:
-            self.report(Verdict.NO_EFFECT, f"overridden by {entry.where}", self.get(entry.key))
-        self.entries[entry.key] = entry
+        key = _ALIASES.get(entry.key, entry.key)
+        if self.get(key) != entry:
+            self.report(Verdict.NO_EFFECT, f"overridden by {entry.where}", self.get(key))
+        self.entries[key] = entry
 
     def get(self, key: str) -> Entry | None:
         """Return the entry with this key."""
@@ -100,7 +103,7 @@ class Translation:
 
     def find(self, patterns: str) -> list[Entry]:
         """Return the entries that match a `key_pattern`, in the order of the files."""
-        return [each for each in self.entries.values() if key_pattern(patterns).fullmatch(each.key)]
+        return [each for key, each in self.entries.items() if key_pattern(patterns).fullmatch(key)]
 
     def unhandled(self, patterns: str = "**") -> list[Entry]:
         """Return the matching entries that no setting and no finding cites yet."""

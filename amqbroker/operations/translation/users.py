@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from typing import Final
 
 from amqbroker.config import FirstStart
@@ -129,14 +128,11 @@ def _translate_import(translation: Translation) -> bool:
     files += translation.find("load_definitions")
     if is_management_enabled(translation):
         files += translation.find("management.load_definitions")
-    usable = [each for each in files if not (each.value.endswith("/") or os.path.isdir(each.value))]
-    for entry in files:
-        if not usable or entry.value != usable[0].value:
-            reason = "only one file is imported: merge the definitions, and set definitions.file"
-            translation.report(Verdict.UNSUPPORTED, reason, entry)
-    if usable:
-        same = [entry for entry in usable if entry.value == usable[0].value]
-        path = translation.text(usable[0])
+    if files:
+        same = [entry for entry in files if entry.value == files[0].value]
+        reason = "only one file or directory is imported: put all files into one directory"
+        translation.report(Verdict.UNSUPPORTED, reason, *(e for e in files if e not in same))
+        path = translation.text(files[0])
         translation.set("definitions.file", path, *same, backend if local in same else None)
         if not translation.replaces_rabbitmq:
             _leave_out_links(translation)
@@ -145,11 +141,12 @@ def _translate_import(translation: Translation) -> bool:
             reason = (
                 "the file is imported at every start, which restores deleted users and passwords"
             )
-            translation.report(Verdict.UNSAFE, reason, once)
+            verdict = Verdict.WARNING if translation.replaces_rabbitmq else Verdict.UNSAFE
+            translation.report(verdict, reason, once)
     unused = "definitions.(skip_if_unchanged|import_backend) definitions.(hashing|https|tls).**"
     reason = "definitions.file is the only source, and is imported at every start"
     translation.report(Verdict.NO_EFFECT, reason, *translation.unhandled(unused))
-    return bool(usable)
+    return bool(files)
 
 
 def _leave_out_links(translation: Translation) -> None:

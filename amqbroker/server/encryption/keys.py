@@ -12,6 +12,7 @@ import shlex
 import signal
 import stat
 import subprocess
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -24,6 +25,8 @@ from amqbroker.store.encryption.keyring import Keyring
 
 COMMAND_TIMEOUT_S: Final = 30.0
 KEYS_BYTES_MAX: Final = 64 * 1024
+# Held while the key command runs, so that no other code waits for that child process.
+COMMAND_LOCK: Final = threading.Lock()
 
 
 class KeySourceError(Exception):
@@ -59,7 +62,8 @@ def load_keys(
         if encryption.key_file:
             content = _read_file(Path(encryption.key_file), data_dir)
         elif encryption.key_command:
-            content = _run_command(shlex.split(encryption.key_command), timeout_s)
+            with COMMAND_LOCK:
+                content = _run_command(shlex.split(encryption.key_command), timeout_s)
         else:
             content = encryption.keys.encode(errors="replace")
     except MissingExtraError as error:

@@ -17,12 +17,13 @@ APP = {"RABBITMQ_DEFAULT_USER": "app"}
         ("default_pass = secret", APP),
         ("default_pass = $(MISSING)", APP),
         ("load_definitions = /users.json", {"RABBITMQ_DEFAULT_USER": "guest"}),
+        ("default_pass = secret", APP | {"RABBITMQ_CONFIG_FILE": "~/etc/rabbitmq/plain"}),
         ("", APP | {"RABBITMQ_DEFAULT_PASS_FILE": "/run/password"}),
         ("", APP | {"RABBITMQ_SERVER_START_ARGS": '-rabbit default_pass <<"secret">>'}),
     ],
 )
 def test_a_first_start_is_refused_and_a_later_one_warns(container, capsys, line, variables):
-    made = container({"rabbitmq.conf": line}, replaces=False, **variables)
+    made = container({"rabbitmq.conf": line, "plain": line}, replaces=False, **variables)
     with pytest.raises(SystemExit, match="2"):
         check_first_password(made, None, made.root)
     (made.root / "definitions").touch()

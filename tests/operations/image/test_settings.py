@@ -18,6 +18,15 @@ RANDOM = '{"vhosts":[{"name":"/"}], "exchanges":[{"vhost":"/", "name":"x", "type
         ({"rabbitmq.config": TERMS}, {}),
         ({"/site.conf": CONF}, {"RABBITMQ_CONFIG_FILE": "~/site"}),
         ({"/site.conf": CONF}, {"RABBITMQ_CONFIG_FILES": "~/*.conf"}),
+        ({"/secret": CONF, "/secret.conf": ""}, {"RABBITMQ_CONFIG_FILE": "~/secret"}),
+        ({"/secret": f"% users\n{TERMS}"}, {"RABBITMQ_CONFIG_FILE": "~/secret"}),
+        ({"/a.conf.conf": CONF}, {"RABBITMQ_CONFIG_FILE": "~/a.conf"}),
+        ({"rabbitmq": CONF}, {}),
+        ({"/site/users": CONF, "/site/..data/users": ""}, {"RABBITMQ_CONFIG_FILES": "~/site"}),
+        ({"/site/.users": CONF}, {"RABBITMQ_CONFIG_FILES": "~/site/*"}),
+        ({"/site/b1": CONF}, {"RABBITMQ_CONFIG_FILES": "~/site/{a,b}?"}),
+        ({"/site/a/b/users": CONF}, {"RABBITMQ_CONFIG_FILES": "~/site/**/users"}),
+        ({"/advanced.conf": TERMS}, {"RABBITMQ_ADVANCED_CONFIG_FILE": "~/advanced.conf"}),
         ({"/site.config": TERMS}, {"RABBITMQ_ADVANCED_CONFIG_FILE": "~/site.config"}),
         ({"rabbitmq-env.conf": "DEFAULT_PASS=secret"}, {}),
         ({}, {ARGUMENTS: '+P 99 -rabbit log [{a, b}] default_pass <<"secret">> -kernel a b'}),
@@ -66,9 +75,10 @@ def test_tuning_stops_nothing(container):
         ("unknown.key = 1", {}),
         ("auth_backends.1 = ldap\nauth_backends.2 = internal", {}),
         ("default_users.app.password = secret", {}),
-        ("load_definitions = ~/etc", {}),
+        ("", {ARGUMENTS: "-rabbit default_consumer_prefetch {true,5}"}),
+        ("", {"RABBITMQ_LOAD_DEFINITIONS": "yes"}),
         ("load_definitions = ~/random.json", {}),
-        ("", {"RABBITMQ_USERNAME": "app", "RABBITMQ_PASSWORD": "secret"}),
+        ("", {"RABBITMQ_PASSWORD": "secret", "RABBITMQ_USERNAME": "app"}),
         ("default_user = app", {"RABBITMQ_PASSWORD": "secret", "RABBITMQ_USER": "app"}),
         ("", {"RABBITMQ_SSL_CERTFILE": "/cert.pem"}),
         ("", {ARGUMENTS: "-config /site"}),
@@ -103,3 +113,27 @@ def test_an_invalid_setting_cannot_be_accepted(container, line):
 def test_the_variables_of_a_script_that_adds_a_user_stop_nothing(container):
     made = container(RABBITMQ_USER="app", RABBITMQ_PASSWORD="secret")
     assert read_settings(made, {}).first_start.user == "guest"
+
+
+@pytest.mark.parametrize(
+    ("files", "variables", "named"),
+    [
+        ({}, {"RABBITMQ_VM_MEMORY_HIGH_WATERMARK": "0.5"}, "RABBITMQ_VM_MEMORY_HIGH_WATERMARK"),
+        ({}, {"RABBITMQ_NODE_PORT_NUMBER": "5673"}, "RABBITMQ_NODE_PORT_NUMBER"),
+        ({}, {"RABBITMQ_USERNAME": "guest2"}, "RABBITMQ_USERNAME"),
+        ({"rabbitmq.conf": CONF}, {"RABBITMQ_LOAD_DEFINITIONS": "yes"}, "LOAD_DEFINITIONS"),
+        ({"rabbitmq-env.conf": "ULIMIT=9"}, {}, "RABBITMQ_ULIMIT"),
+        (
+            {"rabbitmq.conf": "load_definitions = ~/d\ndefinitions.skip_if_unchanged = true"}
+            | {"/d/a.json": "{}"},
+            {},
+            "definitions.skip_if_unchanged",
+        ),
+        ({"rabbitmq.conf": "log.console.stdio = stderr"}, {}, "log.console.stdio"),
+    ],
+)
+def test_what_rabbitmq_ignores_or_optimizes_only_warns(container, capsys, files, variables, named):
+    read_settings(container(files, **variables), {})
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "warning" in line
+    assert named in line

@@ -16,11 +16,21 @@ HOME = "/var/lib/rabbitmq"
 SERIAL = f"{HOME}/mnesia/rabbit@mq/rabbit_serial"
 
 
+@pytest.fixture(autouse=True)
+def _host_name(monkeypatch):
+    monkeypatch.setattr("socket.gethostname", lambda: "mq.example")
+
+
 @pytest.mark.parametrize(
     ("file", "variables"),
     [
         (SERIAL, {}),
         (SERIAL, {"AMQBROKER_START_EMPTY": "false"}),
+        (SERIAL.replace("@mq", "@mq.example"), {"RABBITMQ_USE_LONGNAME": "true"}),
+        (SERIAL.replace("rabbit@", "one@"), {"RABBITMQ_NODENAME": "one"}),
+        (SERIAL.replace("@mq", "@localhost"), {"RABBITMQ_NODENAME": "rabbit@localhost"}),
+        ("/bitnami/rabbitmq/mnesia/rabbit@localhost/rabbit_serial", {}),
+        (f"{HOME}/a@b/rabbit_serial", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/a@b"}),
         ("/data/rabbit@mq/schema.DAT", {"RABBITMQ_MNESIA_BASE": "~/data"}),
         (f"{HOME}/node/rabbit_serial", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
         (f"{HOME}/node/schema.DAT", {"RABBITMQ_MNESIA_DIR": f"~{HOME}/node"}),
@@ -53,23 +63,46 @@ def test_newer_data_of_rabbitmq_causes_a_warning(container, capsys, is_newer):
     ],
 )
 def test_an_unused_data_volume_is_refused(container, capsys, mount, script, named):
-    made = container({"rabbitmq-env.conf": script}, [HOME, mount])
+    made = container({"rabbitmq-env.conf": script, "/bitnami/rabbitmq/mnesia/a": ""}, [HOME, mount])
     with pytest.raises(SystemExit, match="2"):
         check_data_settings(made, made.data_dir())
     assert named in capsys.readouterr().err
 
 
-def test_a_refusal_names_the_node_that_ran_last(container, capsys):
-    stale = SERIAL.replace("@mq", "@0aaa")
-    made = container({stale: "", SERIAL: ""})
-    os.utime(made.root / stale[1:], (0, 0))
+@pytest.mark.parametrize(
+    "mount", ["/bitnami", "/bitnami/rabbitmq/mnesia", f"{HOME}/mnesia/rabbit@other"]
+)
+def test_a_volume_that_rabbitmq_would_not_use_only_warns(container, capsys, mount):
+    made = container({}, [HOME, mount])
+    check_data_settings(made, made.data_dir())
+    assert f"{mount} is not used" in capsys.readouterr().err
+
+
+def test_a_refusal_names_the_node_that_rabbitmq_would_load(container, capsys):
+    made = container({SERIAL.replace("@mq", "@0aaa"): "", SERIAL: ""})
+    os.utime(made.root / SERIAL[1:], (0, 0))
     with pytest.raises(SystemExit, match="2"):
         check_rabbitmq_data(made, made.data_dir())
     assert "rabbit@mq are neither" in capsys.readouterr().err
 
 
+def test_data_of_other_node_names_only_warns_and_names_the_last(container, capsys):
+    stale, last = SERIAL.replace("@mq", "@0aaa"), SERIAL.replace("@mq", "@1bbb")
+    made = container({stale: "", last: ""})
+    os.utime(made.root / stale[1:], (0, 0))
+    check_rabbitmq_data(made, made.data_dir())
+    assert "rabbit@1bbb are neither" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["rabbit@0aaa", "rabbit@$HOSTNAME"])
+def test_the_script_can_name_the_node(container, name):
+    made = container({SERIAL.replace("@mq", "@0aaa"): "", "rabbitmq-env.conf": f"NODENAME={name}"})
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+
+
 def test_an_unfinished_migration_forbids_an_empty_start(container, capsys):
-    files = {SERIAL: "", f"{HOME}/amqbroker.partial/definitions": ""}
+    files = {SERIAL.replace("@mq", "@0aaa"): "", f"{HOME}/amqbroker.partial/definitions": ""}
     made = container(files, AMQBROKER_START_EMPTY="true")
     with pytest.raises(SystemExit, match="2"):
         check_rabbitmq_data(made, made.data_dir())

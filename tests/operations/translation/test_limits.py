@@ -43,3 +43,17 @@ def test_limit_keys_translate_to_their_settings(translate, text, path, value):
 
 def test_connection_max_zero_does_not_become_unlimited(translate):
     assert translate("connection_max = 0").keys("invalid") == ["connection_max"]
+
+
+def test_the_names_of_rabbitmq_4_3_replace_the_older_ones(translate):
+    limits = translate(
+        "channel_max = 9", "max_channels_per_connection = 16", "max_connections = 100"
+    ).config.limits
+    assert (limits.channel_max, limits.connections_max) == (16, 100)
+
+
+def test_a_default_prefetch_is_obeyed_unless_it_is_global(translate):
+    terms = "[{rabbit, [{default_consumer_prefetch, {false, 25}}]}]."
+    assert translate(files={"advanced.config": terms}).config.limits.default_prefetch == 25
+    outcome = translate(files={"advanced.config": terms.replace("false", "true")})
+    assert outcome.keys("unsupported") == ["rabbit.default_consumer_prefetch"]

@@ -54,3 +54,8 @@ def test_metrics_are_served_only_if_rabbitmq_served_them_without_a_login(
 ):
     management = translate(*lines, plugins=plugins).config.management
     assert list(map(str, management.metrics_listeners)) == addresses
+
+
+def test_metrics_for_each_object_are_kept(translate):
+    outcome = translate("prometheus.return_per_object_metrics = true")
+    assert outcome.config.management.metrics_per_object

@@ -30,3 +30,24 @@ def test_unavailable_plugins_are_unsupported_or_unsafe(translate):
     outcome = translate(plugins=["shovel", "mqtt", "trust_store", "firewall"])
     assert outcome.keys("unsupported") == ["rabbitmq_mqtt"]
     assert outcome.keys("unsafe") == ["rabbitmq_trust_store", "rabbitmq_firewall"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "prometheus.filter_aggregated_queue_metrics_pattern = ^amq",
+        "log.connection.level = error",
+        "log.console = false",
+        "log.console.formatter.json.field_map = time:ts",
+        "reverse_dns_lookups = true",
+        "tcp_listen_options.keepalive = true",
+        "cluster_tags.region = east",
+        "prevent_startup_if_node_was_reset = true",
+        "raft.data_dir = /fast",
+        "shovel.topology.predeclared = true",
+        "event_exchange.protocol = amqp_1_0",
+    ],
+)
+def test_a_key_whose_absence_is_noticeable_is_reported(translate, line):
+    outcome = translate(line)
+    assert (outcome.code, outcome.keys("warning")) == (0, [line.split()[0]])

@@ -50,7 +50,6 @@ def test_every_definitions_key_imports_the_file_without_its_links(translate, key
 @pytest.mark.parametrize(
     "lines",
     [
-        ["load_definitions = /etc/definitions/"],
         ["definitions.import_backend = https", "definitions.https.url = https://a.test"],
         ["definitions.skip_if_unchanged = true"],
     ],
