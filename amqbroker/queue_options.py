@@ -549,8 +549,8 @@ _TABLE: Final = [
         CONSUMERS,
         duration_ms(1),
         "If a consumer leaves a message unacknowledged for this many milliseconds, cancel the "
-        "consumer and requeue its messages. For amqplib and Dramatiq's `.DQ` queues, close the "
-        "channel instead. The default is the `limits.consumer_timeout_ms` "
+        "consumer and requeue its messages. Dramatiq's `.DQ` queues and NestJS 11 lose their "
+        "channel too. The default is the `limits.consumer_timeout_ms` "
         "setting.",
         argument_types=ALL_TYPES,
         policy_noun="consumer timeout",

@@ -226,7 +226,8 @@ limits:
   # The same for quorum queues only, as in RabbitMQ 4.3. It applies while consumer_timeout_ms is 0.
   quorum_consumer_timeout_ms: 0
   # Action on a consumer timeout. cancel: requeue the overdue messages and cancel the consumer. close: close the channel with
-  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. amqplib and Dramatiq's .DQ queues always get close.
+  # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. Dramatiq's .DQ queues always get close, and amqplib
+  # does if it has not consumed again 10 seconds after the cancel.
   consumer_timeout_action: cancel
   # Size of each connection's send buffer. While it is full, the connection's consumers receive no more messages.
   outbox_bytes_max: 256KiB

@@ -68,9 +68,8 @@ def offset_for(queue: Queue, message: Message) -> i64:
 
 def belongs_in_base_line(queue: Queue, message: Message) -> bool:
     """Return whether the base line serves as the message's level."""
-    return (
-        queue.shares_base_line and priority_of(message.header, DEFAULT_PRIORITY) == DEFAULT_PRIORITY
-    )
+    header = message.header
+    return queue.shares_base_line and priority_of(header, DEFAULT_PRIORITY) == DEFAULT_PRIORITY
 
 
 def _last_used_phase(queue: Queue, lowest: i64) -> i64:

@@ -185,9 +185,8 @@ class Traffic:
         self.history = History()
 
     def no_ack_deliveries_since(self, sample_number: i64) -> i64:
-        if self.history.first_known() > sample_number:
-            return self.delivered_no_ack
-        return self.delivered_no_ack - self.history.value_at(sample_number, DELIVERED_NO_ACK_INDEX)
+        before = self.history.value_at(sample_number, DELIVERED_NO_ACK_INDEX)
+        return self.delivered_no_ack - (0 if self.history.first_known() > sample_number else before)
 
     def counters(self) -> list[int]:
         """Return all counters, in the order of TRAFFIC_COUNTERS."""

@@ -12,12 +12,6 @@ INTENDED = (
         "New quorum queues have priorities",
     ),
     Intended(
-        "node/timed_out_workers/amqplib",
-        "channel closed",
-        "NestJS 11 ignores a cancel, and looks like any other user of amqplib",
-        "closes the channel of every amqplib consumer",
-    ),
-    Intended(
         "*/latest_readings/findings",
         ["overflow readings"],
         "the broker cannot tell this queue from a work queue that loses jobs",

@@ -13,7 +13,7 @@ from interop.previous_release.tenant import POLL_S
 
 @only_on(NODE)
 def timed_out_workers(tenant):
-    """Workers exceed a stated timeout on a classic queue. Their libraries differ."""
+    """Workers exceed a stated timeout on a classic queue. They can consume again after a cancel."""
     tenant.own_mistakes.add("consumer_timeout")
     for product in ("Pika", "amqplib"):
         tenant.note(product, _outcome_of_timeout(tenant, product))

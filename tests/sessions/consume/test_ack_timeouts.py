@@ -11,6 +11,7 @@ from amqbroker.config import Config, Limits
 from amqbroker.core.definitions.policy_changes import clear_policy, set_policy
 from amqbroker.queues.rules.policies import ALL, Policy
 from amqbroker.sessions.channel import REVOKED_TAGS_MAX
+from amqbroker.sessions.consume.ack_timeouts import RESUBSCRIBE_S
 from tests.support.cases import long_after
 from tests.support.cluster.access import channel
 from tests.support.cluster.memory import MemoryCluster
@@ -246,15 +247,18 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
 @pytest.mark.parametrize("via", ["a", "b"])
 @long_after(
     2,
-    ("queue", "product", "body", "closes"),
+    ("queue", "product", "consumes_again", "ending"),
     [
-        ("jobs.DQ", "pika", b"{}", True),
-        ("jobs", "amqplib", b'{"pattern":"job"}', True),
-        ("jobs", "amqplib", b'{"data":1,"pattern":"job"}', True),
-        ("jobs", "pika", b'{"pattern":"job"}', False),
+        ("jobs.DQ", "pika", False, "close"),
+        ("jobs", "amqplib", False, "later close"),
+        ("jobs", "amqplib", True, "cancel"),
+        ("jobs", "pika", False, "cancel"),
     ],
 )
-def test_a_timeout_closes_the_channels_of_dramatiq_and_amqplib(via, queue, product, body, closes):
+def test_a_timeout_closes_the_channels_of_dramatiq_and_of_an_amqplib_that_stays_cancelled(
+    via, queue, product, consumes_again, ending
+):
+    body = b'{"data":1,"pattern":"job"}'
     cluster = MemoryCluster()
     publisher = channel(cluster, "a")
     publisher.declare_queue(queue, durable=True, arguments={"x-consumer-timeout": 500})
@@ -268,11 +272,16 @@ def test_a_timeout_closes_the_channels_of_dramatiq_and_amqplib(via, queue, produ
     worker.consume(queue, "c")
     worker.expect_delivery(body)
     cluster.advance(0.7)
-    if closes:
-        worker.expect_channel_close(406)
-    else:
+    if ending != "close":
         worker.expect(Basic.Cancel)
-    assert publisher.get_bodies(queue) == [body]
+        if consumes_again:
+            worker.consume(queue, "again")
+            worker.ack(worker.expect_delivery(body).tag)
+        cluster.advance(RESUBSCRIBE_S)
+    if ending == "cancel":
+        worker.expect_nothing()
+    else:
+        worker.expect_channel_close(406)
 
 
 def test_messages_from_basic_get_are_requeued_on_a_timeout(node: MemoryNode, ch: Channel) -> None:
