@@ -276,7 +276,7 @@ encryption:
 memory:
   # Memory usage at which the memory alarm blocks publishers (connection.blocked, "low on memory"). Either a size, such as
   # 512MiB, or a fraction of RAM, such as 0.4 or 40%. In a container or systemd unit with a memory limit, the fraction refers to
-  # that limit.
+  # that limit. The default is at least 64 MiB, because an empty broker takes most of that. Mapped files do not count.
   high_watermark: 0.4
   # Total memory for queued messages. Above it, messages are paged to disk, starting with the tails of the longest queues. The
   # value is capped at half of high_watermark, with a log entry, so that paging starts well before publishers are blocked.

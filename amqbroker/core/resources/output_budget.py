@@ -82,6 +82,8 @@ class OutputBudget(Job):
         self.free_bytes: i64 = FREE_BYTES
         self.used_bytes: i64 = 0
         self.is_exhausted = False
+        # While a disk alarm blocks publishers and restricts the spool, their memory is lent to it.
+        self.is_extended = False
         self.waiting: dict[OutputShare, None] = {}
         self._wakes_left: i64 = 0
 
@@ -93,12 +95,15 @@ class OutputBudget(Job):
         """Account for a change of one share."""
         was_exhausted = self.is_exhausted
         self.used_bytes += size
-        self.is_exhausted = self.used_bytes >= self.limit_bytes
+        self.is_exhausted = self.used_bytes >= self.limit_bytes * (2 if self.is_extended else 1)
         if was_exhausted and not self.is_exhausted:
             self.schedule()
 
     def allowance(self) -> i64:
         """Return how much each receiver may hold although the budget is exhausted."""
+        if self.is_extended:
+            # Each slow download leaves as much room as it takes.
+            return max((3 * self.limit_bytes - self.used_bytes) // 2, self.free_bytes)
         if self.used_bytes >= 2 * self.limit_bytes:
             return self.free_bytes
         return min(self.limit_bytes // 16, SMALL_BYTES)

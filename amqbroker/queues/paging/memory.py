@@ -202,6 +202,8 @@ class Memory:
         self.is_evicting_unacked = False
         # Set during a memory alarm, and while a large body lacks memory (flow/large_bodies.py).
         self.is_scarce = False
+        self.is_disk_low = False  # If set, `spilling_lines` wait, and free nothing.
+        self.huge_read_count = 0  # The reads from disk during which large uploads pause.
         # The lines to page out next: the estimated number of held messages, by line id.
         self.lines_to_evict: dict[int, int] = {}
         # Likewise, the lines whose scheduled or blocked messages are paged out without memory
@@ -312,7 +314,10 @@ class Memory:
         if resident <= self._retry_above_bytes:
             self._retry_above_bytes = min(self._retry_above_bytes, resident + self._retry_growth)
             return False
-        return not self.spilling_lines and not self.is_evicting_unacked
+        return not self._is_paging()
+
+    def _is_paging(self) -> bool:
+        return self.is_evicting_unacked or (bool(self.spilling_lines) and not self.is_disk_low)
 
     def blocks_publishers(self) -> bool:
         """Return whether publishers must be blocked because paging cannot keep up with them."""
@@ -336,7 +341,7 @@ class Memory:
                 break
             self.spill(line, 0)
             excess -= cost
-        return excess
+        return self.excess_bytes() if self.is_disk_low else excess
 
     def page_out_heads(
         self, lines: list[Line], excess: i64, held: HeldIndexes, can_write: bool
@@ -370,7 +375,7 @@ class Memory:
         until memory usage has grown.
         """
         resident = self._resident_bytes()
-        is_paging = is_unfinished or bool(self.spilling_lines) or self.is_evicting_unacked
+        is_paging = is_unfinished or self._is_paging()
         self._retry_growth = max(
             self.bytes_max // PAGING_RETRY_DIVISOR,
             queue_count // 100 * PAGING_RETRY_BYTES_PER_100_QUEUES,

@@ -22,6 +22,7 @@ import anyio
 import anyio.to_thread
 
 from amqbroker.config import Config
+from amqbroker.config.model import Memory
 from amqbroker.core.resources.memory_usage import MemoryUsage
 from amqbroker.errors import DiskError
 from amqbroker.node import Node
@@ -30,6 +31,7 @@ from amqbroker.server.loop.pauses import TICK_S
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import CHUNK_SIZE, LARGE_CHUNK_SIZE, collect
 from amqbroker.server.resources.damage_watch import DamageWatch
+from amqbroker.sessions.flow.large_bodies import READ_MARGIN_DIVISOR
 from amqbroker.store.io.files import DataDirectory
 
 INTERVAL_S: Final = 1.0
@@ -50,21 +52,24 @@ CGROUP: Final = Path("/proc/self/cgroup")
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 # An empty broker takes about this much memory.
 PROCESS_BYTES_MIN: Final = 48 * 1024 * 1024
+# The default watermark is raised to this, as far as it leaves a quarter of the machine free.
+WATERMARK_BYTES_MIN: Final = 64 * 1024 * 1024
+READ_POLL_S: Final = 0.05
 
 logger = logging.getLogger("amqbroker")
 
 
 def resident_bytes() -> int | None:
-    """Return the resident set size of the process, or None if it is unavailable."""
+    """Return the resident set size without mapped files, which the kernel can evict, or None."""
     try:
         descriptor = os.open(STATM, os.O_RDONLY)
         try:
-            pages = int(os.read(descriptor, STATM_BYTES_MAX).split()[1])
+            resident, mapped = map(int, os.read(descriptor, STATM_BYTES_MAX).split()[1:3])
         finally:
             os.close(descriptor)
-    except (OSError, ValueError, IndexError):
+    except (OSError, ValueError):
         return _resident_bytes_without_proc()
-    return pages * os.sysconf("SC_PAGE_SIZE")
+    return (resident - mapped) * os.sysconf("SC_PAGE_SIZE")
 
 
 def _resident_bytes_without_proc() -> int | None:
@@ -123,6 +128,15 @@ class ResourceLimits:
 
     def __init__(self, config: Config, machine_bytes: int) -> None:
         self.memory_bytes_max = config.memory.high_watermark.to_bytes(machine_bytes)
+        if config.memory.high_watermark == Memory().high_watermark:
+            floor = min(WATERMARK_BYTES_MIN, machine_bytes * 3 // 4)
+            self.memory_bytes_max = max(self.memory_bytes_max, floor)
+        if self.memory_bytes_max < WATERMARK_BYTES_MIN:
+            logger.warning(
+                "memory.high_watermark is %d bytes, so even an empty broker may block publishers: "
+                "it needs a watermark of 64 MiB, and 96 MiB of memory",
+                self.memory_bytes_max,
+            )
         if self.memory_bytes_max > machine_bytes:
             logger.warning(
                 "memory.high_watermark is %d bytes, but the machine has only %d: using that as "
@@ -199,6 +213,24 @@ class TrimPolicy:
     def record_trim(self, unaccounted_bytes: int) -> None:
         """Record how many resident bytes remain unaccounted for after a trim."""
         self._retained_bytes = max(0, unaccounted_bytes)
+
+
+async def read_within_memory(
+    node: Node, directory: DataDirectory, name: str, offset: int, length: int
+) -> bytes:
+    """Read part of a segment. A huge part waits for memory, and then pauses the large uploads."""
+    bodies, broker = node.large_bodies, node.broker
+    if length <= broker.alarms.memory_total_bytes // READ_MARGIN_DIVISOR:
+        return await directory.read_at(name, offset, length)
+    while bodies.delays_read(broker, length, resident_bytes() or 0):
+        await anyio.sleep(READ_POLL_S)
+        if trim := find_malloc_trim():
+            await anyio.to_thread.run_sync(trim, 0)
+    broker.memory.huge_read_count += 1
+    try:
+        return await directory.read_at(name, offset, length)
+    finally:
+        broker.memory.huge_read_count -= 1
 
 
 def apply_limits(runner: Runner, config: Config) -> None:

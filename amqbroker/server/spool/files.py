@@ -23,8 +23,8 @@ FILE_BYTES: Final = 32 * 1024 * 1024
 # The files take at most this fraction of the disk space that is not reserved.
 SPACE_DIVISOR: Final = 4
 # The journal keeps this fraction of the free space below `disk.free_limit`, and this minimum.
-JOURNAL_DIVISOR: Final = 4
-JOURNAL_BYTES_MIN: Final = 8 * 1024 * 1024
+JOURNAL_DIVISOR: Final = 2
+JOURNAL_BYTES_MIN: Final = 256 * 1024 * 1024
 LENT_BYTES_MAX: Final = 1024 * 1024 * 1024
 CHUNKS_PER_WRITE: Final = 32
 NONCE_BYTES: Final = 12

@@ -10,7 +10,7 @@ At least two connections get a reservation, so one stalled sender delays nobody 
 could, so a sender that does not use its reservation while others wait is disconnected.
 
 A reservation also waits while it would not fit into the machine beside the memory that is in use.
-The queues page out meanwhile.
+The queues page out meanwhile. A huge read from disk waits in the same way, and goes first.
 
 A memory alarm must not stop the messages that cause it. A reservation that precedes the alarm
 therefore comes with *credit*, the bytes that the connection may publish during the alarm. If
@@ -49,6 +49,8 @@ COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
 # Reservations leave this fraction of the machine's memory free.
 MARGIN_DIVISOR: Final = 8
+# Reads from disk leave this fraction, and are huge if they exceed it.
+READ_MARGIN_DIVISOR: Final = 16
 # A body stops waiting for memory after this many measurements without an upload or paging.
 IDLE_MEASUREMENTS_MAX: Final = 3
 
@@ -82,7 +84,7 @@ class LargeBodies(TimerTarget):
         # The size of all messages at the last measurement, and of the last body completed since.
         self._measured_bytes = self._completed_bytes = 0
         self._idle_measurements = 0
-        self._sustains_alarm = False
+        self._sustains_alarm = self._has_waiting_read = False
         self._pooled_bytes = 0
         self._reserved_bytes = 0
         self._admitted: dict[Client, Upload] = {}
@@ -159,7 +161,8 @@ class LargeBodies(TimerTarget):
             limit: int = broker.alarms.memory_watermark // RESERVED_DIVISOR
             if len(self._admitted) < RESERVATIONS_MIN:
                 limit = self.capacity_bytes
-            if (self._admitted and total > limit) or self._awaits_memory(client):
+            is_full = self._has_waiting_read or (self._admitted and total > limit)
+            if is_full or self._awaits_memory(client):
                 self._schedule_check(broker)
                 return
             upload = self._waiting[client]
@@ -182,11 +185,28 @@ class LargeBodies(TimerTarget):
         broker.memory.is_scarce = True
         return self._idle_measurements < IDLE_MEASUREMENTS_MAX
 
+    def delays_read(self, broker: Broker, size: int, resident_bytes: int) -> bool:
+        """Return whether a huge read lacks memory that may be freed. Ask again until it is False.
+
+        Uploads pause while its copies exist, and must then still fit beside its message.
+        """
+        memory, total = broker.memory, int(broker.alarms.memory_total_bytes)
+        rest = self._reserved_bytes + self._pooled_bytes - self.received_bytes
+        needed = resident_bytes + size + max(size * (self._copies - 1), rest)
+        is_short = needed > total - total // READ_MARGIN_DIVISOR
+        memory.is_scarce |= is_short
+        is_writing = broker.is_disk_behind() and not (memory.is_disk_low or broker.journal.broken)
+        may_free = bool(self._admitted) or is_writing or broker.output_budgets.must_spool()
+        # It waits at least once, so that paging can begin and the heap is trimmed.
+        self._has_waiting_read = is_short and (may_free or not self._has_waiting_read)
+        self._schedule_check(broker)
+        return self._has_waiting_read
+
     def memory_measured(self, broker: Broker) -> None:
         """Grant the reservations that fit now."""
         memory = broker.memory
         self._measured_bytes, self._completed_bytes = int(memory.bytes) + self.received_bytes, 0
-        memory.is_scarce &= bool(self._waiting or self._admitted)
+        memory.is_scarce &= bool(self._waiting or self._admitted or self._has_waiting_read)
         is_paging = memory.blocks_publishers() and not broker.journal.broken
         is_idle = bool(self._waiting) and not (self._admitted or is_paging)
         self._idle_measurements = self._idle_measurements + 1 if is_idle else 0
@@ -238,17 +258,18 @@ class LargeBodies(TimerTarget):
         for client in self._waiting:
             _block_during_alarm(client)
         # An alarm alone closes only a sender that sends nothing at all.
-        progress_min = LARGE_BYTES if self._waiting else 1
+        progress_min = LARGE_BYTES if self._waiting or self._has_waiting_read else 1
+        is_needed = bool(self._waiting) or self._sustains_alarm
         for client, upload in list(self._admitted.items()):
             if client.parser.partial_bytes < upload.size:
                 # Its channel has closed.
                 self._remove(client)
             elif upload.size - upload.checked_size >= progress_min:
                 upload.checked_size, upload.slow_checks = upload.size, 0
-            elif (self._waiting or self._sustains_alarm) and not _is_held_back(client):
+            elif self._has_waiting_read or (is_needed and not _is_held_back(client)):
                 upload.slow_checks += 1
                 if upload.slow_checks >= STALLED_CHECKS:
-                    text = "stalled in a large message while other publishers wait for its memory"
+                    text = "stalled in a large message while other clients wait for its memory"
                     client.close(ConnectionException(RESOURCE_ERROR, text))
         self._admit()
 

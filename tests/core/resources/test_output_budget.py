@@ -79,3 +79,20 @@ def test_a_client_gets_no_message_until_its_spooled_output_is_sent(node, ch, met
     client.set_backed_up(False)
     node.run()
     assert [each.body for each in items(ch)] == [b"m"]
+
+
+@pytest.mark.parametrize("kind", ["consume", "get", "stream"])
+def test_slow_downloads_leave_room_for_others_during_a_disk_alarm(full, kind):
+    ch = ask(full, kind, LARGE)
+    budget = full.broker.output_budgets.clients
+    for _ in range(10):
+        full.node.limit_disk(1000)
+        full.node.disk_measured(0, full.now)
+        client = full.core_client(full.channel().peer)
+        if client.output_share.admits(len(LARGE) * 3 // 2, lambda: None):
+            client.set_unsent(len(LARGE) * 3 // 2)
+    assert 2 * LIMIT < budget.used_bytes < 3 * LIMIT
+    assert budget.allowance() > FREE_BYTES
+    assert [each.body for each in items(ch)] == [LARGE]
+    full.node.disk_measured(1 << 30, full.now)
+    assert budget.allowance() == FREE_BYTES

@@ -50,6 +50,12 @@ def test_resident_memory_is_reported_or_none_if_it_cannot_be_measured(
     assert resident_bytes() is None
 
 
+def test_mapped_files_are_not_counted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    (tmp_path / "statm").write_text("90000 15000 6000 1 0 20000 0\n")
+    monkeypatch.setattr(monitor, "STATM", tmp_path / "statm")
+    assert resident_bytes() == 9000 * os.sysconf("SC_PAGE_SIZE")
+
+
 # The machine's memory.
 
 
@@ -107,6 +113,24 @@ def test_the_default_resource_limits_match_rabbitmq() -> None:
     assert limits.memory_bytes_max == 4 * GIB
     assert limits.disk_free_bytes_min == 50_000_000
     assert limits.queue_bytes_max == 128 * 1024**2
+
+
+@pytest.mark.parametrize(
+    ("memory", "machine_mib", "watermark_mib", "is_too_small"),
+    [
+        (Memory(), 128, 64, False),
+        (Memory(), 96, 64, False),
+        (Memory(), 64, 48, True),
+        (Memory(high_watermark=Amount(share=0.25)), 128, 32, True),
+        (Memory(high_watermark=Amount(0)), 1024, 0, True),
+    ],
+)
+def test_the_default_watermark_exceeds_an_empty_broker_or_the_log_says_so(
+    caplog, memory, machine_mib, watermark_mib, is_too_small
+):
+    limits = ResourceLimits(Config(memory=memory), machine_mib << 20)
+    assert limits.memory_bytes_max == watermark_mib << 20
+    assert ("even an empty broker" in caplog.text) == is_too_small
 
 
 def test_the_disk_limit_may_be_relative_to_memory() -> None:

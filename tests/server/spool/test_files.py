@@ -46,14 +46,14 @@ def test_the_reserved_disk_space_is_not_used(tmp_path):
         SpoolFiles(str(tmp_path), os.close).write([[b"x"]], shutil.disk_usage(tmp_path).total)
 
 
-@pytest.mark.parametrize(("free_mib", "lent_mib"), [(40, 30), (12, 4), (8, 0)])
+@pytest.mark.parametrize(("free_mib", "lent_mib"), [(260, 4), (256, 0), (45, 0)])
 def test_the_journal_keeps_a_part_of_the_lendable_space(tmp_path, monkeypatch, free_mib, lent_mib):
     monkeypatch.setattr(
         os, "statvfs", lambda _: SimpleNamespace(f_bavail=free_mib, f_frsize=1 << 20)
     )
     files, limit, chunks = (
         SpoolFiles(str(tmp_path), os.close),
-        50 << 20,
+        1 << 30,
         [[bytes(1 << 20)]] * lent_mib,
     )
     with pytest.raises(OSError, match="too little disk space"):

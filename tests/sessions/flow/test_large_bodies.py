@@ -2,12 +2,15 @@
 
 import sys
 from random import Random
+from types import SimpleNamespace
 
+import anyio
 import pytest
 from pamqp import body, commands, header
 from pamqp.frame import marshal
 
 from amqbroker.core.resources.memory_usage import MemoryUsage
+from amqbroker.server.resources import monitor
 from amqbroker.server.resources.monitor import with_swap_bytes
 from amqbroker.sessions.flow.large_bodies import IDLE_MEASUREMENTS_MAX, LARGE_BYTES, STALLED_CHECKS
 from amqbroker.wire.parser import HUGE_BODY_BYTES, Parser
@@ -265,6 +268,54 @@ def test_an_upload_waits_for_another_if_the_memory_in_use_leaves_room_for_only_o
     assert second.is_paused()
     measure(node, 5 * SIZE)
     assert second.send()
+
+
+def delays_read(node, resident=6 * SIZE):
+    """Ask for a read that fits into the machine unless 6 * SIZE are resident."""
+    node.broker.alarms.memory_total_bytes = 8 * SIZE
+    return node.node.large_bodies.delays_read(node.broker, SIZE, resident)
+
+
+def test_a_read_that_does_not_fit_waits_for_an_upload_and_precedes_the_next(node):
+    first = Sender(node, 20)
+    assert not delays_read(node, 5 * SIZE)
+    assert all(delays_read(node) for _ in range(5))
+    second = Sender(node, 20)
+    assert first.send()
+    assert second.is_paused()
+    assert not delays_read(node)
+    measure(node, SIZE)
+    assert second.send()
+
+
+def test_a_read_does_not_wait_for_memory_that_nothing_can_free(node):
+    assert [delays_read(node), delays_read(node)] == [True, False]
+
+
+@pytest.mark.parametrize("has_disk_alarm", [False, True])
+def test_a_stalled_upload_cannot_stop_the_consumers_that_need_its_memory(node, has_disk_alarm):
+    sender = Sender(node, 20)
+    node.node.limit_disk(1000 * has_disk_alarm)
+    node.node.disk_measured(0, node.now)
+    for _ in range(STALLED_CHECKS + 1):
+        is_delayed = delays_read(node)
+        node.advance(1)
+    assert is_delayed
+    assert sender.ch.peer.expect(commands.Connection.Close).reply_code == 506
+    assert not delays_read(node)
+
+
+@pytest.mark.parametrize(("size", "pauses"), [(SIZE, True), (SIZE // 4, False)])
+def test_uploads_pause_during_a_huge_read(node, monkeypatch, size, pauses):
+    async def read_at(_name, _offset, length):
+        assert sender.is_paused() == pauses
+        return bytes(length)
+
+    monkeypatch.setattr(monitor, "resident_bytes", lambda: SIZE)
+    sender, directory = Sender(node, 20), SimpleNamespace(read_at=read_at)
+    node.broker.alarms.memory_total_bytes = 8 * SIZE
+    assert len(anyio.run(monitor.read_within_memory, node.node, directory, "", 0, size)) == size
+    assert sender.send()
 
 
 def test_queues_page_out_for_an_upload_which_then_stops_waiting():
