@@ -297,10 +297,9 @@ def test_a_stalled_upload_cannot_stop_the_consumers_that_need_its_memory(node, h
     sender = Sender(node, 20)
     node.node.limit_disk(1000 * has_disk_alarm)
     node.node.disk_measured(0, node.now)
-    for _ in range(STALLED_CHECKS + 1):
-        is_delayed = delays_read(node)
+    for _ in range(STALLED_CHECKS):
+        assert delays_read(node)
         node.advance(1)
-    assert is_delayed
     assert sender.ch.peer.expect(commands.Connection.Close).reply_code == 506
     assert not delays_read(node)
 
