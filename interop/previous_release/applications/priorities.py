@@ -56,3 +56,5 @@ def urgent_tasks(tenant):
     except ChannelClosedByBroker as error:
         order = error.reply_code
     tenant.check("order with x-max-priority", order, [1, 0])
+    tenant.await_phase(Phase.FINDINGS)
+    tenant.check("findings", tenant.findings(), [])
