@@ -317,7 +317,8 @@ def check_anonymous_volume() -> None:
     service = Service(ORIGINAL, {})
     service.start()
     assert service.publish() == 0
-    host = service.execute("hostname").strip()
+    # In the official image, other users can list the nodes.
+    host = service.execute(f"chmod 755 {RABBITMQ_DATA}/mnesia; hostname").strip()
     service.image = REPLACEMENT
     service.start()
     service.expect_notes("warning: RabbitMQ's users")

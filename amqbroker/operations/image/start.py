@@ -146,7 +146,9 @@ def _restart_as_rabbitmq(container: Container, data: Path) -> None:
     # Links are not followed, because an unprivileged user may have placed them.
     for volume in (container.rabbitmq_dir, container.rabbitmq_dir / "mnesia"):
         with suppress(OSError):
-            if ~volume.lstat().st_mode & (stat.S_IROTH | stat.S_IXOTH):
+            # During a migration, RabbitMQ may be using the volume as another user.
+            is_shared = volume.lstat().st_uid != 0 and any(container.mnesia_base.glob("*@*"))
+            if not is_shared and ~volume.lstat().st_mode & (stat.S_IROTH | stat.S_IXOTH):
                 os.lchown(volume, user.pw_uid, -1)
     with suppress(OSError):
         if data.resolve() == data.absolute():

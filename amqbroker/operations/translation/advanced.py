@@ -12,7 +12,7 @@ from typing import Final
 from urllib.parse import quote
 
 from amqbroker.operations.translation.erlang_terms import Term, TermError
-from amqbroker.operations.translation.state import Entry, Translation, Verdict, key_pattern
+from amqbroker.operations.translation.state import ALIASES, Entry, Translation, Verdict, key_pattern
 
 _SAME_NAME: Final = key_pattern(
     "rabbit.(auth_backends|auth_mechanisms|loopback_users|ssl_options|ssl_cert_login_from)"
@@ -72,7 +72,7 @@ def add_terms(translation: Translation, file: str, applications: tuple[Term, ...
             converted = list(_convert(key, value))
             for replaced in translation.find(f"{key} {key}.**"):
                 translation.report(Verdict.NO_EFFECT, f"overridden by {where}", replaced)
-                translation.entries.pop(replaced.key, None)
+                del translation.entries[ALIASES.get(replaced.key, replaced.key)]
             for each_key, term in converted:
                 translation.add(Entry(each_key, term.text, f"{file}:{term.line}"))
 

@@ -14,7 +14,7 @@ INTEGER_MAX: Final = 2_147_483_647
 # One part of a key. A backslash escapes a dot inside it.
 _WORD: Final = r"(?:\\\.|[^.])+"
 # The names of RabbitMQ 4.3. Their entries are found by the older names.
-_ALIASES = {"max_connections": "connection_max", "max_channels_per_connection": "channel_max"}
+ALIASES = {"max_connections": "connection_max", "max_channels_per_connection": "channel_max"}
 
 
 class Entry(NamedTuple):
@@ -92,9 +92,12 @@ class Translation:
 
     def add(self, entry: Entry) -> None:
         """Add an entry, which replaces an earlier one with the same key."""
-        key = _ALIASES.get(entry.key, entry.key)
-        if self.get(key) != entry:
-            self.report(Verdict.NO_EFFECT, f"overridden by {entry.where}", self.get(key))
+        key = ALIASES.get(entry.key, entry.key)
+        other = self.get(key)
+        if other and other.key in ALIASES and entry.key == key:
+            entry, other = other, entry  # The newer name wins in either order.
+        if other != entry:
+            self.report(Verdict.NO_EFFECT, f"overridden by {entry.where}", other)
         self.entries[key] = entry
 
     def get(self, key: str) -> Entry | None:

@@ -50,6 +50,10 @@ def test_the_names_of_rabbitmq_4_3_replace_the_older_ones(translate):
         "channel_max = 9", "max_channels_per_connection = 16", "max_connections = 100"
     ).config.limits
     assert (limits.channel_max, limits.connections_max) == (16, 100)
+    lines = ("max_channels_per_connection = 16", "channel_max = 9")
+    assert translate(*lines).config.limits.channel_max == 16
+    files = {"advanced.config": "[{rabbit, [{channel_max, 4}]}]."}
+    assert translate(*lines, files=files).config.limits.channel_max == 4
 
 
 def test_a_default_prefetch_is_obeyed_unless_it_is_global(translate):
