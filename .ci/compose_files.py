@@ -281,7 +281,7 @@ def migrate(code: int = 0, **variables: str) -> None:
         "ADMIN_PASSWORD": "changed",
     } | variables
     run("docker-compose", "-f", RECIPE, "run", "-T", "migrate", code=code, **variables)
-    run("docker-compose", "-f", RECIPE, "down", "--remove-orphans", "-t", "60", **variables)
+    run("docker-compose", "-f", RECIPE, "down", "--remove-orphans", **variables)
 
 
 def check_migration() -> None:

@@ -18,6 +18,7 @@ services:
       test: bash -c '</dev/tcp/127.0.0.1/5672 && </dev/tcp/127.0.0.1/15672'
       interval: 5s
       retries: 120
+    stop_grace_period: 2m
 
   migrate:
     image: amqbroker-rabbitmq
