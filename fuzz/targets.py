@@ -20,12 +20,12 @@ from amqbroker.message import Message
 from amqbroker.node import Node, PeerInfo
 from amqbroker.store.format.records import JOURNAL_MAGIC, file_header
 from amqbroker.store.journal.journal import Journal
-from amqbroker.store.recovery.replay import recover_from_bytes
 from amqbroker.wire import properties
 from amqbroker.wire.commands import Ack, Method
 from amqbroker.wire.methods import encode_method
 from amqbroker.wire.parser import Parser
 from fuzz.streams import Stream
+from tests.support.store.replay import recover_from_bytes
 
 SINGLE: Final = tuple(bytes([octet]) for octet in range(256))
 FRAME_SIZE_MAX: Final = 4096

@@ -15,11 +15,6 @@ STATES_WITH_COLUMNS: Final = (BLOCKED, DELAYED, UNACKNOWLEDGED, DEAD_LETTERING, 
 COUNT_COLUMN_BY_STATE: Final = {state: f"messages_{state}" for state in STATES_WITH_COLUMNS}
 BYTES_COLUMN_BY_STATE: Final = {state: f"message_bytes_{state}" for state in STATES_WITH_COLUMNS}
 AGE_COLUMN_BY_STATE: Final = {state: f"oldest_{state}_s" for state in STATES_WITH_COLUMNS}
-STATE_COLUMNS: Final = (
-    *COUNT_COLUMN_BY_STATE.values(),
-    *BYTES_COLUMN_BY_STATE.values(),
-    *AGE_COLUMN_BY_STATE.values(),
-)
 # Maps the name of each total that RabbitMQ does not report to the message state that it counts.
 TOTALS: Final = {
     COUNT_COLUMN_BY_STATE[state]: state for state in (BLOCKED, DELAYED, DEAD_LETTERING, SCHEDULED)

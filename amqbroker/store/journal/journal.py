@@ -176,17 +176,14 @@ class Journal:
         self._file_bytes: i64 = FILE_HEADER_BYTES
         self._file_crc = header_crc(self.format.header(JOURNAL_MAGIC, file_number))
 
-    def require_feature(self, feature: int) -> bool:
-        """Mark the data directory with a feature (see store/format/features.py). Return whether it
-        is new.
+    def require_feature(self, feature: int) -> None:
+        """Mark the data directory with a feature (see store/format/features.py).
 
         Call this before storing anything that depends on the feature. The next record starts a
         journal file that older releases refuse. The directory keeps the feature permanently.
         """
-        if self.format.features & feature:
-            return False
-        self.format = self.format.with_feature(feature)
-        return True
+        if not self.format.features & feature:
+            self.format = self.format.with_feature(feature)
 
     def rotate_key(self) -> None:
         """Encrypt all further data with the keyring's first key, which must have just changed.

@@ -799,15 +799,3 @@ def live_by_file(entries: list[Entry]) -> dict[int, int]:
         count += 1
     live[file] = live.get(file, 0) + count
     return live
-
-
-def recover_from_bytes(
-    snapshot: bytes | None, files: list[tuple[int, bytes]], keyring: Keyring | None = None
-) -> Recovered:
-    """Recover the state from an optional snapshot and journal files, given oldest first."""
-    recovery = Recovery(keyring)
-    if snapshot is not None:
-        recovery.add_snapshot(snapshot)
-    for number, data in files:
-        recovery.add_file(number, data, number == files[-1][0])
-    return recovery.finish()

@@ -15,12 +15,13 @@ from amqbroker.message import Entry
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.types import CLASSIC_TYPE
 from amqbroker.store.journal.journal import Journal
-from amqbroker.store.recovery.replay import Problem, Recovered, RecoveredFile, recover_from_bytes
+from amqbroker.store.recovery.replay import Problem, Recovered, RecoveredFile
 from amqbroker.wire.tables import decode_table, encode_table
 from tests.support.factories import Restartable, make_broker, make_message
 from tests.support.messages import PERSISTENT
 from tests.support.node import MemoryNode
 from tests.support.peer import Channel
+from tests.support.store.replay import recover_from_bytes
 
 clean_or_not = pytest.mark.parametrize("clean", [True, False], ids=["clean", "unclean"])
 

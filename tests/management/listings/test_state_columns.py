@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from prometheus_client.parser import text_string_to_metric_families
 
 from amqbroker import cli, testing
-from amqbroker.management.listings.state_columns import STATE_COLUMNS
+from amqbroker.management.listings import state_columns
 from tests.support.admin.api import Api
 from tests.support.polling import WAIT_S
 
@@ -32,6 +32,12 @@ ARGUMENTS = {
 }
 JOBS = "queues/%2F/jobs"
 LOOK = {"count": 10, "ackmode": "ack_requeue_true", "encoding": "auto"}
+
+STATE_COLUMNS = (
+    *state_columns.COUNT_COLUMN_BY_STATE.values(),
+    *state_columns.BYTES_COLUMN_BY_STATE.values(),
+    *state_columns.AGE_COLUMN_BY_STATE.values(),
+)
 
 
 def fill(channel):

@@ -22,7 +22,7 @@ def store_with_streams() -> Store:
     store = Store(FakeDisk())
     store.publish(b"before", 1)
     store.commit()
-    assert store.journal.require_feature(STREAMS)
+    store.journal.require_feature(STREAMS)
     store.journal.define(b"stream", b"definition")
     return store
 
@@ -48,7 +48,7 @@ def test_a_feature_flag_survives_restarts_and_compaction() -> None:
     store = store_with_streams()
     store.commit()
     store = Store(store.disk)
-    assert not store.journal.require_feature(STREAMS)
+    assert store.journal.format.features & STREAMS
     store.settle(*store.recovered.messages[1])
     store.commit()
     assert versions(store.disk) == {

@@ -11,10 +11,10 @@ from amqbroker.store.format.records import (
 )
 from amqbroker.store.journal.journal import PENDING_RANGES_MAX, Batch, Journal
 from amqbroker.store.journal.queue_log import QueueLog
-from amqbroker.store.recovery.replay import recover_from_bytes
 from tests.store.decoding import records_of
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import Store, bodies, make_message, take
+from tests.support.store.replay import recover_from_bytes
 from tests.support.store.segments import SegmentStore
 
 

@@ -25,10 +25,11 @@ from amqbroker.store.format.records import (
 )
 from amqbroker.store.journal.local_records import local_key
 from amqbroker.store.recovery.inspect import inspect_directory
-from amqbroker.store.recovery.replay import Recovered, recover_from_bytes
+from amqbroker.store.recovery.replay import Recovered
 from tests.support.store.fake_disk import FakeDisk
 from tests.support.store.journal import SEED, Store, bodies, make_message
 from tests.support.store.keys import flipped
+from tests.support.store.replay import recover_from_bytes
 
 
 def recover(disk: FakeDisk) -> Recovered:

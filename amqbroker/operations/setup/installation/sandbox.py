@@ -14,6 +14,7 @@ from amqbroker.operations.setup.files import read_if_present
 from amqbroker.operations.setup.installation import services
 from amqbroker.operations.setup.installation.changes import Changes
 
+_OTHER_UNIT_DIRECTORIES: Final = ("/usr/lib/systemd/system", "/run/systemd/system")
 # The directives that another process can share with a running broker.
 _SHARED: Final = re.compile(
     r"User|\w*Groups?|Environment\w*|WorkingDirectory|StateDirectory\w*|NoNewPrivileges|\w+Paths"
@@ -35,15 +36,8 @@ class Sandbox:
         self.user = user
         path = changes.unit_directory / services.BROKER
         texts = [changes.writes.get(path) or read_if_present(path) or ""]
-        drop_ins = {
-            each.name: each
-            for directory in (
-                Path("/usr/lib/systemd/system"),
-                Path("/run/systemd/system"),
-                path.parent,
-            )
-            for each in directory.glob(f"{path.name}.d/*.conf")
-        }
+        directories = (*map(Path, _OTHER_UNIT_DIRECTORIES), path.parent)
+        drop_ins = {x.name: x for each in directories for x in each.glob(f"{path.name}.d/*.conf")}
         texts += [read_if_present(drop_ins[name]) or "" for name in sorted(drop_ins)]
         found = re.findall(r"^\s*(\w+) *= *(.*)", "\n".join(texts).replace("\\\n", " "), re.M)
         shared = [f"{key}={value.strip()}" for key, value in found if _SHARED.fullmatch(key)]
@@ -60,12 +54,9 @@ class Sandbox:
         with NamedTemporaryFile("w+", errors="replace", dir=directory) as output:
             if services.has_systemd():
                 # Waiting for a oneshot service needs no D-Bus, unlike --wait and --pipe.
-                properties = [
-                    *self._properties,
-                    "Type=oneshot",
-                    f"StandardError=append:{output.name}",
-                ]
-                properties += ["StandardOutput=null", *([] if user else ["User=nobody", "Group=0"])]
+                properties = [*self._properties, "Type=oneshot", "StandardOutput=null"]
+                properties.append(f"StandardError=append:{output.name}")
+                properties += [] if user else ["User=nobody", "Group=0"]
                 options = [f"--property={each}" for each in properties]
                 command, user = ("systemd-run", "--quiet", "--collect", *options, *command), None
             done = subprocess.run(

@@ -56,13 +56,10 @@ _READ_ONLY: Final = ("/usr", "/etc", "/boot", "/efi")
 
 
 def command_line(unit: str, layout: Layout) -> str:
+    program = " ".join([_plain(PROGRAM[0]), *PROGRAM[1:]])
     if unit == ZOOKEEPER:
-        return f"{_program()} zookeeper {layout.config / ZOOKEEPER_CONFIG}"
-    return f"{_program()} --config {layout.config / BROKER_CONFIG}"
-
-
-def _program() -> str:
-    return " ".join([_plain(PROGRAM[0]), *PROGRAM[1:]])
+        return f"{program} zookeeper {layout.config / ZOOKEEPER_CONFIG}"
+    return f"{program} --config {layout.config / BROKER_CONFIG}"
 
 
 def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
@@ -82,7 +79,7 @@ def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
         # Each writable path of `strict` is a mount, and a backup cannot hard-link across mounts.
         protection = "ProtectSystem=full\nProtectHome=yes"
         settings = [
-            f"ExecReload={_program()} ctl --config {layout.config / BROKER_CONFIG} reload",
+            f"ExecReload={' '.join(PROGRAM)} ctl --config {layout.config / BROKER_CONFIG} reload",
             "Type=notify",
             "TimeoutStartSec=infinity",
             "# A restart cannot fix an invalid configuration.",
