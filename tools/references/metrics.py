@@ -27,7 +27,7 @@ A total decreases when a channel closes or a queue is deleted, so compute overal
 """
 FINDINGS = """\
 Only objects with a problem have a series, up to 100 of each kind. The labels are `kind`, `vhost`,
-and `queue`, `exchange`, or `link` and `type`. [The runbook](../RUNBOOK.md) explains the kinds. A
+and `queue`, `exchange`, or `link` and `type`. [Findings](FINDINGS.md) explains the kinds. A
 series stays for an hour after messages were dropped, and for a day after they were lost.
 """
 CERTIFICATES = """\

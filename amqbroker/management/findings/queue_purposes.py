@@ -2,7 +2,7 @@
 
 No queue declares its purpose, so it is inferred from the queue's name, its options, and its oldest
 and newest messages. If in doubt, it is a work queue: a false alarm is better than a hidden outage.
-docs/RUNBOOK.md states the rules for operators.
+docs/reference/FINDINGS.md states the rules for operators.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ def test_every_kind_is_worded_and_documented():
     declared = {each for each in constants if isinstance(each, str) and each.isidentifier()}
     declared |= {each.name for each in reasons.ALL if each not in reasons.WITHOUT_FINDING}
     assert declared - {*kinds.SEVERITIES, kinds.DEAD_LETTERS, kinds.OVERTAKEN} == set(TEMPLATES)
-    runbook = (Path(__file__).parents[3] / "docs/RUNBOOK.md").read_text(encoding="utf-8")
+    runbook = (Path(__file__).parents[3] / "docs/reference/FINDINGS.md").read_text(encoding="utf-8")
     table = runbook.partition("## Kinds of findings")[2]
     for kind in set(TEMPLATES) - {kinds.PAUSED_VARIANT}:
         (found,), _ = summarize([row(kind)])

@@ -22,7 +22,7 @@ const COLUMNS = [
   {
     title: "Source",
     className: "name",
-    cell: ({ vhost, source }) => (source ? link(["exchanges", vhost, source], source) : muted("(default exchange)")),
+    cell: ({ vhost, source }) => (source ? link(["exchanges", vhost, source], source) : muted("amq.default")),
   },
   {
     title: "Destination",

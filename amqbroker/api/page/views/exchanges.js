@@ -16,7 +16,7 @@ import { findingsOf, objectFindingsCard } from "./findings.js";
 import { publishButton } from "./publish.js";
 import { vhostNames } from "./vhosts.js";
 
-const DEFAULT_LABEL = "(default exchange)";
+const DEFAULT_NAME = "amq.default";
 
 const features = (data) => [
   badge(data.durable ? "Durable" : "Transient"),
@@ -32,7 +32,7 @@ const COLUMNS = [
     title: "Name",
     key: "name",
     className: "name",
-    cell: ({ vhost, name }) => link(["exchanges", vhost, name || "amq.default"], name || DEFAULT_LABEL),
+    cell: ({ vhost, name }) => link(["exchanges", vhost, name || DEFAULT_NAME], name || DEFAULT_NAME),
   },
   VHOST_COLUMN,
   { title: "Type", key: "type", cell: (row) => row.type },
@@ -100,7 +100,7 @@ export async function exchange([vhost, name]) {
   const [data, bindings] = await Promise.all([get(resource), get(`${resource}/bindings/source`)]);
   const report = await findingsOf("exchange", vhost, data.name);
   return {
-    title: data.name || DEFAULT_LABEL,
+    title: data.name || DEFAULT_NAME,
     badges: badges(badge(data.type, "accent"), features(data)),
     description: `Virtual host: ${vhost}`,
     actions: [

@@ -51,7 +51,7 @@ function brokerOf(uri) {
 // One end of a link: a queue or an exchange, above the broker that has it.
 function end(uri, queue, exchange) {
   if (!uri) return muted("–");
-  const other = exchange === undefined ? muted("Original exchange") : [exchange || "(default)", " ", badge("exchange")];
+  const other = exchange === undefined ? muted("Original exchange") : [exchange || "amq.default", " ", badge("exchange")];
   return [queue ?? other, h("small", { title: uri }, brokerOf(uri))];
 }
 

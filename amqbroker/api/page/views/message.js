@@ -95,7 +95,7 @@ function deathItem(death, vhost) {
   const { queue, count, attempts, time, exchange, "routing-keys": keys } = death;
   const facts = [
     typeof time === "number" && dateTime(time * 1000),
-    isString(exchange) && `exchange ${exchange || "(default)"}`,
+    isString(exchange) && `exchange ${exchange || "amq.default"}`,
     Array.isArray(keys) && `routing key ${keys.map(display).join(", ")}`,
     "original-expiration" in death && `TTL ${display(death["original-expiration"])} ms`,
   ];

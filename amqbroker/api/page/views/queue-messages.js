@@ -88,7 +88,7 @@ const DELIVERY_COLUMNS = [
       name ? link(["connections", name.replace(/ \(\d+\)$/, "")], name) : "HTTP or internal client",
   },
   { title: "Consumer tag", cell: (row) => row.consumer_tag || "basic.get" },
-  { title: "Exchange", cell: (row) => (row.exchange === null ? "(on disk)" : row.exchange || "(default)") },
+  { title: "Exchange", cell: (row) => (row.exchange === null ? "(on disk)" : row.exchange || "amq.default") },
   { title: "Routing key", cell: (row) => row.routing_key },
   { title: "Redelivered", cell: (row) => (row.redelivered ? "Yes" : "No") },
   { title: "Age", numeric: true, cell: (row) => duration(row.age_s) },
