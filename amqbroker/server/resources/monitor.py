@@ -31,7 +31,7 @@ from amqbroker.server.loop.pauses import TICK_S
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import CHUNK_SIZE, LARGE_CHUNK_SIZE, collect
 from amqbroker.server.resources.damage_watch import DamageWatch
-from amqbroker.sessions.flow.large_bodies import READ_MARGIN_DIVISOR
+from amqbroker.sessions.flow.large_bodies import COPIES, MARGIN_DIVISOR
 from amqbroker.store.io.files import DataDirectory
 
 INTERVAL_S: Final = 1.0
@@ -220,7 +220,7 @@ async def read_within_memory(
 ) -> bytes:
     """Read part of a segment. A huge part waits for memory, and then pauses the large uploads."""
     bodies, broker = node.large_bodies, node.broker
-    if length <= broker.alarms.memory_total_bytes // READ_MARGIN_DIVISOR:
+    if COPIES * length <= broker.alarms.memory_total_bytes // MARGIN_DIVISOR:
         return await directory.read_at(name, offset, length)
     while bodies.delays_read(broker, length, resident_bytes() or 0):
         await anyio.sleep(READ_POLL_S)

@@ -47,10 +47,8 @@ CREDIT_FACTOR: Final = 2
 # The copies of a body that exist while it is joined or read from disk, or while it is encrypted.
 COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
-# Reservations leave this fraction of the machine's memory free.
+# Reservations and reads from disk leave this fraction of the machine's memory free.
 MARGIN_DIVISOR: Final = 8
-# Reads from disk leave this fraction, and are huge if they exceed it.
-READ_MARGIN_DIVISOR: Final = 16
 # A body stops waiting for memory after this many measurements without an upload or paging.
 IDLE_MEASUREMENTS_MAX: Final = 3
 
@@ -193,7 +191,7 @@ class LargeBodies(TimerTarget):
         memory, total = broker.memory, int(broker.alarms.memory_total_bytes)
         rest = self._reserved_bytes + self._pooled_bytes - self.received_bytes
         needed = resident_bytes + size + max(size * (self._copies - 1), rest)
-        is_short = needed > total - total // READ_MARGIN_DIVISOR
+        is_short = needed > total - total // MARGIN_DIVISOR
         memory.is_scarce |= is_short
         is_writing = broker.is_disk_behind() and not (memory.is_disk_low or broker.journal.broken)
         may_free = bool(self._admitted) or is_writing or broker.output_budgets.must_spool()

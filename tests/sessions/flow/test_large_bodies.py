@@ -278,7 +278,7 @@ def delays_read(node, resident=6 * SIZE):
 
 def test_a_read_that_does_not_fit_waits_for_an_upload_and_precedes_the_next(node):
     first = Sender(node, 20)
-    assert not delays_read(node, 5 * SIZE)
+    assert not delays_read(node, 4 * SIZE)
     assert all(delays_read(node) for _ in range(5))
     second = Sender(node, 20)
     assert first.send()
