@@ -410,12 +410,15 @@ class Broker:
     def _next_deliveries(self, channel, view):
         return filter(None, [view.next_delivery(channel)])
 
+    def _deliverable(self, queue):
+        return queue.candidates()
+
     def _replay(self, channel, shown, view, served):
         consumer = channel.consumers.get(shown.consumer)
         if not consumer or (self.settlements and consumer.queue.name in DEAD_QUEUES):
             return False
         queue = consumer.queue
-        message = next(filter(shown.is_of, queue.candidates()), None)
+        message = next(filter(shown.is_of, self._deliverable(queue)), None)
         if not message or consumer not in queue.takers():
             return False
         shown.check(message, queue.rules)

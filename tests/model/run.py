@@ -26,7 +26,7 @@ SLACK_MS = 10
 class Run(Driver):
     """The node, the model, and the test's connections to the node."""
 
-    witness_type = "classic"
+    witness_arguments = (("x-queue-type", "classic"),)
     is_quick = False  # whether to skip the passive declares of unchanged queues
     has_tasks = False
     wrong_acks = 0
@@ -58,9 +58,7 @@ class Run(Driver):
         self.peers, self.wires = {}, {}
         self._declared_rows = {}
         self.observer = self.node.memory_node.channel()
-        self.observer.declare_queue(
-            WITNESS, durable=True, arguments={"x-queue-type": self.witness_type}
-        )
+        self.observer.declare_queue(WITNESS, durable=True, arguments=dict(self.witness_arguments))
         for key in DEAD_QUEUES:
             self.observer.bind(WITNESS, DEAD_LETTER_EXCHANGE, key)
 

@@ -5,7 +5,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
-from pamqp.commands import Basic
+from pamqp.commands import Basic, Connection
 from pamqp.frame import marshal
 
 from interop.previous_release import raw
@@ -42,7 +42,12 @@ def task_backlog(tenant):
     await_ready_count(tenant, QUEUE, lambda ready: ready == accepted.total())
     if tenant.deployment.layout == OVERLAPPING:
         tenant.await_phase(Phase.WORKERS_RETURN)
-    received = Counter(itertools.islice(raw.bodies(raw.subscribe(tenant, QUEUE)), accepted.total()))
+    connected = raw.subscribe(tenant, QUEUE)
+    bodies = raw.bodies(connected)
+    received = Counter(itertools.islice(bodies, accepted.total()))
+    # Without a close, the broker would rightly doubt that the tasks were processed.
+    connected.sendall(marshal(Connection.Close(200, "", 0, 0), 0))
+    assert raw.gets_reply(connected)
     tenant.check("lost tasks", (accepted - received).total(), 0)
 
 

@@ -14,7 +14,7 @@ DIFFERENCES = (
     "Order across nodes",  # _next_deliveries, _pass_on, close_elsewhere
     "Credit in flight",  # hides_waiting, lacks_credit, shares.py
     "Nacks in flight",  # publish
-    "Uncommitted messages",  # publish, uncommitted, Queue.awaits_commit
+    "Uncommitted messages",  # publish, uncommitted, _deliverable, Queue.awaits_commit
     "Commits in two steps",  # Channel.commit
     "Approved batches",  # _must_wait, _must_refuse
     "Urgent errors",  # cross_urgent_error, bursts.play
@@ -160,6 +160,19 @@ class ClusterBroker(Broker):
             consumer = channel.consumers.get(shown.consumer)
             firsts.setdefault(consumer and (consumer.queue, consumer.no_ack), shown)
         return firsts.values() if self.order.follows_hints else self.order.arrange(firsts.values())
+
+    def _deliverable(self, queue):
+        """Also yield the messages that only newer, uncommitted and more urgent ones precede."""
+        yield from queue.candidates()
+        if queue.next() and queue.awaits_commit() and queue.rules.has_priorities():
+            ahead = []
+            for each in queue.having(WAITING):
+                is_older = ahead and each.place[-1] < min(other.place[-1] for other in ahead)
+                if is_older and not queue.has_expired(each):
+                    yield each
+                if each in self._waiting_before:
+                    return
+                ahead.append(each)
 
     def _arrange_routes(self, letters, view):
         return self._arrange_arrivals(letters, view, lambda letter: letter.content.identity())

@@ -18,7 +18,7 @@ UNTIMED_FEATURES = [*PLAIN_FEATURES, "length", "bytes", "overflow", "groups", ru
 
 
 class MaintenanceRun(ClusterRun):
-    witness_type = "quorum"
+    witness_arguments = (("x-queue-type", "quorum"), ("x-strict-priorities", False))
     countdowns_ms = (-80, 7_200_000, 7_200_000)  # only `deliver_now` ends the long ones
 
     def choose_features(self):
