@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import pika
-from testcontainers.rabbitmq import RabbitMqContainer
+from testcontainers.community.rabbitmq import RabbitMqContainer
 
 ROOT = Path(__file__).parents[1]
 sys.path.append(str(ROOT))
