@@ -126,19 +126,20 @@ def disable(option, patch):
         def get(self, key, default=None):
             return default if key in keys else super().get(key, default)
 
-    def convert(owner, parameter):
-        original = owner.__init__
+    def convert(owner, parameter, method="__init__"):
+        original = getattr(owner, method)
         signature = inspect.signature(original)
 
         def init(*arguments, **named):
             bound = signature.bind(*arguments, **named)
             bound.arguments[parameter] = Table(bound.arguments[parameter])
-            original(*bound.args, **bound.kwargs)
+            return original(*bound.args, **bound.kwargs)
 
-        patch(owner, "__init__", init)
+        patch(owner, method, init)
 
-    for owner in (Queue, Settings, Rules):
+    for owner in (Queue, Rules):
         convert(owner, "arguments")
+    convert(Settings, "arguments", "__new__")
     convert(Policy, "definition")
 
 
