@@ -37,6 +37,8 @@ READY = "Server startup complete"
 WAIT_S = 300
 OWN_DATA = "/var/lib/amqbroker"
 RABBITMQ_DATA = "/var/lib/rabbitmq"
+# In the official image, unlike in Debian's package, other users can list the nodes.
+SHOW_NODES = f"chmod 755 {RABBITMQ_DATA}/mnesia"
 GUEST = {"environment": {"RABBITMQ_DEFAULT_USER": "guest"}, "login": ["guest", "guest", "/"]}
 COMPOSE_KEYS = ("user", "command", "hostname", "cap_drop", "cap_add", "read_only")
 SCRATCH = tempfile.TemporaryDirectory()
@@ -293,7 +295,7 @@ def check_migration() -> None:
     theirs.mounts = ours.mounts
     volume = {"VOLUME": str(ours.mounts[RABBITMQ_DATA]), "OLD_HOST": "mq"}
     with theirs.up():
-        theirs.execute("rabbitmqctl change_password app changed")
+        theirs.execute(f"{SHOW_NODES}; rabbitmqctl change_password app changed")
         assert [theirs.publish() for _ in range(100)][-1] == 99
     ours.expect_refusal(RECIPE.name, "AMQBROKER_START_EMPTY")
     migrate(1, ADMIN_USER="stranger", **volume)
@@ -303,6 +305,8 @@ def check_migration() -> None:
         ours.expect_notes()
         assert ours.publish() == 100
         assert not re.search("guest|stranger", ours.execute("rabbitmqctl list_users"))
+        # The replacement must not take a closed directory from the RabbitMQ that runs beside it.
+        ours.execute(f"chmod 750 {RABBITMQ_DATA}/mnesia")
     migrate(OPTIONS="--rollback", **volume)
     with theirs.up():
         assert theirs.publish() == 101
@@ -317,8 +321,7 @@ def check_anonymous_volume() -> None:
     service = Service(ORIGINAL, {})
     service.start()
     assert service.publish() == 0
-    # In the official image, other users can list the nodes.
-    host = service.execute(f"chmod 755 {RABBITMQ_DATA}/mnesia; hostname").strip()
+    host = service.execute(f"{SHOW_NODES}; hostname").strip()
     service.image = REPLACEMENT
     service.start()
     service.expect_notes("warning: RabbitMQ's users")
