@@ -156,8 +156,6 @@ def serve(command: list[str]) -> int:
         for step in ("rm -af -t0", "volume rm -af", "network prune -f"):
             subprocess.run(["podman", *step.split()], capture_output=True)
         service.terminate()
-        # Cgroups outlast the namespaces. Those that are in use cannot be removed.
-        subprocess.run(["bash", "-c", "rmdir /sys/fs/cgroup/{,*/}libpod_parent/{*/,} 2>&-"])
 
 
 def main(arguments: list[str]) -> int:
@@ -168,7 +166,10 @@ def main(arguments: list[str]) -> int:
     if arguments[0] != "--unshared":
         # The namespaces end all processes and mounts on exit. The shell reaps orphans.
         inner = ["sh", "-c", '"$@"; exit', "-", sys.executable, __file__, "--unshared"]
-        os.execvp(unshare[0], [*unshare, *inner, *arguments])
+        code = subprocess.call([*unshare, *inner, *arguments])
+        # Cgroups outlast the namespaces. Those that are in use cannot be removed.
+        subprocess.run(["bash", "-c", "rmdir /sys/fs/cgroup/{,*/}libpod_parent/{*/,} 2>&-"])
+        return code
     directory, command = Path(arguments[1]).resolve(), arguments[2:]
     directory.mkdir(exist_ok=True)
     configure(directory)
