@@ -56,6 +56,12 @@ def run() -> None:
         load.pauses_since(0)
     with step("Offer settings that the unit forbids", load):
         _forbidden_settings()
+    with step("Keep the operator's own restrictions", load):
+        own = "IPAddressAllow=localhost 10.79.0.0/24\nProtectSystem=strict\nProtectClock=soon"
+        drop_in("mq1", f"{LIFTED}\n{own}")
+        assert "Restarting" in install("mq1", "solo/mq1.tgz", "--restart")
+        _on(f"{CTL} backup /srv/backup/strict")
+        drop_in("mq1", LIFTED)
     with step("Hang up while the broker stops for its encryption", load):
         _hang_up()
     with step("Move the data to unusual places", load):

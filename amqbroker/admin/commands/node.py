@@ -173,7 +173,9 @@ class NodeCommands:
             )
         if self._backup_scope is not None:
             raise ManagementError(REFUSED, "another backup is in progress")
-        reserve = self._node.broker.alarms.disk_free_limit + STEP_BYTES
+        alarms = self._node.broker.alarms
+        is_low = alarms.is_disk_low_or_full()
+        reserve = alarms.disk_free_bytes // 2 if is_low else alarms.disk_free_limit + STEP_BYTES
         # Damage that is repaired during the backup may already have been copied.
         damage = DiskHealth(self._node.broker).describe_unrepaired()
         with anyio.CancelScope() as scope:

@@ -9,11 +9,11 @@ from typing import Final
 _TOP_LEVEL_KEY: Final = re.compile(r"^(\w+):", re.MULTILINE)
 
 
-def merge(old: str, new: str, edited: str) -> str | None:
+def merge(old: str, new: str, edited: str, *, yields: bool = False) -> str | None:
     """Apply the generator's changes from `old` to `new` to an edited copy of `old`.
 
-    Return None if both changed the same line. Changes that the copy already has are skipped, so a
-    merge can be repeated.
+    If both changed the same line, return None, or with `yields` keep the edit. Changes that the
+    copy already has are skipped, so a merge can be repeated.
     """
     if edited in (old, new):
         return new
@@ -32,9 +32,10 @@ def merge(old: str, new: str, edited: str) -> str | None:
         if kind == "insert":
             added, end = added + before[start], end + 1
         removed = "\n" + "".join(before[start:end])
-        if result.count(removed) != 1:
+        if result.count(removed) == 1:
+            result = result.replace(removed, f"\n{added}")
+        elif not yields:
             return None
-        result = result.replace(removed, f"\n{added}")
     return result[1:]
 
 

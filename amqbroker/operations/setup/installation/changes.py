@@ -42,7 +42,7 @@ class Changes:
 
     def __init__(self, bundle: Bundle, layout: Layout, unit_directory: Path) -> None:
         self.bundle = bundle
-        self.unit_directory = unit_directory
+        self.unit = unit_directory / services.BROKER
         self.record = read_record(layout.config / RECORD_FILE)
         if self.record and (problems := list(succession_problems(bundle, self.record.bundle))):
             raise SetupError(*problems)
@@ -74,10 +74,8 @@ class Changes:
         self.layout = layout._replace(data=Path(self.config.data_dir or layout.data))
         names = [services.ZOOKEEPER] if bundle.node.server_id else []
         names.append(services.BROKER)
-        claims = may_start_blank(self.config)
-        self.units = {
-            name: services.unit_text(name, self.layout, claims_disk=claims) for name in names
-        }
+        claims, self.drop_ins = may_start_blank(self.config), services.read_drop_ins(self.unit)
+        self.units = {x: services.unit_text(x, self.layout, claims, self.drop_ins) for x in names}
         old_units = self.record.units if self.record else {}
         for name, text in self.units.items():
             self._compare(unit_directory / name, old_units.get(name), text)
@@ -110,7 +108,9 @@ class Changes:
         elif self.has_new_keys and path.suffix == ".pem" and old != new:
             result = None
         else:
-            result = None if old is None else merge(old, new, current or "")
+            # The unit's edits may give the broker its keys. The result is tried before it is used.
+            yields = path.name == services.BROKER
+            result = None if old is None else merge(old, new, current or "", yields=yields)
             if result not in (None, new):
                 self.notes.append(f"keeping your edits to {path}")
         if result is None:

@@ -102,7 +102,7 @@ class Installation:
         )
         # A reload cannot encrypt the data, and would take a new file's users for edits.
         self._needs_stop = self._changes.lacks_config or encryption.needs_conversion(self._changes)
-        self._changes_unit = services.UNIT_DIRECTORY / BROKER in self._changes.writes
+        self._changes_unit = self._changes.unit in self._changes.writes
         wait_s = 0 if options.dry_run else options.timeout
         self._broker = RunningBroker(self._layout.data, SYSTEM.config, wait_s, force=options.force)
         if not options.dry_run:
@@ -193,7 +193,8 @@ class Installation:
 
     def _setting_problems(self) -> list[str]:
         """Check the settings, unless a running broker only reloads those that it has."""
-        if self._was_running and not (self._options.restart or self._changes.settings):
+        is_changed = self._changes.settings or self._changes_unit
+        if self._was_running and not (self._options.restart or is_changed):
             return []
         sandbox = Sandbox(self._changes, _service_user())
         problems = validation.config_problems(self._changes, sandbox)

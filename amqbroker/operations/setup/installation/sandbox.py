@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import pwd
 import re
@@ -10,16 +11,16 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, final
 
-from amqbroker.operations.setup.files import read_if_present
+from amqbroker.operations.setup.files import SetupError, read_if_present
 from amqbroker.operations.setup.installation import services
 from amqbroker.operations.setup.installation.changes import Changes
+from amqbroker.server.installation import is_empty
 
-_OTHER_UNIT_DIRECTORIES: Final = ("/usr/lib/systemd/system", "/run/systemd/system")
 # The directives that another process can share with a running broker.
 _SHARED: Final = re.compile(
-    r"User|\w*Groups?|Environment\w*|WorkingDirectory|StateDirectory\w*|NoNewPrivileges|\w+Paths"
+    r"User|\w*Groups?|Environment\w*|WorkingDirectory|StateDirectory\w*|NoNewPrivileges"
     r"|(Protect|Restrict|SystemCall|IPAddress)\w+|Private(Tmp|Devices|Users)|\w*Capabilit\w+"
-    r"|TemporaryFileSystem|MemoryDenyWriteExecute"
+    r"|\w+(Paths|Directories)|TemporaryFileSystem|MemoryDenyWriteExecute"
 )
 # These give the broker files that only its own start creates. Ours only creates the data directory.
 _PREPARATION: Final = re.compile(r"\w*Credential|ExecStartPre=(?!\+/usr/bin/install -d )")
@@ -34,42 +35,62 @@ class Sandbox:
 
     def __init__(self, changes: Changes, user: pwd.struct_passwd | None) -> None:
         self.user = user
-        path = changes.unit_directory / services.BROKER
-        texts = [changes.writes.get(path) or read_if_present(path) or ""]
-        directories = (*map(Path, _OTHER_UNIT_DIRECTORIES), path.parent)
-        drop_ins = {x.name: x for each in directories for x in each.glob(f"{path.name}.d/*.conf")}
-        texts += [read_if_present(drop_ins[name]) or "" for name in sorted(drop_ins)]
-        found = re.findall(r"^\s*(\w+) *= *(.*)", "\n".join(texts).replace("\\\n", " "), re.M)
-        shared = [f"{key}={value.strip()}" for key, value in found if _SHARED.fullmatch(key)]
-        # systemd-run does not expand specifiers.
-        self._properties = [each for each in shared if "%" not in each]
+        text = (
+            changes.writes.get(changes.unit) or read_if_present(changes.unit) or ""
+        ) + changes.drop_ins
+        found = re.findall(r"^\s*(\w+) *= *(.*)", text.replace("\\\n", " "), re.M)
+        self._lines = [f"{key}={value}" for key, value in found if _SHARED.fullmatch(key)]
+        if is_empty(changes.layout.data):
+            # These name directories that the installation has yet to create.
+            self._lines = [x for x in self._lines if not x.startswith(("ReadWrite", "StateDir"))]
         # Whether a command that fails here would also fail in the unit.
-        self.is_exact = self._properties == shared and not any(
-            _PREPARATION.match(f"{key}={value}") for key, value in found
-        )
+        self.is_exact = not any(_PREPARATION.match(f"{key}={value}") for key, value in found)
 
     def problems(self, *command: str) -> list[str]:
         """Run a command. If it fails, return its output, which is then never empty."""
-        user, directory = self.user, "/run" if services.has_systemd() else None
-        with NamedTemporaryFile("w+", errors="replace", dir=directory) as output:
-            if services.has_systemd():
-                # Waiting for a oneshot service needs no D-Bus, unlike --wait and --pipe.
-                properties = [*self._properties, "Type=oneshot", "StandardOutput=null"]
-                properties.append(f"StandardError=append:{output.name}")
-                properties += [] if user else ["User=nobody", "Group=0"]
-                options = [f"--property={each}" for each in properties]
-                command, user = ("systemd-run", "--quiet", "--collect", *options, *command), None
-            done = subprocess.run(
-                command,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                text=True,
-                check=False,
-                cwd="/",
-                env={"PATH": services.PATH, "HOME": user.pw_dir if user else "/"},
-                user=user.pw_uid if user else None,
-                group=user.pw_gid if user else None,
-                extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
+        run = self._run_as_unit if services.has_systemd() else self._run_as_user
+        return [line.removeprefix("amqbroker: ") for line in run(command).splitlines()]
+
+    def _run_as_unit(self, command: tuple[str, ...]) -> str:
+        """Use a unit file, because systemd-run refuses lines that are valid or harmless there."""
+        with (
+            NamedTemporaryFile("w+", errors="replace", dir="/run") as output,
+            NamedTemporaryFile(
+                "w", suffix=".service", prefix="amqbroker_", dir=services.RUNTIME_UNITS
+            ) as unit,
+        ):
+            lines = ["[Unit]", "CollectMode=inactive-or-failed", "[Service]", "Type=oneshot"]
+            lines += [*self._lines, *([] if self.user else ["User=nobody", "Group=0"])]
+            lines += ["StandardOutput=null", f"StandardError=append:{output.name}"]
+            print(
+                *lines,
+                f"ExecStart={' '.join(map(json.dumps, command))}",
+                sep="\n",
+                file=unit,
+                flush=True,
             )
-            text = output.read() or done.stderr or f"exit status {done.returncode}"
-        return [x.removeprefix("amqbroker: ") for x in text.splitlines()] if done.returncode else []
+            os.chmod(unit.name, 0o644)
+            try:
+                services.run("systemctl", "start", name := Path(unit.name).name)
+            except SetupError as error:
+                return output.read() or str(error)
+            except KeyboardInterrupt:
+                services.run("systemctl", "stop", name)
+                raise
+        return ""
+
+    def _run_as_user(self, command: tuple[str, ...]) -> str:
+        user = self.user
+        done = subprocess.run(
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+            cwd="/",
+            env={"PATH": services.PATH, "HOME": user.pw_dir if user else "/"},
+            user=user.pw_uid if user else None,
+            group=user.pw_gid if user else None,
+            extra_groups=os.getgrouplist(user.pw_name, user.pw_gid) if user else None,
+        )
+        return (done.stderr or f"exit status {done.returncode}") if done.returncode else ""

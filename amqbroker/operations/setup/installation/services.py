@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from amqbroker.operations.setup.files import SetupError
+from amqbroker.operations.setup.files import SetupError, read_if_present
 from amqbroker.operations.setup.generation.node_files import BROKER_CONFIG, ZOOKEEPER_CONFIG, Layout
 from amqbroker.operations.setup.zookeeper.server import VARIABLES
 from amqbroker.server.installation import USER as USER
@@ -21,6 +21,7 @@ PROGRAM: Final = (sys.executable, "-P", "-m", "amqbroker")
 BROKER: Final = "amqbroker.service"
 ZOOKEEPER: Final = "amqbroker-zookeeper.service"
 UNIT_DIRECTORY: Final = Path("/etc/systemd/system")
+RUNTIME_UNITS: Final = Path("/run/systemd/system")
 BACKUP_DIRECTORY: Final = Path("/srv/backup")
 
 _UNIT: Final = """\
@@ -29,7 +30,7 @@ Description={description}
 After=network-online.target{after}
 Wants=network-online.target
 RequiresMountsFor={data}
-StartLimitIntervalSec=0{dependencies}
+{dependencies}StartLimitIntervalSec=0
 
 [Service]
 User={user}
@@ -45,14 +46,16 @@ NoNewPrivileges=yes
 [Install]
 WantedBy=multi-user.target
 """
-_BOOT_WITHOUT_WAITING: Final = """
+_BOOT_WITHOUT_WAITING: Final = """\
 # The boot does not wait for the broker, which may itself wait for other machines.
 DefaultDependencies=no
 After=basic.target
 Conflicts=shutdown.target
-Before=shutdown.target"""
-# The directories that ProtectSystem=full makes read-only.
-_READ_ONLY: Final = ("/usr", "/etc", "/boot", "/efi")
+Before=shutdown.target
+"""
+# The directories that ProtectSystem=full and ProtectHome=read-only protect.
+_READ_ONLY: Final = ("/usr", "/etc", "/boot", "/efi", "/home")
+_CONFINEMENT: Final = re.compile(r"^\s*(ProtectSystem *= *strict|ReadOnly)", re.M)
 
 
 def command_line(unit: str, layout: Layout) -> str:
@@ -62,7 +65,7 @@ def command_line(unit: str, layout: Layout) -> str:
     return f"{program} --config {layout.config / BROKER_CONFIG}"
 
 
-def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
+def unit_text(unit: str, layout: Layout, claims_disk: bool = False, drop_ins: str = "") -> str:
     if unit == ZOOKEEPER:
         description, after = "ZooKeeper for amqbroker", ""
         protection = "ProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes"
@@ -86,8 +89,8 @@ def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
             "RestartPreventExitStatus=2",
         ]
         data = Path(os.path.realpath(_plain(str(layout.data))))
-        if any(map(data.is_relative_to, _READ_ONLY)):
-            settings.append(f"ReadWritePaths=-{layout.data}")
+        if any(map(data.is_relative_to, _READ_ONLY)) or _CONFINEMENT.search(drop_ins):
+            settings.append(f"ReadWritePaths=-{layout.data} -{BACKUP_DIRECTORY}")
         if claims_disk:
             settings.append(f"ExecStartPre=+/usr/bin/{claim_command(layout.data)}")
     return _UNIT.format(
@@ -102,9 +105,15 @@ def unit_text(unit: str, layout: Layout, *, claims_disk: bool = False) -> str:
     )
 
 
+def read_drop_ins(unit: Path) -> str:
+    directories = (Path("/usr/lib/systemd/system"), RUNTIME_UNITS, unit.parent)
+    files = {x.name: x for each in directories for x in each.glob(f"{unit.name}.d/*.conf")}
+    return "".join(f"\n{read_if_present(files[name]) or ''}" for name in sorted(files))
+
+
 def has_systemd() -> bool:
     """Return whether systemd manages this machine. See sd_booted(3)."""
-    return Path("/run/systemd/system").is_dir()
+    return RUNTIME_UNITS.is_dir()
 
 
 def is_running(unit: str) -> bool:

@@ -43,8 +43,10 @@ def access_problems(changes: Changes, sandbox: Sandbox) -> Iterator[str]:
     data, config = changes.layout.data.resolve(), changes.config
     # An empty directory is created or handed over later.
     parent = next(each for each in data.parents if each.exists())
-    if sandbox.problems("test", *(("-x", str(parent)) if is_empty(data) else ("-w", str(data)))):
-        yield f"the broker cannot write to {data}: choose another data_dir"
+    if sandbox.problems(
+        "/usr/bin/test", *(("-x", str(parent)) if is_empty(data) else ("-w", str(data)))
+    ):
+        yield f"the broker cannot write to {data}: choose another, or let its unit write there"
     listeners = [*config.listeners, *config.tls_listeners, *config.control.listeners]
     listeners += [*config.management.listeners, *config.management.tls_listeners]
     listeners += [*config.management.metrics_listeners, config.cluster.bind]

@@ -1,6 +1,7 @@
 """A bundle changes a machine's files without undoing the operator's edits."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -10,9 +11,11 @@ from amqbroker import testing
 from amqbroker.errors import DiskError
 from amqbroker.operations.setup.files import SetupError
 from amqbroker.operations.setup.generation.node_files import Layout
+from amqbroker.operations.setup.installation import services
 from amqbroker.operations.setup.installation.changes import Changes
 from amqbroker.operations.setup.installation.checks import lineage_problems
 from amqbroker.operations.setup.installation.encryption import space_problems
+from amqbroker.operations.setup.installation.services import unit_text
 from tests.operations.setup.generated import bundle, run
 from tests.support.documents import ROOT, blocks
 
@@ -174,3 +177,31 @@ def test_overwriting_an_edit_keeps_the_users_and_the_other_edits():
     found = changes()
     assert (found.edited_settings, found.config.cluster.copies) == (["cluster.copies"], 2)
     assert (found.config.users, found.config.log) == (before.users, before.log)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("LimitNOFILE=65536", "LimitNOFILE=500000"),
+        ("TimeoutStartSec=300", "TimeoutStartSec=900"),
+        ("-/srv/backup", "-/srv/backup /mnt/backup"),
+        ("[Service]", "[Service]\nEnvironmentFile=/etc/keys"),
+    ],
+)
+def test_a_new_release_changes_the_unit_around_the_operators_edits(monkeypatch, before, after):
+    def older_text(*arguments):
+        text = re.sub(r"# The boot.*?(?=StartLimit)", "", unit_text(*arguments), flags=re.S)
+        text = text.replace("infinity", "300").replace("=full", "=strict")
+        text = text.replace("ProtectHome=yes", "ProtectHome=yes\nPrivateTmp=yes")
+        return text.replace("SyslogId", "ReadWritePaths=/data -/srv/backup\nSyslogId")
+
+    run("init east a")
+    with monkeypatch.context() as patch:
+        patch.setattr(services, "unit_text", older_text)
+        install()
+    unit = Path("units/amqbroker.service")
+    unit.write_text(unit.read_text().replace(before, after))
+    assert install().conflicts == []
+    text = unit.read_text()
+    assert [x in text for x in (after, "DefaultDep", "PrivateTmp")] == [True, True, False]
+    assert install().writes == {}

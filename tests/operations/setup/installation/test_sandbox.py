@@ -19,7 +19,6 @@ from tests.operations.setup.generated import run
         ("LimitNOFILE=9", True),
         ("Environment=A=b", True),
         ("#LoadCredential=keys:/keys", True),
-        ("Environment=KEYS=%d/keys", False),
         ("LoadCredential=keys:/keys", False),
         ("ExecStartPre=+/bin/fetch", False),
     ],
