@@ -117,6 +117,8 @@ def close_connection(run):
             peer.expect(Connection.CloseOk)
         else:
             peer.drop()
+            channels = [each for each in run.model.channels if each.connection == connection]
+            run.lost_auto_acks += sum(c.no_ack for x in channels for c in x.consumers.values())
         run.wires = {channel: wire for channel, wire in run.wires.items() if wire.peer is not peer}
         run.model.close_connection(connection)
         run.follow()

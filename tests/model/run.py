@@ -30,6 +30,7 @@ class Run(Driver):
     is_quick = False  # whether to skip the passive declares of unchanged queues
     has_tasks = False
     wrong_acks = 0
+    lost_auto_acks = 0  # the auto-ack consumers whose connections were lost
     countdowns_ms = (-80, 120, 320, 1520, 9020)
 
     def __init__(self, random, *, has_link_ids=False, extras=()):
@@ -173,6 +174,8 @@ class Run(Driver):
             if row["kind"] == "channel_error":
                 assert "unknown delivery tag" in row["reason"], row
                 assert row["count"] <= self.wrong_acks, row
+            elif row["kind"] == "auto_ack_lost":
+                assert row["count"] <= self.lost_auto_acks, row
             else:
                 assert row["kind"] in ("consumer_timeout", "ineffective_argument", "unroutable"), (
                     row

@@ -183,6 +183,10 @@ def get_from_another_queue(burst):
 def _check_counts(burst, view):
     queue = burst.queue()
     ok = burst.reply(view, QueueMethod.DeclareOk)
+    # A length limit drops committed messages while the newer ones cannot expire yet.
+    while queue.awaits_commit() and len(waiting := queue.having(WAITING)) > ok.message_count:
+        if not (waiting[0].offered and queue.drop_head(at_most=1)):
+            break
     counts = (
         0 if burst.model.hides_waiting(queue) else len(queue.having(WAITING)),
         len(queue.consumers),
