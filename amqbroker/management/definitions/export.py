@@ -54,6 +54,7 @@ LIMITS_NAME: Final = "limits"
 PRODUCT: Final = "amqbroker"
 # The export field for the arguments that a queue had before `change_queue`. RabbitMQ ignores it.
 EARLIER_ARGUMENTS_FIELD: Final = "amqbroker_earlier_arguments"
+PRIORITIES_FIELD: Final = "amqbroker_default_priorities"
 
 # The export field for a password hash whose algorithm RabbitMQ does not support.
 NATIVE_HASH_FIELD: Final = "amqbroker_password_hash"
@@ -244,7 +245,7 @@ def _queue_item(vhost: VirtualHost, queue: Queue) -> Item:
     earlier = queue.settings().previous_arguments()
     if earlier:
         item[EARLIER_ARGUMENTS_FIELD] = [table_to_json(arguments) for arguments in earlier]
-    return item
+    return item | {PRIORITIES_FIELD: True} if queue.settings().default_priorities else item
 
 
 def _is_exportable(queue: Queue) -> bool:

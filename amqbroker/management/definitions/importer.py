@@ -27,6 +27,7 @@ from amqbroker.management.definitions.export import (
     EARLIER_ARGUMENTS_FIELD,
     NATIVE_HASH_FIELD,
     PAUSED_FIELD,
+    PRIORITIES_FIELD,
     PRODUCT,
     SECTIONS,
 )
@@ -35,6 +36,7 @@ from amqbroker.management.definitions.reader import EntryReader, Item
 from amqbroker.management.definitions.topology import TopologyChecker
 from amqbroker.management.errors import ManagementError
 
+_OWN_QUEUE_FIELDS: Final = (EARLIER_ARGUMENTS_FIELD, PRIORITIES_FIELD)
 IGNORED_FIELDS: Final = (
     "rabbit_version",
     "rabbitmq_version",
@@ -75,7 +77,7 @@ OTHER_KEYS: Final[dict[str, tuple[str, ...]]] = {
     "global_parameters": ("value",),
     "policies": ("pattern", "apply-to", "priority", "definition"),
     "exchanges": ("type", "durable", "auto_delete", "internal", "arguments"),
-    "queues": ("type", "durable", "auto_delete", "arguments", EARLIER_ARGUMENTS_FIELD),
+    "queues": ("type", "durable", "auto_delete", "arguments", *_OWN_QUEUE_FIELDS),
     "bindings": (),
 }
 # Sections whose entries never overwrite an existing object or an earlier entry for that object.
@@ -136,8 +138,10 @@ class DefinitionsImport:
         if not isinstance(document, dict):
             self.problems.append("definitions must be a JSON object with lists such as queues")
             return
-        has_version = "rabbit_version" in document or "rabbitmq_version" in document
-        self._plan.is_from_rabbitmq = has_version and document.get("product_name") != PRODUCT
+        version = str(document.get("rabbit_version", document.get("rabbitmq_version", "")))
+        is_own = document.get("product_name") == PRODUCT
+        self._plan.is_from_rabbitmq = bool(version) and not is_own
+        self._plan.predates_priorities = is_own or version.startswith("3.")
         for name in document:
             if name not in SECTIONS and name not in IGNORED_FIELDS:
                 self.notes.append(f"{name}: unknown section; skipped")

@@ -30,6 +30,7 @@ class ImportPlan:
         self.default_vhost = default_vhost
         # Whether RabbitMQ exported the document. Some settings mean something else in RabbitMQ.
         self.is_from_rabbitmq = False
+        self.predates_priorities = False  # If set, a quorum queue has them only if it says so.
         # Whether new and changed shovels and federation upstreams are stored paused.
         self.pauses_links = False
         self.skips_links = False

@@ -24,7 +24,11 @@ from amqbroker.core.vhost import VirtualHost
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import EXCHANGE, QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, EXCHANGE_TYPES, make_exchange
-from amqbroker.management.definitions.export import EARLIER_ARGUMENTS_FIELD, PREDECLARED_NAMES
+from amqbroker.management.definitions.export import (
+    EARLIER_ARGUMENTS_FIELD,
+    PREDECLARED_NAMES,
+    PRIORITIES_FIELD,
+)
 from amqbroker.management.definitions.losses import (
     RETENTION_OPTIONS,
     deduplication_warning,
@@ -143,7 +147,8 @@ class TopologyChecker:
         existing = None if found is None else found.queues.get(name)
         if existing is None:
             self._new_queue_counts[vhost] = self._new_queue_counts.get(vhost, 0) + 1
-            settings = Settings(arguments, history=tuple(earlier))
+            default = reader.flag(PRIORITIES_FIELD, not plan.predates_priorities)
+            settings = Settings(arguments, history=tuple(earlier), default_priorities=default)
             step = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
             plan.add_step(reader, step)
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
@@ -304,7 +309,8 @@ def _add_queue(
     found = broker.vhosts[vhost]
     if name in found.queues:
         return 0
-    queue, position = broker.create_queue(found, name, durable, auto_delete, 0, settings.arguments)
+    flags, default = (durable, auto_delete, 0), settings.default_priorities
+    queue, position = broker.create_queue(found, name, *flags, settings.arguments, "", default)
     if settings.history:
         changed = queue.settings()._replace(history=settings.history)
         position = max(position, change_settings(broker, queue, changed))

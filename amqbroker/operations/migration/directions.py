@@ -175,7 +175,8 @@ class Cutover:
         return warnings
 
     def import_topology(self, definitions: Item) -> None:
-        local.import_definitions(topology_of(without_inexact_bindings(definitions)))
+        version = {"rabbit_version": definitions.get("rabbit_version", "")}
+        local.import_definitions(topology_of(without_inexact_bindings(definitions)) | version)
 
     def links(self, definitions: Item) -> list[Item]:
         return list(map(_without_history, links_in(definitions)))

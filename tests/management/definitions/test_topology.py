@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from amqbroker.management.access import vhosts
+from amqbroker.management.definitions.export import _queue_item
 from tests.management.imports import binding, check, done
 from tests.support.node import MemoryNode
 
@@ -146,3 +149,21 @@ def test_a_quorum_queue_with_a_maximum_priority_is_accepted() -> None:
     arguments = {"x-queue-type": "quorum", "x-max-priority": 5}
     document = {"queues": [{"name": "q", "vhost": "/", "arguments": arguments}]}
     assert not check(MemoryNode(), document).problems
+
+
+@pytest.mark.parametrize(
+    ("origin", "field", "expected"),
+    [
+        ({}, {}, True),
+        ({"rabbit_version": "4.2.5"}, {}, True),
+        ({"rabbit_version": "3.13.7"}, {}, False),
+        ({"product_name": "amqbroker"}, {}, False),
+        ({"product_name": "amqbroker"}, {"amqbroker_default_priorities": True}, True),
+    ],
+)
+def test_an_imported_quorum_queue_has_the_order_that_it_had_before(origin, field, expected):
+    node = MemoryNode()
+    done(node, {**origin, "queues": [{"name": "q", "vhost": "/", "type": "quorum", **field}]})
+    assert node.broker.vhosts["/"].queues["q"].has_priorities == expected
+    exported = _queue_item(node.broker.vhosts["/"], node.broker.vhosts["/"].queues["q"])
+    assert exported.get("amqbroker_default_priorities", False) == expected
