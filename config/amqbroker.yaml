@@ -227,7 +227,7 @@ limits:
   quorum_consumer_timeout_ms: 0
   # Action on a consumer timeout. cancel: requeue the overdue messages and cancel the consumer. close: close the channel with
   # PRECONDITION_FAILED (406) and requeue all its messages, as RabbitMQ does. Dramatiq's .DQ queues always get close, and amqplib
-  # does if it has not consumed again 10 seconds after the cancel.
+  # does if its channel has no consumer 10 seconds after the cancel.
   consumer_timeout_action: cancel
   # Size of each connection's send buffer. While it is full, the connection's consumers receive no more messages.
   outbox_bytes_max: 256KiB

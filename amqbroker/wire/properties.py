@@ -8,7 +8,7 @@
     +-------+--------+-----------+-------+----------------------------------------------------+
 
 `check_properties` validates a header once, at publish time. All other functions assume a valid
-header and do no error checking. Headers that the broker builds (`encode_header`, `with_headers` and
+header and do no error checking. Headers that the broker builds (`encode_header`, `with_entries` and
 so on) are valid by construction. An edit preserves all other properties byte for byte.
 
 String properties may be invalid UTF-8 and pass through unchanged; `property_text` replaces the
@@ -264,11 +264,6 @@ def _end_of(header: bytes, flag: i64, position: i64) -> i64:
     if flag == TIMESTAMP:
         return position + 8
     return position + 4 + (i64(read_i32_be(header, position)) & 0xFFFFFFFF)
-
-
-def with_headers(header: bytes, table: FieldTable | None) -> bytes:
-    """Return the header with its headers table replaced, or removed if `table` is None."""
-    return _with_property(header, HEADERS, None if table is None else encode_table(table))
 
 
 def with_edited_headers(header: bytes, changes: FieldTable, removed: list[str]) -> bytes:

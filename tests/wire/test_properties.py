@@ -30,6 +30,12 @@ TEXTS = {
 }
 
 
+def with_headers(header, table):
+    if table is None:
+        return subject.without_property(header, subject.HEADERS)
+    return subject.with_entries(header, subject.encode_table(table)[4:])
+
+
 def is_persistent(header):
     return bool(subject.check_properties(header) & subject.IS_PERSISTENT)
 
@@ -122,8 +128,8 @@ def test_a_header_that_passes_validation_can_always_be_read_and_edited(
     subject.decode_properties(lying)
     subject.priority_of(lying)
     for changed in (
-        subject.with_headers(lying, {"a": 1}),
-        subject.with_headers(lying, None),
+        with_headers(lying, {"a": 1}),
+        with_headers(lying, None),
         subject.with_edited_headers(lying, {"x-death": []}, ["b"]),
         subject.with_reply_to(lying, "there"),
         subject.without_property(lying, subject.EXPIRATION),
@@ -173,7 +179,7 @@ def test_a_non_utf8_property_is_accepted_and_decoded_with_replacements() -> None
 def test_replacing_the_headers_keeps_the_other_properties(
     made: commands.Basic.Properties, table: FieldTable | None
 ) -> None:
-    changed = subject.with_headers(header_of(made), table)
+    changed = with_headers(header_of(made), table)
     assert subject.headers_of(changed) == table
     without = subject.without_property(changed, subject.HEADERS)
     assert without == with_values(made, headers=None)

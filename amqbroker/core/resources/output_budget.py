@@ -83,7 +83,8 @@ class OutputBudget(Job):
         self.used_bytes: i64 = 0
         self.is_exhausted = False
         # While a disk alarm blocks publishers and restricts the spool, their memory is lent to it.
-        self.is_extended = False
+        # Small messages pass until that memory is returned, which can take longer.
+        self.is_extended = self._is_in_debt = False
         self.waiting: dict[OutputShare, None] = {}
         self._wakes_left: i64 = 0
 
@@ -96,6 +97,7 @@ class OutputBudget(Job):
         was_exhausted = self.is_exhausted
         self.used_bytes += size
         self.is_exhausted = self.used_bytes >= self.limit_bytes * (2 if self.is_extended else 1)
+        self._is_in_debt = self.is_extended or (self._is_in_debt and self.is_exhausted)
         if was_exhausted and not self.is_exhausted:
             self.schedule()
 
@@ -104,7 +106,7 @@ class OutputBudget(Job):
         if self.is_extended:
             # Each slow download leaves as much room as it takes.
             return max((3 * self.limit_bytes - self.used_bytes) // 2, self.free_bytes)
-        if self.used_bytes >= 2 * self.limit_bytes:
+        if self.used_bytes >= self.limit_bytes * (4 if self._is_in_debt else 2):
             return self.free_bytes
         return min(self.limit_bytes // 16, SMALL_BYTES)
 

@@ -219,11 +219,12 @@ async def read_within_memory(
     node: Node, directory: DataDirectory, name: str, offset: int, length: int
 ) -> bytes:
     """Read part of a segment. A huge part waits for memory, and then pauses the large uploads."""
-    bodies, broker = node.large_bodies, node.broker
+    bodies, broker, waited_s = node.large_bodies, node.broker, 0.0
     if COPIES * length <= broker.alarms.memory_total_bytes // MARGIN_DIVISOR:
         return await directory.read_at(name, offset, length)
-    while bodies.delays_read(broker, length, resident_bytes() or 0):
+    while bodies.delays_read(broker, length, resident_bytes() or 0, waited_s):
         await anyio.sleep(READ_POLL_S)
+        waited_s += READ_POLL_S
         if trim := find_malloc_trim():
             await anyio.to_thread.run_sync(trim, 0)
     broker.memory.huge_read_count += 1

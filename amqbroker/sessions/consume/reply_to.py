@@ -105,6 +105,6 @@ def deliver_reply(consumer: ReplyConsumer, message: Message) -> None:
             client.payload_size_max,
         )
         client.mark_output()
-        client.mark_no_ack_output(None)
+        client.mark_no_ack_output(None, message)
     else:
         record_unroutable(client.broker.context, channel.vhost, message, reasons.UNROUTABLE)

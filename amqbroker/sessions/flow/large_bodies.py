@@ -49,6 +49,7 @@ COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
 # Reservations and reads from disk leave this fraction of the machine's memory free.
 MARGIN_DIVISOR: Final = 8
+READ_WAIT_S_MAX: Final = 10.0
 # A body stops waiting for memory after this many measurements without an upload or paging.
 IDLE_MEASUREMENTS_MAX: Final = 3
 
@@ -183,7 +184,7 @@ class LargeBodies(TimerTarget):
         broker.memory.is_scarce = True
         return self._idle_measurements < IDLE_MEASUREMENTS_MAX
 
-    def delays_read(self, broker: Broker, size: int, resident_bytes: int) -> bool:
+    def delays_read(self, broker: Broker, size: int, resident_bytes: int, waited_s: float) -> bool:
         """Return whether a huge read lacks memory that may be freed. Ask again until it is False.
 
         Uploads pause while its copies exist, and must then still fit beside its message.
@@ -193,11 +194,11 @@ class LargeBodies(TimerTarget):
         needed = resident_bytes + size + max(size * (self._copies - 1), rest)
         is_short = needed > total - total // MARGIN_DIVISOR
         memory.is_scarce |= is_short
-        is_writing = broker.is_disk_behind() and not (memory.is_disk_low or broker.journal.broken)
+        is_writing = broker.is_disk_behind() and not broker.journal.broken
         may_free = bool(self._admitted) or is_writing or broker.output_budgets.must_spool()
+        may_free &= waited_s < READ_WAIT_S_MAX and not memory.is_disk_low
         # It waits at least once, so that paging can begin and the heap is trimmed.
-        self._has_waiting_read = is_short and (may_free or not self._has_waiting_read)
-        self._schedule_check(broker)
+        self._has_waiting_read = is_short and (may_free or waited_s == 0)
         return self._has_waiting_read
 
     def memory_measured(self, broker: Broker) -> None:
@@ -256,18 +257,17 @@ class LargeBodies(TimerTarget):
         for client in self._waiting:
             _block_during_alarm(client)
         # An alarm alone closes only a sender that sends nothing at all.
-        progress_min = LARGE_BYTES if self._waiting or self._has_waiting_read else 1
-        is_needed = bool(self._waiting) or self._sustains_alarm
+        progress_min = LARGE_BYTES if self._waiting else 1
         for client, upload in list(self._admitted.items()):
             if client.parser.partial_bytes < upload.size:
                 # Its channel has closed.
                 self._remove(client)
             elif upload.size - upload.checked_size >= progress_min:
                 upload.checked_size, upload.slow_checks = upload.size, 0
-            elif self._has_waiting_read or (is_needed and not _is_held_back(client)):
+            elif (self._waiting or self._sustains_alarm) and not _is_held_back(client):
                 upload.slow_checks += 1
                 if upload.slow_checks >= STALLED_CHECKS:
-                    text = "stalled in a large message while other clients wait for its memory"
+                    text = "stalled in a large message while other publishers wait for its memory"
                     client.close(ConnectionException(RESOURCE_ERROR, text))
         self._admit()
 

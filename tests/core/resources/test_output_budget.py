@@ -95,4 +95,6 @@ def test_slow_downloads_leave_room_for_others_during_a_disk_alarm(full, kind):
     assert budget.allowance() > FREE_BYTES
     assert [each.body for each in items(ch)] == [LARGE]
     full.node.disk_measured(1 << 30, full.now)
-    assert budget.allowance() == FREE_BYTES
+    # Small jobs must pass until the downloads have returned the memory.
+    assert budget.is_exhausted
+    assert budget.allowance() > FREE_BYTES

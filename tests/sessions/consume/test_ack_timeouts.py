@@ -251,7 +251,8 @@ def test_the_close_action_closes_the_channel_on_a_timeout(
     [
         ("jobs.DQ", "pika", False, "close"),
         ("jobs", "amqplib", False, "later close"),
-        ("jobs", "amqplib", True, "cancel"),
+        ("jobs", "amqplib", "jobs", "cancel"),
+        ("jobs", "amqplib", "other", "cancel"),
         ("jobs", "pika", False, "cancel"),
     ],
 )
@@ -274,7 +275,10 @@ def test_a_timeout_closes_the_channels_of_dramatiq_and_of_an_amqplib_that_stays_
     cluster.advance(0.7)
     if ending != "close":
         worker.expect(Basic.Cancel)
-        if consumes_again:
+        if consumes_again == "other":
+            publisher.declare_queue("other", durable=True)
+            worker.consume("other", "healthy")
+        elif consumes_again:
             worker.consume(queue, "again")
             worker.ack(worker.expect_delivery(body).tag)
         cluster.advance(RESUBSCRIBE_S)

@@ -12,7 +12,12 @@ from pamqp.frame import marshal
 from amqbroker.core.resources.memory_usage import MemoryUsage
 from amqbroker.server.resources import monitor
 from amqbroker.server.resources.monitor import with_swap_bytes
-from amqbroker.sessions.flow.large_bodies import IDLE_MEASUREMENTS_MAX, LARGE_BYTES, STALLED_CHECKS
+from amqbroker.sessions.flow.large_bodies import (
+    IDLE_MEASUREMENTS_MAX,
+    LARGE_BYTES,
+    READ_WAIT_S_MAX,
+    STALLED_CHECKS,
+)
 from amqbroker.wire.parser import HUGE_BODY_BYTES, Parser
 from tests.support.client import publish
 from tests.support.links.sites import LOCAL, Sites
@@ -270,10 +275,10 @@ def test_an_upload_waits_for_another_if_the_memory_in_use_leaves_room_for_only_o
     assert second.send()
 
 
-def delays_read(node, resident=6 * SIZE):
+def delays_read(node, resident=6 * SIZE, waited_s=1.0):
     """Ask for a read that fits into the machine unless 6 * SIZE are resident."""
     node.broker.alarms.memory_total_bytes = 8 * SIZE
-    return node.node.large_bodies.delays_read(node.broker, SIZE, resident)
+    return node.node.large_bodies.delays_read(node.broker, SIZE, resident, waited_s)
 
 
 def test_a_read_that_does_not_fit_waits_for_an_upload_and_precedes_the_next(node):
@@ -289,19 +294,20 @@ def test_a_read_that_does_not_fit_waits_for_an_upload_and_precedes_the_next(node
 
 
 def test_a_read_does_not_wait_for_memory_that_nothing_can_free(node):
-    assert [delays_read(node), delays_read(node)] == [True, False]
+    assert [delays_read(node, waited_s=0.0), delays_read(node)] == [True, False]
 
 
 @pytest.mark.parametrize("has_disk_alarm", [False, True])
-def test_a_stalled_upload_cannot_stop_the_consumers_that_need_its_memory(node, has_disk_alarm):
+def test_a_read_soon_stops_waiting_for_a_stalled_upload_and_does_not_close_it(node, has_disk_alarm):
     sender = Sender(node, 20)
     node.node.limit_disk(1000 * has_disk_alarm)
     node.node.disk_measured(0, node.now)
-    for _ in range(STALLED_CHECKS):
-        assert delays_read(node)
+    for second in range(1, 2 * STALLED_CHECKS):
+        is_waiting = second < READ_WAIT_S_MAX and not has_disk_alarm
+        assert delays_read(node, waited_s=second) == is_waiting
         node.advance(1)
-    assert sender.ch.peer.expect(commands.Connection.Close).reply_code == 506
-    assert not delays_read(node)
+    node.node.disk_measured(10**9, node.now)
+    assert sender.send()
 
 
 @pytest.mark.parametrize(("size", "pauses"), [(SIZE, True), (SIZE // 4, False)])
