@@ -58,6 +58,8 @@ def run() -> None:
         _forbidden_settings()
     with step("Keep the operator's own restrictions", load):
         own = "IPAddressAllow=localhost 10.79.0.0/24\nProtectSystem=strict\nProtectClock=soon"
+        own += "\nEnvironmentFile=/etc/default/%p"
+        _write("/etc/default/amqbroker", "A=b")
         drop_in("mq1", f"{LIFTED}\n{own}")
         assert "Restarting" in install("mq1", "solo/mq1.tgz", "--restart")
         _on(f"{CTL} backup /srv/backup/strict")

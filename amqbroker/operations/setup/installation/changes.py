@@ -75,7 +75,8 @@ class Changes:
         names = [services.ZOOKEEPER] if bundle.node.server_id else []
         names.append(services.BROKER)
         claims, self.drop_ins = may_start_blank(self.config), services.read_drop_ins(self.unit)
-        self.units = {x: services.unit_text(x, self.layout, claims, self.drop_ins) for x in names}
+        own = (read_if_present(self.unit) or "").replace("System=strict\n", "") + self.drop_ins
+        self.units = {name: services.unit_text(name, self.layout, claims, own) for name in names}
         old_units = self.record.units if self.record else {}
         for name, text in self.units.items():
             self._compare(unit_directory / name, old_units.get(name), text)
@@ -108,8 +109,8 @@ class Changes:
         elif self.has_new_keys and path.suffix == ".pem" and old != new:
             result = None
         else:
-            # The unit's edits may give the broker its keys. The result is tried before it is used.
-            yields = path.name == services.BROKER
+            # The unit's edits may give the broker its keys, so they stay unless the data moves.
+            yields = path == self.unit and f"MountsFor={self.layout.data}\n" in (old or "")
             result = None if old is None else merge(old, new, current or "", yields=yields)
             if result not in (None, new):
                 self.notes.append(f"keeping your edits to {path}")

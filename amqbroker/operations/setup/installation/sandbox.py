@@ -7,6 +7,7 @@ import os
 import pwd
 import re
 import subprocess
+from functools import partial
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final, final
@@ -14,6 +15,7 @@ from typing import Final, final
 from amqbroker.operations.setup.files import SetupError, read_if_present
 from amqbroker.operations.setup.installation import services
 from amqbroker.operations.setup.installation.changes import Changes
+from amqbroker.operations.setup.installation.services import RUNTIME_UNITS
 from amqbroker.server.installation import is_empty
 
 # The directives that another process can share with a running broker.
@@ -35,9 +37,8 @@ class Sandbox:
 
     def __init__(self, changes: Changes, user: pwd.struct_passwd | None) -> None:
         self.user = user
-        text = (
-            changes.writes.get(changes.unit) or read_if_present(changes.unit) or ""
-        ) + changes.drop_ins
+        text = changes.writes.get(changes.unit) or read_if_present(changes.unit) or ""
+        text = re.sub("%[pN]", "amqbroker", text + changes.drop_ins).replace("%n", services.BROKER)
         found = re.findall(r"^\s*(\w+) *= *(.*)", text.replace("\\\n", " "), re.M)
         self._lines = [f"{key}={value}" for key, value in found if _SHARED.fullmatch(key)]
         if is_empty(changes.layout.data):
@@ -53,22 +54,13 @@ class Sandbox:
 
     def _run_as_unit(self, command: tuple[str, ...]) -> str:
         """Use a unit file, because systemd-run refuses lines that are valid or harmless there."""
-        with (
-            NamedTemporaryFile("w+", errors="replace", dir="/run") as output,
-            NamedTemporaryFile(
-                "w", suffix=".service", prefix="amqbroker_", dir=services.RUNTIME_UNITS
-            ) as unit,
-        ):
+        create = partial(NamedTemporaryFile, "w+", prefix="amqbroker_", errors="replace")
+        with create(dir="/run") as output, create(suffix=".service", dir=RUNTIME_UNITS) as unit:
             lines = ["[Unit]", "CollectMode=inactive-or-failed", "[Service]", "Type=oneshot"]
             lines += [*self._lines, *([] if self.user else ["User=nobody", "Group=0"])]
             lines += ["StandardOutput=null", f"StandardError=append:{output.name}"]
-            print(
-                *lines,
-                f"ExecStart={' '.join(map(json.dumps, command))}",
-                sep="\n",
-                file=unit,
-                flush=True,
-            )
+            lines.append(f"ExecStart={' '.join(map(json.dumps, command))}")
+            print(*lines, sep="\n", file=unit, flush=True)
             os.chmod(unit.name, 0o644)
             try:
                 services.run("systemctl", "start", name := Path(unit.name).name)

@@ -65,7 +65,7 @@ def command_line(unit: str, layout: Layout) -> str:
     return f"{program} --config {layout.config / BROKER_CONFIG}"
 
 
-def unit_text(unit: str, layout: Layout, claims_disk: bool = False, drop_ins: str = "") -> str:
+def unit_text(unit: str, layout: Layout, claims_disk: bool = False, own_lines: str = "") -> str:
     if unit == ZOOKEEPER:
         description, after = "ZooKeeper for amqbroker", ""
         protection = "ProtectSystem=strict\nProtectHome=yes\nPrivateTmp=yes"
@@ -89,7 +89,7 @@ def unit_text(unit: str, layout: Layout, claims_disk: bool = False, drop_ins: st
             "RestartPreventExitStatus=2",
         ]
         data = Path(os.path.realpath(_plain(str(layout.data))))
-        if any(map(data.is_relative_to, _READ_ONLY)) or _CONFINEMENT.search(drop_ins):
+        if any(map(data.is_relative_to, _READ_ONLY)) or _CONFINEMENT.search(own_lines):
             settings.append(f"ReadWritePaths=-{layout.data} -{BACKUP_DIRECTORY}")
         if claims_disk:
             settings.append(f"ExecStartPre=+/usr/bin/{claim_command(layout.data)}")
@@ -107,7 +107,8 @@ def unit_text(unit: str, layout: Layout, claims_disk: bool = False, drop_ins: st
 
 def read_drop_ins(unit: Path) -> str:
     directories = (Path("/usr/lib/systemd/system"), RUNTIME_UNITS, unit.parent)
-    files = {x.name: x for each in directories for x in each.glob(f"{unit.name}.d/*.conf")}
+    folders = (each / f"{name}.d" for name in ("service", unit.name) for each in directories)
+    files = {path.name: path for each in folders for path in each.glob("*.conf")}
     return "".join(f"\n{read_if_present(files[name]) or ''}" for name in sorted(files))
 
 

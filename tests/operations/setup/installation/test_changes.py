@@ -205,3 +205,16 @@ def test_a_new_release_changes_the_unit_around_the_operators_edits(monkeypatch, 
     text = unit.read_text()
     assert [x in text for x in (after, "DefaultDep", "PrivateTmp")] == [True, True, False]
     assert install().writes == {}
+
+
+def test_the_unit_keeps_the_data_writable_under_the_operators_restrictions():
+    run("init east a")
+    install()
+    unit = Path("units/amqbroker.service")
+    assert "ReadWritePaths" not in unit.read_text()
+    unit.write_text(unit.read_text().replace("[Service]", "[Service]\nReadOnlyPaths=/var"))
+    install()
+    assert "ReadWritePaths=-/var/lib/amqbroker " in unit.read_text()
+    unit.write_text(unit.read_text().replace("-/srv/backup", "-/mnt"))
+    edit("data_dir: /var/lib/amqbroker", "data_dir: /data")
+    assert [each.name for each in changes().conflicts] == [unit.name]
