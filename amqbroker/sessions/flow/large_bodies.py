@@ -49,7 +49,8 @@ COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
 # Reservations and reads from disk leave this fraction of the machine's memory free.
 MARGIN_DIVISOR: Final = 8
-READ_WAIT_S_MAX: Final = 10.0
+# A read then risks the machine's limit, because an upload may be too slow ever to finish.
+READ_WAIT_S_MAX: Final = 60.0
 # A body stops waiting for memory after this many measurements without an upload or paging.
 IDLE_MEASUREMENTS_MAX: Final = 3
 

@@ -298,11 +298,11 @@ def test_a_read_does_not_wait_for_memory_that_nothing_can_free(node):
 
 
 @pytest.mark.parametrize("has_disk_alarm", [False, True])
-def test_a_read_soon_stops_waiting_for_a_stalled_upload_and_does_not_close_it(node, has_disk_alarm):
+def test_a_read_stops_waiting_for_a_stalled_upload_and_does_not_close_it(node, has_disk_alarm):
     sender = Sender(node, 20)
     node.node.limit_disk(1000 * has_disk_alarm)
     node.node.disk_measured(0, node.now)
-    for second in range(1, 2 * STALLED_CHECKS):
+    for second in range(1, 70):
         is_waiting = second < READ_WAIT_S_MAX and not has_disk_alarm
         assert delays_read(node, waited_s=second) == is_waiting
         node.advance(1)
