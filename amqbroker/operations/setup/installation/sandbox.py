@@ -60,7 +60,7 @@ class Sandbox:
             lines += [*self._lines, *([] if self.user else ["User=nobody", "Group=0"])]
             lines += ["StandardOutput=null", f"StandardError=append:{output.name}"]
             lines.append(f"ExecStart={' '.join(map(json.dumps, command))}")
-            print(*lines, sep="\n", file=unit, flush=True)
+            Path(unit.name).write_text("\n".join([*lines, ""]))
             os.chmod(unit.name, 0o644)
             try:
                 services.run("systemctl", "start", name := Path(unit.name).name)
