@@ -314,6 +314,8 @@ definitions:
   file: ""
   # Whether to import the file's shovels and federation upstreams, which start at once. Existing links are kept in either case.
   import_links: true
+  # Whether a single broker skips the import if the definitions are those that it last imported, so that later changes stay.
+  skip_if_unchanged: false
 
 # Clustering (docs/CLUSTER.md). Each node has its own settings and its own data directory.
 # A reload applies the secrets, tls and zookeeper to new connections. Turning tls on or off needs a restart.

@@ -39,14 +39,26 @@ services:
       - -ec
       - |
         # A wrong login must not become the broker's first user.
-        rabbitmqadmin -H 127.0.0.1 -u "$$RABBITMQ_DEFAULT_USER" --password="$$RABBITMQ_PASSWORD" list users >/dev/null
+        users=$$(rabbitmqadmin -H 127.0.0.1 -u "$$RABBITMQ_DEFAULT_USER" --password="$$RABBITMQ_PASSWORD" -f tsv list users name)
         cd /var/lib/rabbitmq
         # Until the first migration has succeeded, the image must find no data of its own.
         [ -n "$$(ls amqbroker 2>/dev/null)" ] || export AMQBROKER_DATA_DIR=$$PWD/amqbroker.partial
         case "${OPTIONS:-}" in *--dry-run*) [ -d "$${AMQBROKER_DATA_DIR:-.}" ] || AMQBROKER_DATA_DIR=/tmp/dry-run ;; esac
         rabbitmq-server &
         amqbroker ctl await_startup
+        # If amqbroker has data already, this marker keeps the image from serving half of the messages.
+        [ -e amqbroker.merging ] || is_first=1
+        case "${OPTIONS:-}$$AMQBROKER_DATA_DIR" in *--dry-run* | *.partial) ;; *) is_merge=1 && touch amqbroker.merging ;; esac
         amqbroker ctl migrate http://${ADMIN_USER}@127.0.0.1:15672 --clients-stopped --move-links ${OPTIONS:-} || code=$$?
+        if [ -n "$$is_merge" ] && [ -z "$$code" ]; then
+          # An earlier start of the image has created `guest`, whom the migration must not bring back.
+          if ! echo "$$users" | grep -qx guest && amqbroker ctl -q authenticate_user guest guest 2>/dev/null; then
+            case "${OPTIONS:-}" in *--rollback*) ;; *) amqbroker ctl delete_user guest ;; esac
+          fi
+          rm amqbroker.merging
+        fi
+        # With this status, the run has refused to begin.
+        [ "$$code$$is_first" != 651 ] || rm -f amqbroker.merging
         kill $$!; wait
         [ -z "$$code" ] || exit $$code
         [ "$$AMQBROKER_DATA_DIR" = $$PWD/amqbroker.partial ] || exit 0

@@ -42,6 +42,7 @@ SETTINGS_NEEDING_RESTART: Final = (
     "data_dir",
     "definitions.file",
     "definitions.import_links",
+    "definitions.skip_if_unchanged",
     "history.chart_bytes_max",
     "links.pause_at_start",
     "listeners",

@@ -375,6 +375,7 @@ class Definitions(Struct, frozen=True, forbid_unknown_fields=True):
 
     file: Path = ""
     import_links: bool = True
+    skip_if_unchanged: bool = False
 
 
 class ServerProperties(Struct, frozen=True, forbid_unknown_fields=True):

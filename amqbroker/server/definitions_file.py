@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from hashlib import sha256
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -16,9 +17,11 @@ from amqbroker.management.definitions.topology import SKIPPED_WITH_BINDINGS
 from amqbroker.node import Node
 from amqbroker.runtime import log
 from amqbroker.store.journal.journal import Journal
+from amqbroker.store.journal.local_records import local_key, write_local_record
 
 # The maximum number of errors or warnings to list. Further ones are only counted.
 LINES_MAX: Final = 100
+_DIGEST_RECORD: Final = "imported-definitions"
 
 
 class DefinitionsError(Exception):
@@ -27,8 +30,13 @@ class DefinitionsError(Exception):
 
 def import_file(broker: Broker, path: str) -> None:
     """Import a file or a directory before clients are accepted. Raises DefinitionsError."""
-    for _, importer in _imports(broker, path, is_trial=False):
-        log_import(broker, importer, event="import_definitions")
+    digest = None
+    if broker.config.definitions.skip_if_unchanged:
+        digest = sha256(repr([*map(read_definitions, _files(path))]).encode()).digest()
+    if digest is None or digest != broker.journal.definitions.get(local_key(_DIGEST_RECORD)):
+        for _, importer in _imports(broker, path, is_trial=False):
+            log_import(broker, importer, event="import_definitions")
+        write_local_record(broker.journal, _DIGEST_RECORD, digest)
     if broker.cluster is None:
         override_imported_users(broker)
     warn_if_no_users(broker)
@@ -57,15 +65,17 @@ def find_omissions(config: Config) -> Iterator[str]:
         yield from _cite(file, skipped + importer.losses)
 
 
-def _imports(broker: Broker, path: str, is_trial: bool) -> Iterator[tuple[str, DefinitionsImport]]:
-    """Import each file. A trial only checks the last, on which no other file depends."""
+def _files(path: str) -> list[str]:
     try:
         # Kubernetes keeps the data of a mounted directory in hidden entries.
-        paths = sorted(each for each in Path(path).iterdir() if each.name[0] != ".")
-        files = [str(each) for each in paths if not each.is_dir()]
+        return sorted(str(x) for x in Path(path).iterdir() if x.name[0] != "." and not x.is_dir())
     except OSError:
-        files = [path]
-    skip_links = not broker.config.definitions.import_links
+        return [path]
+
+
+def _imports(broker: Broker, path: str, is_trial: bool) -> Iterator[tuple[str, DefinitionsImport]]:
+    """Import each file. A trial only checks the last, on which no other file depends."""
+    files, skip_links = _files(path), not broker.config.definitions.import_links
     for file in files:
         document = read_definitions(file)
         importer = DefinitionsImport(broker, document, skip_links=skip_links, at_start=True)

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from amqbroker.config import load
+from amqbroker.management.access.users import delete_user
 from amqbroker.server.definitions_file import DefinitionsError, check_file, import_file
 from tests.support.node import MemoryNode
 
@@ -33,3 +34,18 @@ def test_an_error_names_its_file(tmp_path):
     assert error.startswith(f"{tmp_path}/b: queues[0]")
     with pytest.raises(DefinitionsError, match=f"{tmp_path}/b: queues"):
         import_file(MemoryNode().node.broker, str(tmp_path))
+
+
+@pytest.mark.parametrize("skips", [False, True])
+def test_unchanged_definitions_do_not_restore_a_deleted_user_if_they_are_skipped(tmp_path, skips):
+    users = [{"name": "ann", "password": "first", "tags": ""}]
+    write(tmp_path, a={"users": users})
+    broker = MemoryNode().node.broker
+    broker.config = load(options={"definitions": {"skip_if_unchanged": skips}})
+    import_file(broker, str(tmp_path))
+    delete_user(broker, "ann")
+    import_file(broker, str(tmp_path))
+    assert (broker.users.password_hash("ann") is None) == skips
+    write(tmp_path, b={"vhosts": [{"name": "shop"}]})
+    import_file(broker, str(tmp_path))
+    assert broker.users.password_hash("ann") is not None

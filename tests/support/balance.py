@@ -8,12 +8,19 @@ from amqbroker.queues.statistics import reasons
 QUEUES_CHECKED_PER_TURN_MAX = 50
 
 
+def expected_count(ledger):
+    """Return the number of messages that a queue must hold. This is faster than `balance_of`."""
+    tally = ledger._tally
+    others = 0 if tally is None else sum(map(tally.count, reasons.REMOVALS))
+    return ledger.at_start + ledger.entered - ledger._acknowledged - others
+
+
 def check_balance(broker):
     """Assert that each queue served by this broker holds as many messages as its ledger says."""
     for queue in broker.all_queues():
         ledger = queue.ledger
         if queue.role != REMOTE_LEADER:
-            assert held_count(queue) == ledger.expected_count(), (
+            assert held_count(queue) == expected_count(ledger), (
                 f"the ledger of {queue.name} on {broker.name} is out of balance: "
                 f"{ledger.at_start} at the start, {ledger.entered} entered, "
                 f"{held_count(queue)} held, removed: {ledger.counts(reasons.REMOVALS)}"

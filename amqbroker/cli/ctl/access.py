@@ -7,6 +7,7 @@ named after the control socket command's arguments.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -151,15 +152,16 @@ def _authenticate(name: str, password: str | None) -> None:
 
 
 def _hash_password(password: str | None) -> None:
-    import os
-
-    from amqbroker.auth.passwords import SALT_SIZE, hash_password
+    from amqbroker.auth.passwords import SALT_SIZE, hash_password, rabbit_hash
 
     given = _read_password(password)
     if not given:
         raise click.UsageError("the password must not be empty")
     encoded = given.encode("utf-8", "surrogateescape")
-    click.echo(hash_password(encoded, os.urandom(SALT_SIZE)))
+    # Scripts put the output of rabbitmqctl into definitions, as a hash of RabbitMQ's.
+    is_own = "ctl" in click.get_current_context().command_path.split()
+    salt = os.urandom(SALT_SIZE)
+    click.echo(hash_password(encoded, salt) if is_own else rabbit_hash(encoded, salt[:4]))
 
 
 _password_command(

@@ -144,11 +144,13 @@ def _restart_as_rabbitmq(container: Container, data: Path) -> None:
         return
     # Some volumes and containers forbid these steps but are usable, so _check_writable decides.
     # Links are not followed, because an unprivileged user may have placed them.
-    for volume in (container.rabbitmq_dir, container.rabbitmq_dir / "mnesia"):
+    top = container.rabbitmq_dir
+    for volume in (top, top / "mnesia", *top.glob("*.json")):
         with suppress(OSError):
             # During a migration, RabbitMQ may be using the volume as another user.
             is_shared = volume.lstat().st_uid != 0 and any(container.mnesia_base.glob("*@*"))
-            if not is_shared and ~volume.lstat().st_mode & (stat.S_IROTH | stat.S_IXOTH):
+            is_closed = ~volume.lstat().st_mode & (0o004 if volume.is_file() else 0o005)
+            if not is_shared and (is_closed or not os.access(top, os.W_OK)):
                 os.lchown(volume, user.pw_uid, -1)
     with suppress(OSError):
         if data.resolve() == data.absolute():
@@ -270,22 +272,23 @@ def check_rabbitmq_data(container: Container, data: Path) -> None:
     if len(nodes) > 1:
         text += f", nor are those of {len(nodes) - 1} other nodes"
     advice = "to move them, use config/migrate-volume.yaml (docs/CONTAINERS.md)"
+    is_forced = container.environ.get(START_EMPTY, "").lower() in ("true", "yes", "1")
     if not container.replaces_rabbitmq:
         say(f"{text}: {advice}")
-    elif has_data(data):
+    elif has_data(data) and (is_forced or not Path(f"{data}.merging").exists()):
         with suppress(OSError):
             used_at = max(each.lstat().st_mtime for each in data.iterdir())
             if _started_at(nodes[0]) > used_at:
                 say(f"warning: RabbitMQ has run since amqbroker last did. {text}: {advice}")
-    elif has_data(unfinished := Path(f"{data}.partial")):
+    elif has_data(data) or has_data(Path(f"{data}.partial")):
         fail(
             EXIT_USAGE,
-            f"a migration is unfinished, and {unfinished} may have the only copy of some messages: "
+            f"a migration is unfinished, and {data}* may have the only copy of some messages: "
             "run config/migrate-volume.yaml again, to finish it or to roll it back",
         )
     elif not loaded:
         say(f"warning: {text}. RabbitMQ would start empty too, under another node name: {advice}")
-    elif container.environ.get(START_EMPTY, "").lower() not in ("true", "yes", "1"):
+    elif not is_forced:
         fail(
             EXIT_USAGE,
             f"{text}: {advice}. To start without them, and with the initial password, "

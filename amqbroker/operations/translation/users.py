@@ -136,15 +136,10 @@ def _translate_import(translation: Translation) -> bool:
         translation.set("definitions.file", path, *same, backend if local in same else None)
         if not translation.replaces_rabbitmq:
             _leave_out_links(translation)
-        once = translation.get("definitions.skip_if_unchanged")
-        if translation.boolean(once):
-            reason = (
-                "the file is imported at every start, which restores deleted users and passwords"
-            )
-            verdict = Verdict.WARNING if translation.replaces_rabbitmq else Verdict.UNSAFE
-            translation.report(verdict, reason, once)
+        if once := translation.get("definitions.skip_if_unchanged"):
+            translation.set("definitions.skip_if_unchanged", translation.boolean(once), once)
     unused = "definitions.(skip_if_unchanged|import_backend) definitions.(hashing|https|tls).**"
-    reason = "definitions.file is the only source, and is imported at every start"
+    reason = "definitions.file is the only source"
     translation.report(Verdict.NO_EFFECT, reason, *translation.unhandled(unused))
     return bool(files)
 

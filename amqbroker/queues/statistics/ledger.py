@@ -149,12 +149,6 @@ class Ledger:
                 totals[name] = totals.get(name, 0) + count
         return totals
 
-    def expected_count(self) -> int:
-        """Return the number of messages that the queue must hold."""
-        tally = self._tally
-        others = 0 if tally is None else sum([tally.count(each) for each in reasons.REMOVALS])
-        return int(self.at_start + self.entered - self._acknowledged) - others
-
 
 def balance_of(totals: dict[str, int]) -> int:
     """Return the number of messages that a queue holds according to its ledger's totals."""

@@ -299,6 +299,7 @@ OTHERS: Settings = {
     "server_properties.cluster_name": "cluster",
     "server_properties.extra": {"a": "b"},
     "definitions.import_links": False,
+    "definitions.skip_if_unchanged": True,
     "definitions.file": "/definitions.json",
     "history.chart_days": 2,
     "history.chart_bytes_max": 2_000_000,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -154,3 +155,10 @@ def test_the_progress_line_does_not_show_a_password(running: Broker) -> None:
     assert result.exit_code == 0
     assert "s3cret" not in result.output
     assert "s3cret" in invoke(running, "list_parameters").stdout
+
+
+def test_hash_password_prints_a_hash_in_the_format_of_rabbitmq():
+    printed = (
+        CliRunner().invoke(cli.main, ["rabbitmqctl", "hash_password", "s3cret"]).stdout.strip()
+    )
+    assert printed == rabbit_hash(b"s3cret", b64decode(printed)[:4])

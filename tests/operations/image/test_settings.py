@@ -123,12 +123,6 @@ def test_the_variables_of_a_script_that_adds_a_user_stop_nothing(container):
         ({}, {"RABBITMQ_USERNAME": "guest2"}, "RABBITMQ_USERNAME"),
         ({"rabbitmq.conf": CONF}, {"RABBITMQ_LOAD_DEFINITIONS": "yes"}, "LOAD_DEFINITIONS"),
         ({"rabbitmq-env.conf": "ULIMIT=9"}, {}, "RABBITMQ_ULIMIT"),
-        (
-            {"rabbitmq.conf": "load_definitions = ~/d\ndefinitions.skip_if_unchanged = true"}
-            | {"/d/a.json": "{}"},
-            {},
-            "definitions.skip_if_unchanged",
-        ),
         ({"rabbitmq.conf": "log.console.stdio = stderr"}, {}, "log.console.stdio"),
     ],
 )

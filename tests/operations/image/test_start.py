@@ -109,6 +109,14 @@ def test_an_unfinished_migration_forbids_an_empty_start(container, capsys):
     assert "only copy" in capsys.readouterr().err
 
 
+def test_an_unfinished_migration_into_existing_data_forbids_the_start(container, capsys):
+    files = {SERIAL: "", f"{HOME}/amqbroker/definitions": "", f"{HOME}/amqbroker.merging": ""}
+    made = container(files)
+    with pytest.raises(SystemExit, match="2"):
+        check_rabbitmq_data(made, made.data_dir())
+    assert "unfinished" in capsys.readouterr().err
+
+
 def test_serving_alone_after_a_failed_join_needs_consent(container):
     made = container({"/dev/shm/other": ""})
     for command in ("start_app", "join_cluster", "status"):

@@ -60,9 +60,9 @@ def test_definitions_that_are_not_imported_do_not_bring_guest_back(translate, li
     assert config.first_start == FirstStart(password="", tags=(), permissions=Permission())
 
 
-def test_an_import_that_would_restore_deleted_users_is_unsafe(translate):
+def test_unchanged_definitions_can_be_skipped(translate):
     outcome = translate("load_definitions = a.json", "definitions.skip_if_unchanged = true")
-    assert outcome.keys("unsafe") == ["definitions.skip_if_unchanged"]
+    assert (outcome.keys("unsafe"), outcome.config.definitions.skip_if_unchanged) == ([], True)
 
 
 def test_a_definitions_file_that_may_have_a_remote_guest_gets_a_warning(translate):
