@@ -26,7 +26,7 @@ from testcontainers.community.rabbitmq import RabbitMqContainer
 ROOT = Path(__file__).parents[1]
 sys.path.append(str(ROOT))
 
-from tests.support.polling import wait_until  # noqa: E402
+from tests.support.polling import wait_until  # noqa: E402 (needs ROOT on the path)
 
 SERVICES = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
 CAUSES = SERVICES.pop("replacement")

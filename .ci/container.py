@@ -128,7 +128,7 @@ def run_health_checks() -> None:
         command = ["podman", "ps", "-q", "--filter=health=starting"]
         for name in subprocess.run(command, capture_output=True, text=True).stdout.split():
             subprocess.run(["podman", "healthcheck", "run", name], capture_output=True)
-        time.sleep(3)
+        time.sleep(3)  # The interval of the checks, each of which starts a process.
 
 
 def serve(command: list[str]) -> int:
@@ -148,6 +148,7 @@ def serve(command: list[str]) -> int:
     words = ["podman", "system", "service", "-t0", f"unix://{socket}"]
     service = subprocess.Popen(words, stderr=subprocess.DEVNULL)
     try:
+        # The service gives no other sign that it listens.
         while not socket.exists() and service.poll() is None:
             time.sleep(0.1)
         threading.Thread(target=run_health_checks, daemon=True).start()

@@ -26,7 +26,7 @@ def long_jobs_in_restart(tenant):
 
     def read(worker):
         tenant.deployment.stop_has_begun.wait()
-        time.sleep(BUSY_S)
+        time.sleep(BUSY_S)  # The worker's job.
         return sum(1 for _ in raw.bodies(worker))
 
     tenant.await_phase(Phase.LAST_JOBS)
