@@ -799,8 +799,8 @@ _TABLE: Final = [
         ANY_BOOLEAN,
         "Deliver higher priorities first. Priorities range from 0 to 31, and default to 4. "
         "Messages that were queued before this option changed are delivered first. Queues with "
-        "message groups ignore the policy key. On by default, except for queues that were declared "
-        "before 0.10.",
+        "message groups ignore the policy key. If unset, a new queue has priorities, but a message "
+        "without one counts as 0 while the queue holds any with 0.",
         argument_types=(QUORUM,),
         policy_noun="strict priorities value",
         policy_types=(QUORUM,),

@@ -60,7 +60,7 @@ def offset_for(queue: Queue, message: Message) -> i64:
         return 0
     position = (phase - 1) // 2 * SLOTS_PER_CYCLE + HIGHEST_PRIORITY
     if phase % 2 == 1:
-        position -= min(priority_of(message.header, DEFAULT_PRIORITY), HIGHEST_PRIORITY)
+        position -= _level_of(queue, message)
     else:
         position += 1
     return offset_of(SLOT_MAX - position)
@@ -68,8 +68,25 @@ def offset_for(queue: Queue, message: Message) -> i64:
 
 def belongs_in_base_line(queue: Queue, message: Message) -> bool:
     """Return whether the base line serves as the message's level."""
-    header = message.header
-    return queue.shares_base_line and priority_of(header, DEFAULT_PRIORITY) == DEFAULT_PRIORITY
+    return queue.shares_base_line and _level_of(queue, message) == DEFAULT_PRIORITY
+
+
+def _level_of(queue: Queue, message: Message) -> i64:
+    """Return a message's level. Some libraries set priority 0 by themselves and others set none,
+    so the two keep their order unless the queue has asked for priorities.
+    """
+    priority, lines = priority_of(message.header, -1), queue.priority_lines
+    if priority >= 0:
+        return min(priority, HIGHEST_PRIORITY)
+    if lines is not None and not queue.rules.has_strict_priorities:
+        for line in lines:
+            if _position_of(line) % SLOTS_PER_CYCLE == HIGHEST_PRIORITY and _is_used(line):
+                return 0
+    return DEFAULT_PRIORITY
+
+
+def _is_used(line: Line) -> bool:
+    return line.ready.count > 0 or (line.log is not None and line.log.has_entries())
 
 
 def _last_used_phase(queue: Queue, lowest: i64) -> i64:
@@ -77,7 +94,7 @@ def _last_used_phase(queue: Queue, lowest: i64) -> i64:
     lines = queue.lines()
     if _phase_of(lines[0]) > lowest or _phase_of(lines[-1]) > lowest:
         for line in lines:
-            if line.ready.count > 0 or (line.log is not None and line.log.has_entries()):
+            if _is_used(line):
                 lowest = max(lowest, _phase_of(line))
     return lowest
 
@@ -87,11 +104,14 @@ def uses_added_lines(queue: Queue) -> bool:
     return _last_used_phase(queue, 0) > 0
 
 
-def _phase_of(line: Line) -> i64:
+def _position_of(line: Line) -> i64:
+    """Return a line's position in the order of the phases, or -1 for the base line."""
     offset = line.id - line.queue.id
-    if offset < ADDED:
-        return 0
-    position = SLOT_MAX - slot_of(offset)
+    return -1 if offset < ADDED else SLOT_MAX - slot_of(offset)
+
+
+def _phase_of(line: Line) -> i64:
+    position = _position_of(line)
     has_levels = position % SLOTS_PER_CYCLE <= HIGHEST_PRIORITY
     return position // SLOTS_PER_CYCLE * 2 + (1 if has_levels else 2)
 

@@ -6,12 +6,6 @@ EXPECTED_FAILURES: tuple[ExpectedFailure, ...] = ()
 
 INTENDED = (
     Intended(
-        "*/mixed_publishers/order",
-        [1, 3, 0, 2],
-        "as in RabbitMQ 4.3, a message without a priority counts as 4",
-        "New quorum queues have priorities",
-    ),
-    Intended(
         "*/latest_readings/findings",
         ["overflow readings"],
         "the broker cannot tell this queue from a work queue that loses jobs",

@@ -433,7 +433,9 @@ class Queue:
     def _insert(self, content):
         self.arrivals += 1
         phase = self._next_phase()
-        priority = 0 if phase == LAST_PHASE else self.rules.priority_of(content)
+        # The odd phases have priorities.
+        holds_zero = any(each.place[0] % 2 and each.place[1] == 0 for each in self.messages)
+        priority = 0 if phase == LAST_PHASE else self.rules.priority_of(content, holds_zero)
         place = (phase, -priority, self.arrivals)
         expires_at = self.broker.now + min(content.ttl, self.rules.ttl)
         message = Message(content, place, expires_at, self.stores_transient() or content.persistent)

@@ -203,6 +203,7 @@ class Rules:
         self.group_limit = min(arguments.get("group-limit", 1), smallest("group-limit"))
         self.strict_priorities = self.is_quorum and not self.has_groups
         self.strict_priorities &= argument_first.get("strict-priorities", True)
+        self.states_priorities = "strict-priorities" in argument_first
 
         overflow = (policy_first if self.is_quorum else argument_first).get("overflow")
         self.buries_refused = overflow == "reject-publish-dlx" and not self.is_quorum
@@ -221,9 +222,11 @@ class Rules:
         self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
         self.records_attempts = self.retries or self.delivery_limit != UNLIMITED
 
-    def priority_of(self, content):
-        """Return the effective priority of a message."""
+    def priority_of(self, content, holds_zero):
+        """Return the effective priority of a message, given whether the queue holds one with 0."""
         highest, default = (31, 4) if self.strict_priorities else (self.max_priority, 0)
+        if holds_zero and not self.states_priorities:
+            default = 0
         return min(default if content.priority is None else content.priority, highest)
 
     def has_priorities(self):

@@ -30,8 +30,38 @@ def declare_without_priorities(node, ch):
 @pytest.mark.parametrize("arguments", [QUORUM, STRICT, QUORUM | {"x-max-priority": 3}])
 def test_higher_priorities_come_first_with_a_default_of_4_and_a_maximum_of_31(ch, arguments):
     ch.declare_queue("q", durable=True, arguments=arguments)
-    publish(ch, "a0 b3 c4 d e4 f5 g30 h31 i255 j31")
+    publish(ch, "b3 c4 d e4 a0 f5 g30 h31 i255 j31")
     assert take_all(ch) == "h31 i255 j31 g30 f5 c4 d e4 b3 a0"
+
+
+@pytest.mark.parametrize("was_switched", [False, True])
+def test_no_priority_and_0_keep_their_order_by_default(node, ch, was_switched):
+    switch(node, not was_switched)
+    ch.declare_queue("q", durable=True, arguments=QUORUM)
+    clear_policy(node.broker, "/", "p")
+    node.run()
+    publish(ch, "a b0 c")
+    node.restart(clean=False)
+    ch = node.channel()
+    publish(ch, "d0 e f1")
+    assert take_all(ch) == "a f1 b0 c d0 e"
+    publish(ch, "g1 h")
+    assert take_all(ch) == "h g1"
+
+
+def test_no_priority_does_not_overtake_a_requeued_0(ch):
+    ch.declare_queue("q", durable=True, arguments=QUORUM)
+    publish(ch, "a0")
+    tag = ch.get("q").tag
+    publish(ch, "b")
+    ch.nack(tag)
+    assert take_all(ch) == "a0 b"
+
+
+def test_no_priority_overtakes_0_if_the_queue_asks_for_priorities(ch):
+    ch.declare_queue("q", durable=True, arguments=STRICT)
+    publish(ch, "a0 b")
+    assert take_all(ch) == "b a0"
 
 
 def test_a_policy_turns_priorities_off(node, ch):

@@ -39,11 +39,7 @@ def ordered_events(tenant):
 def mixed_publishers(tenant):
     """One publisher's library sets the priority 0 by itself, and another's sets none."""
     _send(tenant, "events", [0, None, 0, None])
-    tenant.note("order", _order(tenant, "events"))
-    policy = {"pattern": "^ordered$", "priority": 1, "definition": {"strict-priorities": False}}
-    tenant.deployment.api("PUT", f"policies/{tenant.vhost}/ordered", policy)
-    _send(tenant, "ordered", [0, None, 0, None])
-    tenant.check("order with the policy", _order(tenant, "ordered"), [0, 1, 2, 3])
+    tenant.check("order", _order(tenant, "events"), [0, 1, 2, 3])
 
 
 def urgent_tasks(tenant):
