@@ -41,6 +41,13 @@ class ManagementError(Exception):
         self.retryable = retryable
 
 
+def check_range(name: str, number: int, smallest: int, largest: int) -> None:
+    """Raise ManagementError if a request's parameter is out of range."""
+    if not smallest <= number <= largest:
+        text = f"{name} must be a number from {smallest} to {largest:,}, not {number}"
+        raise ManagementError(BAD_ARGUMENT, text)
+
+
 def retryable_refusal(reason: str) -> ManagementError:
     """Return a REFUSED error for a condition that will pass."""
     return ManagementError(REFUSED, f"{reason}: try again", retryable=True)

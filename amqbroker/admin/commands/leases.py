@@ -27,6 +27,7 @@ from amqbroker.management.errors import (
     BAD_ARGUMENT,
     REFUSED,
     ManagementError,
+    check_range,
     leader_changed_error,
     refused_error,
 )
@@ -76,9 +77,9 @@ class LeaseCommands:
         expires_at_ms: int = 0,
     ) -> Rows:
         """Lease up to `count` messages, waiting up to `wait_s` for the first one."""
-        _check_range("count", count, 1, COUNT_MAX)
-        _check_range("wait_s", wait_s, 0, WAIT_S_MAX)
-        _check_range("return_after_s", return_after_s, 1, LEASE_DURATION_S_MAX)
+        check_range("count", count, 1, COUNT_MAX)
+        check_range("wait_s", wait_s, 0, WAIT_S_MAX)
+        check_range("return_after_s", return_after_s, 1, LEASE_DURATION_S_MAX)
         lease = lease or secrets.token_urlsafe(16)
         if TOKEN_SEPARATOR in lease or len(lease) > NAME_LENGTH_MAX or self._leases.exists(lease):
             text = (
@@ -180,13 +181,6 @@ def _start_lease(lease: Lease, seconds: int) -> list[LeasedMessage]:
     if refusal:
         raise ManagementError(ACCESS_REFUSED, refusal)
     return lease.start_expiry(seconds)
-
-
-def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
-    if not smallest <= number <= largest:
-        raise ManagementError(
-            BAD_ARGUMENT, f"{name} must be a number from {smallest} to {largest:,}, not {number}"
-        )
 
 
 def _leased_message_rows(name: str, messages: list[LeasedMessage], body_bytes_max: int) -> Rows:

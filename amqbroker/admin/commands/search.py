@@ -23,7 +23,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.topology.delay_queues import is_shared
 from amqbroker.management.access.users import find_user
 from amqbroker.management.actions import find_queue
-from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError
+from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, ManagementError, check_range
 from amqbroker.management.listings.down_queues import DOWN
 from amqbroker.management.listings.listing import client_description
 from amqbroker.management.lookup import find_vhost
@@ -86,8 +86,8 @@ class SearchCommands:
         user: str = "",
     ) -> Result:
         """Find messages in the queue `name`, in a delayed exchange, or in a whole virtual host."""
-        _check_range("count", count, 1, RESULTS_MAX)
-        _check_range("body_bytes_max", body_bytes_max, 0, BODY_BYTES_MAX)
+        check_range("count", count, 1, RESULTS_MAX)
+        check_range("body_bytes_max", body_bytes_max, 0, BODY_BYTES_MAX)
         tour = Tour(self._runner, self._commands, vhost, name, exchange, cursor, user)
         arguments = {"where": where, "count": count, "body_bytes_max": body_bytes_max}
         messages: list[dict[str, Any]] = []
@@ -159,8 +159,8 @@ class SearchCommands:
         body_bytes_max: int,
         start: str,
     ) -> Result:
-        _check_range("count", count, 1, RESULTS_MAX)
-        _check_range("body_bytes_max", body_bytes_max, 0, BODY_BYTES_MAX)
+        check_range("count", count, 1, RESULTS_MAX)
+        check_range("body_bytes_max", body_bytes_max, 0, BODY_BYTES_MAX)
         broker = self._runner.node.broker
         counter = Counter(by, broker.config.dead_letters.published_history) if by else None
         # One more match than requested shows where the next page starts, and whether there is one.
@@ -252,7 +252,7 @@ class Tour:
         self, arguments: Mapping[str, object], time_limit_ms: int
     ) -> AsyncGenerator[dict[str, Any]]:
         """Yield the response of each call. The caller may change `arguments` between two calls."""
-        _check_range("time_limit_ms", time_limit_ms, 0, ALL)
+        check_range("time_limit_ms", time_limit_ms, 0, ALL)
         where = arguments["where"]
         assert isinstance(where, Mapping), where
         # Reject a bad filter even if there is no queue to search.
@@ -400,13 +400,6 @@ async def _rows(commands: Commands, command: str, **arguments: object) -> Rows:
     response = await commands.run(command, arguments)
     assert isinstance(response, Rows), command
     return response
-
-
-def _check_range(name: str, number: int, smallest: int, largest: int) -> None:
-    if not smallest <= number <= largest:
-        raise ManagementError(
-            BAD_ARGUMENT, f"{name} must be a number from {smallest} to {largest:,}, not {number}"
-        )
 
 
 def _bad_cursor() -> ManagementError:

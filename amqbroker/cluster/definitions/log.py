@@ -216,7 +216,7 @@ def stored_entries(records: dict[str, bytes]) -> list[LogEntry]:
             # Drop transient definitions, which do not survive a restart.
             durable = pack_changes([each for each in changes if not each.is_transient])
             pending.append(LogEntry(version, durable, is_snapshot))
-    pending.sort(key=_version_key)
+    pending.sort(key=lambda entry: (entry.version.epoch, entry.version.number))
     return pending
 
 
@@ -531,10 +531,6 @@ def _stored_checksum(records: dict[str, bytes]) -> int:
     unpacker = Unpacker(records[VERSION_RECORD])
     read_version(unpacker)
     return unpacker.number() if unpacker.has_more() else -1
-
-
-def _version_key(pending: LogEntry) -> tuple[int, int]:
-    return pending.version.epoch, pending.version.number
 
 
 def _record_name(pending: LogEntry) -> str:

@@ -240,11 +240,7 @@ class Register:
 
     def known_nodes(self) -> list[Member]:
         """Return the current and absent members, sorted by name."""
-        return sorted([*self.members.values(), *self.absent_members.values()], key=_member_name)
-
-
-def _member_name(member: Member) -> str:
-    return member.name
+        return sorted([*self.members.values(), *self.absent_members.values()], key=lambda m: m.name)
 
 
 def _encode_members(members: dict[str, Member]) -> dict[str, dict[str, object]]:

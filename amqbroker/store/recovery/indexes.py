@@ -187,10 +187,5 @@ class RecoveredSegments:
 
     def live(self) -> list[Segment]:
         """Return the segments that have unsettled messages, in index order."""
-        return sorted(
-            [each for each in self._by_number.values() if each.live() > 0], key=_first_index_of
-        )
-
-
-def _first_index_of(segment: Segment) -> int:
-    return segment.first
+        live = [each for each in self._by_number.values() if each.live() > 0]
+        return sorted(live, key=lambda each: each.first)
