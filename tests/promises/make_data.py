@@ -81,6 +81,12 @@ def make(folder: Path, settings: dict[str, object], version: str = __version__) 
                 fill_timed_queues(channel)
             if release_of(version) >= release_of("0.7.0"):
                 fill_tasks(running, channel)
+            if release_of(version) >= release_of("0.10.0"):
+                fill_default_priorities(channel)
+    if release_of(version) >= release_of("0.10.0"):
+        definitions = imported_once(folder.parent)
+        with broker(data_dir=str(data), definitions=definitions, **settings) as running:
+            ask(running, "delete_vhost", name="imported")
     # Restart after a clean stop, so that the directory contains two runs.
     with broker(data_dir=str(data), **settings) as running, connected(running) as channel:
         hold(channel)
@@ -348,6 +354,7 @@ JOB_QUEUES: dict[str, dict[str, object]] = {
         "x-dead-letter-exchange": "missing",
         "x-dead-letter-strategy": "at-least-once",
         "x-overflow": "reject-publish",
+        "x-strict-priorities": False,
     },
 }
 
@@ -407,6 +414,20 @@ def fill_stored_transient(running: Broker, channel: BlockingChannel) -> None:
     thread.call(lambda: store_transient(queue, [], 1 << 30))
     # This confirm proves that they are on disk.
     publish(channel, "first-mirrored", b"persistent")
+
+
+def fill_default_priorities(channel: BlockingChannel) -> None:
+    """Give priorities to the messages of a quorum queue that has not asked for them."""
+    channel.queue_declare("by-default", durable=True, arguments={"x-queue-type": "quorum"})
+    for priority in (None, 0, 9):
+        publish(channel, "by-default", str(priority).encode(), priority=priority)
+
+
+def imported_once(directory: Path) -> dict[str, object]:
+    """Write definitions, and return the settings that import them unless they are unchanged."""
+    file = directory / "imported.json"
+    file.write_text('{"vhosts": [{"name": "imported"}]}')
+    return {"file": str(file), "skip_if_unchanged": True}
 
 
 PROPERTIES: dict[str, object] = {
