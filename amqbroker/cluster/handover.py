@@ -156,6 +156,7 @@ class Handovers:
         if self._resigned_leaders:
             self._appoint_next_leaders()
         for queue_id, wait in self._in_flight_waits.items():
+            self._in_transit.requeue_removed()
             if wait.is_over():
                 self._resign_requests.setdefault(queue_id, wait.version)
         if self._resign_requests:
@@ -377,6 +378,7 @@ class Handovers:
         a later turn's budget.
         """
         pace = self._nodes.pace
+        self._in_transit.requeue_removed()
         for led in self._queue_leaders.queues.values():
             if self._in_transit.count_in_flight(led.queue) > 0:
                 led.queue.ensure_dead_letters().is_draining = True

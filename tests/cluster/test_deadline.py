@@ -576,3 +576,20 @@ def test_a_path_that_loses_large_packets_counts_as_broken(narrow):
     assert (cluster.register.write_count, sorted(cluster.register.members)) == (before + 1, [*"ab"])
     assert cluster.nodes["c"].node.cluster.election.must_close_clients(cluster.now)
     assert seen(stranded) == [Basic.Nack]
+
+
+@pytest.mark.parametrize("operation", [MemoryCluster.drain, MemoryCluster.stop_cleanly])
+def test_a_no_ack_delivery_to_a_silent_node_does_not_delay_maintenance(cluster, operation):
+    set_policy(cluster.administered, "/", "mirrored", "q", {"ha-mode": "all"})
+    publisher = declare(cluster, "b")
+    channel(cluster, "c").consume("q", no_ack=True)
+    pause(cluster, "c", seconds=0.1)
+    publisher.publish(b"job", key="q", properties=PERSISTENT)
+    cluster.advance(4.0)
+    assert queue(cluster, "b").unacked_count == 1
+    began_at = cluster.now
+    operation(cluster, "b")
+    assert cluster.now - began_at < 1.0
+    cluster.advance(1.0)
+    assert queue(cluster, "a").leader == "a"
+    assert queue(cluster, "a").ready_count() + queue(cluster, "a").unacked_count == 1

@@ -378,7 +378,8 @@ class MoveCommands:
                 warnings += [result["warning"]] if result["warning"] else []
             if is_complete:
                 break
-            await self._runner.wait_durable(self._runner.administer(_barrier_position))
+            position = self._runner.administer(lambda broker: broker.journal.barrier_position())
+            await self._runner.wait_durable(position)
             await pause(self._runner)
         warning = "; ".join(dict.fromkeys(warnings))
         return {"messages": total, "in_flight": in_flight, "warning": warning, **_named(where, ids)}
@@ -597,10 +598,6 @@ def _check_access(progress: MoveProgress) -> None:
 
 def _send_batch(move: Move, count: int, _broker: Broker) -> int:
     return move.send_batch(count, MESSAGES_SCANNED_PER_TURN)
-
-
-def _barrier_position(broker: Broker) -> int:
-    return int(broker.journal.barrier_position())
 
 
 def _check_filter(where: Mapping[str, object], advice: str) -> None:

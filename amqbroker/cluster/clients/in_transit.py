@@ -6,7 +6,7 @@ has acknowledged their packet, and requeues them if the peer has closed the clie
 
 If the connection breaks first, the peer begins the next one with the last position that it has
 seen, and only the later deliveries are requeued. Without that report, all of them are requeued when
-the peer's reservation ends (reservations.py), or when their queue gets a new consumer.
+the peer's reservation ends (reservations.py), a queue moves, or theirs gets a new consumer.
 """
 
 from __future__ import annotations
@@ -108,6 +108,11 @@ class InTransit(ExternalHolder):
             for key in keys:
                 self._settle_up_to(key, seen_position)
         self._requeue(keys)
+
+    def requeue_removed(self) -> None:
+        """Stop waiting for the reports of removed nodes, which would delay a handover."""
+        for node in [each for each in self.interrupted if not self._nodes.is_member(each)]:
+            self.end_interruption(node)
 
     def requeue_interrupted(self, queue: Queue) -> None:
         """Stop waiting for the reports that concern a queue."""

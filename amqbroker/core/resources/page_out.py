@@ -78,7 +78,7 @@ def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
             replicas.append(replica)
     # Avoid tiny segments, unless the replicas that stay could together fill half of the memory.
     bytes_min = min(memory.head_eviction_min_bytes, memory.bytes_max // (2 * len(replicas) + 1))
-    replicas.sort(key=_journal_bytes_of, reverse=True)
+    replicas.sort(key=lambda each: each.journal_bytes, reverse=True)
     freed: i64 = 0
     for replica in replicas[:SPILL_WRITES_MAX]:
         if freed >= min(excess, memory.disk_budget) or replica.journal_bytes < bytes_min:
@@ -87,10 +87,6 @@ def _page_out_replicas(memory: Memory, lines: list[Line], excess: i64) -> i64:
         replica.move_to_segments(0)
         freed -= replica.journal_bytes
     return freed
-
-
-def _journal_bytes_of(replica: Replica) -> int:
-    return replica.journal_bytes
 
 
 def _evict_stored_messages(broker: Broker, excess: i64, can_write: bool) -> i64:
