@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.store.journal.local_records import local_key, write_local_record
-from amqbroker.wire.tables import decode_table, encode_table
+from amqbroker.wire.tables import as_int, decode_table, encode_table
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -126,16 +126,16 @@ class ClockHistory:
         if record is None:
             return
         table = decode_table(record, 0)
-        self.latest_ms = self._saved_latest_ms = _integer(table["latest"])
-        self.set_back_from_ms = _integer(table["set_back_from"])
-        self._set_back_at = now - _integer(table["step_age"]) / 1000
+        self.latest_ms = self._saved_latest_ms = as_int(table["latest"])
+        self.set_back_from_ms = as_int(table["set_back_from"])
+        self._set_back_at = now - as_int(table["step_age"]) / 1000
         self._saved_at = now
         self.observe(wall_ms, now)
         trusted = table["trusted"]
         assert isinstance(trusted, dict), trusted
         if self.set_back_from_ms != 0:
             # Without a step, `trust_found` rebuilds this table from the recovered deadlines.
-            self._trusted_until = {int(key): _integer(value) for key, value in trusted.items()}
+            self._trusted_until = {int(key): as_int(value) for key, value in trusted.items()}
 
     def save(self, journal: Journal, wall_ms: i64, now: float, *, is_stopping: bool) -> None:
         """Store the history if it has changed enough, which is normally at most once a minute."""
@@ -157,11 +157,6 @@ class ClockHistory:
         write_local_record(journal, RECORD_NAME, encode_table(table))
         self._saved_latest_ms, self._saved_at = self.latest_ms, now
         self._has_unsaved_change = False
-
-
-def _integer(value: object) -> int:
-    assert isinstance(value, int), value
-    return value
 
 
 @final

@@ -479,3 +479,9 @@ def unix_seconds(moment: datetime) -> int:
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return (moment - EPOCH) // SECOND
+
+
+def as_int(value: object) -> int:
+    """Narrow a value of a table that this program has encoded."""
+    assert isinstance(value, int), value
+    return value

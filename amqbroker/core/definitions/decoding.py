@@ -17,6 +17,7 @@ from amqbroker.queues.rules.settings import read_settings
 from amqbroker.queues.types import type_of
 from amqbroker.runtime import log
 from amqbroker.text.patterns import MATCH_NOTHING, Pattern, PatternError
+from amqbroker.wire.tables import as_int
 
 
 def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
@@ -24,8 +25,8 @@ def read_vhost(broker: Broker, vhost: VirtualHost, table: Table) -> None:
     vhost.description = str(table["description"])
     vhost.tags = _as_strings(table["tags"])
     vhost.default_queue_type = str(table["default_queue_type"])
-    vhost.max_connections = _as_int(table["max_connections"])
-    vhost.max_queues = _as_int(table["max_queues"])
+    vhost.max_connections = as_int(table["max_connections"])
+    vhost.max_queues = as_int(table["max_queues"])
     vhost.deletion_intents = read_intents(table.get(INTENTS_FIELD))
     _read_publish_limit(broker, vhost.publish_limit, table)
 
@@ -35,11 +36,11 @@ def read_queue(broker: Broker, name: str, table: Table, durable: bool = True) ->
     settings = read_settings(table)
     queue = type_of(settings.arguments).create_queue(
         broker.context,
-        _as_int(table["id"]),
+        as_int(table["id"]),
         name,
         durable,
         table["auto_delete"] is True,
-        _as_int(table.get("owner", 0)),
+        as_int(table.get("owner", 0)),
         settings.arguments,
     )
     queue.set_settings(settings)
@@ -72,15 +73,15 @@ def read_user(broker: Broker, name: str, table: Table) -> User:
             write, read = _read_patterns(broker, f"user '{name}'", patterns)
             allowed[exchange] = TopicPermission(write, read, name, vhost)
         user.topic_permissions[vhost] = allowed
-    user.max_connections = _as_int(table["max_connections"])
-    user.max_channels = _as_int(table["max_channels"])
+    user.max_connections = as_int(table["max_connections"])
+    user.max_channels = as_int(table["max_channels"])
     _read_publish_limit(broker, user.publish_limit, table)
     return user
 
 
 def _read_publish_limit(broker: Broker, limit: PublishLimit, table: Table) -> None:
-    messages = _as_int(table.get("max_publish_rate", NO_LIMIT))
-    broker.limit_publishes(limit, messages, _as_int(table.get("max_publish_byte_rate", NO_LIMIT)))
+    messages = as_int(table.get("max_publish_rate", NO_LIMIT))
+    broker.limit_publishes(limit, messages, as_int(table.get("max_publish_byte_rate", NO_LIMIT)))
 
 
 def _read_patterns(broker: Broker, owner: str, stored: object) -> tuple[str, ...]:
@@ -127,8 +128,3 @@ def _as_table(value: object) -> Table:
 def _as_strings(value: object) -> tuple[str, ...]:
     assert isinstance(value, list), value
     return tuple([str(text) for text in value])
-
-
-def _as_int(value: object) -> int:
-    assert isinstance(value, int), value
-    return value

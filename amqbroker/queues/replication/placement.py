@@ -7,6 +7,7 @@ from typing import Final, final
 from mypy_extensions import i64
 
 from amqbroker.exchanges.base import Table
+from amqbroker.wire.tables import as_int
 
 # A node's role for a queue (`Queue.role`).
 SOLE_REPLICA: Final = 0  # this node has the only replica
@@ -217,27 +218,22 @@ def read_placement(leader: str, table: object) -> Placement | None:
         return None
     offsets: OffsetRange | None = None
     if "first_offset" in table:
-        offsets = OffsetRange(_as_int(table["first_offset"]), _as_int(table["offset_limit"]))
+        offsets = OffsetRange(as_int(table["first_offset"]), as_int(table["offset_limit"]))
     placement = Placement(
-        _as_int(table["version"]),
-        _as_int(table["term"]),
+        as_int(table["version"]),
+        as_int(table["term"]),
         leader,
-        _as_int(table["life"]),
+        as_int(table["life"]),
         _as_strings(table["in_sync"]),
         _as_strings(table["copies"]),
-        _as_int(table["most"]),
+        as_int(table["most"]),
         offsets,
     )
     placement.eligible = _as_strings(table.get("eligible", []))
     placement.standby = _as_strings(table.get("standby", []))
     for term, ends in table.get("recoveries", {}).items():
-        placement.recoveries[int(term)] = {int(key): _as_int(end) for key, end in ends.items()}
+        placement.recoveries[int(term)] = {int(key): as_int(end) for key, end in ends.items()}
     return placement
-
-
-def _as_int(value: object) -> int:
-    assert isinstance(value, int), value
-    return value
 
 
 def _as_strings(value: object) -> list[str]:

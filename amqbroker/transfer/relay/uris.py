@@ -125,7 +125,8 @@ def _split(text: str) -> SplitResult:
         raise InvalidUriError("the host is malformed") from None
     # An unescaped / or ? ends the authority early, which would turn the start of a password into
     # the host and port, and display them.
-    if "#" in text or "@" in parts.path or any("@" in name for name in _option_names(parts.query)):
+    option_names = [pair.partition("=")[0] for pair in parts.query.split("&")]
+    if "#" in text or "@" in parts.path or any("@" in name for name in option_names):
         raise InvalidUriError("/, ?, # and @ must be percent-encoded in names and passwords")
     return parts
 
@@ -153,10 +154,6 @@ def _vhost(path: str) -> str:
     if len(name.encode()) > 255:
         raise InvalidUriError("the name of the virtual host is longer than 255 bytes")
     return name or "/"
-
-
-def _option_names(query: str) -> list[str]:
-    return [pair.partition("=")[0] for pair in query.split("&")]
 
 
 def _options(query: str) -> dict[str, str]:
