@@ -26,6 +26,15 @@ def test_a_delayed_hello_does_not_skew_the_clock(off_s):
     assert abs(ahead_ms(cluster)) <= 2
 
 
+@pytest.mark.parametrize("delay_s", [1.0, 25.0])
+def test_a_hello_never_sets_the_clock_back_by_its_delay(delay_s):
+    cluster = MemoryCluster()
+    cluster.nodes["b"].node.cluster._adopt_time(
+        "a", broker(cluster, "a").wall_ms() / 1000 - delay_s
+    )
+    assert abs(ahead_ms(cluster)) <= 2
+
+
 @pytest.mark.parametrize(("controller_s", "correction_s"), [(9, -1), (10, 0), (12, 0), (15, 3)])
 def test_the_clock_correction_is_the_smallest_that_fits_the_round_trip(controller_s, correction_s):
     clock = ClockComparison()
