@@ -322,11 +322,10 @@ def is_commit_certain(run, channel):
 def _may_race(queue, transaction):
     """Return whether a commit has several valid delivery orders.
 
-    Consumers may receive its publishes before its requeues, and lower priorities may overtake
-    uncommitted messages.
+    Consumers may receive its publishes before its requeues, and low priorities before high ones.
     """
     returns = any(outcome in (FAILED, RETURNED) for _, outcome in transaction.settles)
-    return (returns and queue.takers()) or (queue.awaits_commit() and queue.rules.has_priorities())
+    return (returns and queue.takers()) or queue.may_invert_priorities()
 
 
 def _may_fit(queue, contents):

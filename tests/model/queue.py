@@ -229,9 +229,19 @@ class Queue:
         between turns, and only then applies its rules to them. The model learns only between turns
         which messages are blocked, and so which ones can expire behind them.
         """
-        if self.awaits_commit():
-            return self.rules.refuses or self.rules.has_priorities()
-        return self.rules.refuses and (self.consumers if self.rules.has_groups else self.takers())
+        takers = self.consumers if self.rules.has_groups else self.takers()
+        return self.may_invert_priorities() or (
+            self.rules.refuses and (self.awaits_commit() or takers)
+        )
+
+    def may_invert_priorities(self):
+        """Return whether a message may be delivered before a more urgent one of the same turn.
+
+        The latter may be uncommitted. With default priorities, an idle consumer also gets a
+        message as soon as it arrives.
+        """
+        is_direct = self.rules.strict_priorities and not self.was_switched and self.takers()
+        return is_direct or (self.awaits_commit() and self.rules.has_priorities())
 
     # Rate limits.
 
