@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import sys
 
 import pytest
+import trustme
 
 from amqbroker.server.sockets import tcp_info
 
@@ -75,5 +77,27 @@ def test_acknowledged_and_unsent_output_is_reported() -> None:
             assert taken < 20_000_000
             assert not tcp_info.has_unsent_output(transport)
         transport.abort()
+
+    asyncio.run(run())
+
+
+def test_a_tls_transport_can_be_queried_until_its_protocol_learns_of_the_loss() -> None:
+    authority, server_tls = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    authority.issue_cert("127.0.0.1").configure_cert(server_tls)
+    client_tls = ssl.create_default_context(cadata=authority.cert_pem.bytes().decode())
+
+    async def run() -> None:
+        loop = asyncio.get_running_loop()
+        async with await loop.create_server(
+            asyncio.Protocol, "127.0.0.1", 0, ssl=server_tls
+        ) as server:
+            _, writer = await asyncio.open_connection(
+                *server.sockets[0].getsockname(), ssl=client_tls
+            )
+            writer.transport.abort()
+            lost = loop.create_task(writer.wait_closed())
+            while not lost.done():
+                assert not tcp_info.is_retransmitting(writer.transport)
+                await asyncio.sleep(0)
 
     asyncio.run(run())
