@@ -82,11 +82,8 @@ class LeaseCommands:
         check_range("return_after_s", return_after_s, 1, LEASE_DURATION_S_MAX)
         lease = lease or secrets.token_urlsafe(16)
         if TOKEN_SEPARATOR in lease or len(lease) > NAME_LENGTH_MAX or self._leases.exists(lease):
-            text = (
-                f"a lease needs an unused name of at most {NAME_LENGTH_MAX} characters, without "
-                "dots"
-            )
-            raise ManagementError(BAD_ARGUMENT, text)
+            rule = f"at most {NAME_LENGTH_MAX} characters, without dots"
+            raise ManagementError(BAD_ARGUMENT, f"a lease needs an unused name of {rule}")
         self._check_limits(wait_s)
         arrived = anyio.Event()
         broker = self._runner.node.broker
@@ -99,7 +96,7 @@ class LeaseCommands:
             with anyio.move_on_after(wait_s):
                 await arrived.wait()
             with anyio.fail_after(DISK_TIMEOUT_S):
-                while opened.is_awaiting_disk():
+                while opened.is_awaiting_disk() or self._runner.administer(lambda _: _fill(opened)):
                     await self._runner.wait_turn()
             messages = self._runner.administer(lambda _: _start_lease(opened, return_after_s))
             is_started = True
@@ -173,6 +170,13 @@ class LeaseCommands:
         if not (digits.isascii() and digits.isdigit() and len(digits) < 9 and int(digits) > 0):
             return False
         return self._leases.settle(queue, name, int(digits), outcome)
+
+
+def _fill(lease: Lease) -> bool:
+    """Deliver what was read since the last turn. Return whether the lease still awaits the disk."""
+    if lease.is_waiting and not lease.received_messages:
+        lease.queue.serve()
+    return lease.is_awaiting_disk()
 
 
 def _start_lease(lease: Lease, seconds: int) -> list[LeasedMessage]:

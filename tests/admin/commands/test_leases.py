@@ -22,6 +22,7 @@ from tests.support.cluster.replicas import declared
 from tests.support.messages import PERSISTENT
 from tests.support.polling import WAIT_S
 from tests.support.process import BrokerProcess, broker_process
+from tests.support.queues.paging import PagingNode, fill
 
 QUEUE = {"vhost": "/", "name": "q"}
 
@@ -157,3 +158,23 @@ def test_a_lease_from_a_resigned_leader_fails_with_a_retryable_error() -> None:
     with pytest.raises(ManagementError, match="has moved to another node") as caught:
         anyio.run(commands.run_locally, "lease_messages", {**QUEUE, "return_after_s": 60})
     assert caught.value.retryable
+
+
+def test_a_lease_receives_a_message_whose_read_ended_between_two_turns():
+    node = PagingNode()
+    fill(node.channel(), b"1", b"2", b"3")
+    assert not node.queue("q").line.is_head_loaded()
+
+    async def wait_turn():
+        # As in the runner, a read from the page cache completes after the delivery pass.
+        node.node.end_turn(node.now)
+        for request in node.node.take_reads():
+            node._read(request)
+
+    commands = Commands()
+    runner = SimpleNamespace(
+        node=node.node, administer=lambda act: act(node.broker), wait_turn=wait_turn
+    )
+    LeaseCommands(runner, commands)
+    leased = anyio.run(commands.run_locally, "lease_messages", {**QUEUE, "return_after_s": 60})
+    assert [row[-2] for row in leased.rows] == ["1"]
