@@ -13,11 +13,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Protocol, TypeVar
 
-from pamqp import base, body, commands, frame, header, heartbeat
+from pamqp import base, body, commands, decode, frame, header, heartbeat
 from pamqp.common import FieldTable
 
 from tests.support.messages import Item, Message, check_close, show
 from tests.support.polling import WAIT_S
+
+# pamqp 6 decodes only 32 levels of nested tables, which is fewer than the broker accepts.
+decode.MAX_NESTING_DEPTH = 200
 
 T = TypeVar("T", bound=base.Frame)
 
