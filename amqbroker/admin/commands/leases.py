@@ -173,7 +173,7 @@ class LeaseCommands:
 
 
 def _fill(lease: Lease) -> bool:
-    """Deliver what was read since the last turn. Return whether the lease still awaits the disk."""
+    """Deliver messages paged in since the last turn. Return whether the lease must keep waiting."""
     if lease.is_waiting and not lease.received_messages:
         lease.queue.serve()
     return lease.is_awaiting_disk()
