@@ -74,7 +74,7 @@ data_dir: ""
 #       max_publish_byte_rate: 0
 vhosts: []
 
-# The default_queue_type of a virtual host that first_start, a command or an import creates without one.
+# The default_queue_type of every virtual host that is listed above, or created, without one.
 default_queue_type: classic
 
 # Users. If the list is empty, a new data directory gets the user in first_start, unless definitions.file is set. Listed users

@@ -10,12 +10,26 @@ import re
 from typing import Final
 
 import yaml
+from yaml.reader import Reader, ReaderError
 
 from amqbroker.config.tree import Leaf, Problem, Sequence, Table, Tree
 
 _MERGE_TAG: Final = "tag:yaml.org,2002:merge"
 # Whitespace that YAML does not treat as a space. It is common in text copied from web pages.
 _UNUSUAL_WHITESPACE: Final = re.compile(r"^ *\t|[\u00a0\u2000-\u200b\u202f\u3000]")
+
+
+def yaml_text(data: bytes) -> str:
+    """Return the text of a YAML file in UTF-8 or UTF-16. Raises ValueError."""
+    try:
+        text: str = Reader(data).prefix(len(data))
+    except ReaderError as error:
+        expected = "YAML" if error.encoding == "unicode" else error.encoding.upper()
+        raise ValueError(
+            f"position {error.position + 1} is not {expected} text ({error.reason}): "
+            "save the file as UTF-8"
+        ) from None
+    return text.removeprefix("\ufeff").removesuffix("\0")
 
 
 def from_yaml(text: str, source: str, problems: list[Problem]) -> Tree | None:

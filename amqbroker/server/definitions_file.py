@@ -18,6 +18,7 @@ from amqbroker.node import Node
 from amqbroker.runtime import log
 from amqbroker.store.journal.journal import Journal
 from amqbroker.store.journal.local_records import local_key, write_local_record
+from amqbroker.text.spelling import did_you_mean
 
 # The maximum number of errors or warnings to list. Further ones are only counted.
 LINES_MAX: Final = 100
@@ -75,6 +76,7 @@ def _files(path: str) -> list[str]:
 
 def _imports(broker: Broker, path: str, is_trial: bool) -> Iterator[tuple[str, DefinitionsImport]]:
     """Import each file. A trial only checks the last, on which no other file depends."""
+    vhosts = {*broker.vhosts, broker.config.first_start.vhost}
     files, skip_links = _files(path), not broker.config.definitions.import_links
     for file in files:
         document = read_definitions(file)
@@ -86,7 +88,23 @@ def _imports(broker: Broker, path: str, is_trial: bool) -> Iterator[tuple[str, D
                 pass
         if errors := importer.problems + importer.failures:
             raise DefinitionsError("\n".join(_cite(file, errors)))
+        vhosts.update(importer.vhosts())
         yield file, importer
+    _check_configured_permissions(broker.config, vhosts)
+
+
+def _check_configured_permissions(config: Config, vhosts: set[str]) -> None:
+    """Raise DefinitionsError if a configured user has permissions in an unknown virtual host."""
+    errors = [
+        f"users[{index}].{key}: unknown virtual host {name!r}, which neither vhosts nor "
+        f"{config.definitions.file} declares{did_you_mean(name, sorted(vhosts))}"
+        for index, user in enumerate(config.users)
+        for key in ("permissions", "topic_permissions")
+        for name in getattr(user, key)
+        if name not in vhosts
+    ]
+    if errors:
+        raise DefinitionsError("\n".join(errors))
 
 
 def _cite(file: str, lines: list[str]) -> list[str]:

@@ -24,7 +24,7 @@ from amqbroker.testing.broker_thread import (
     temporary_data_dir,
 )
 from amqbroker.testing.brokers import Broker, build_config
-from amqbroker.testing.inspection import Inspection
+from amqbroker.testing.inspection import Inspection, default_vhost
 
 # The time allowed for the nodes to form a cluster.
 FORMATION_TIMEOUT_S: Final = 20.0
@@ -228,9 +228,11 @@ class Cluster(Inspection):
             thread = self._start_node_thread(number)
             if number == 0:
                 thread.wait()
+        founder = self._nodes[0]
+        vhost = founder.call(lambda: default_vhost(founder.runner.node.broker))
         for number, thread in self._nodes.items():
             host, port = thread.wait().addresses[0]
-            self.urls.append(Broker(host, port, 0, thread.config).url)
+            self.urls.append(Broker(host, port, 0, thread.config).url_of(vhost=vhost))
             # Pin the addresses, so that clients and peers can find the node after a restart.
             self._settings[number]["listeners"] = [f"{host}:{port}"]
             section = self._settings[number]["cluster"]

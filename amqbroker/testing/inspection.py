@@ -10,8 +10,8 @@ from typing import Any, Final, final
 from amqbroker.admin.commands.diagnostics import BLOCKED_GROUP_COLUMNS
 from amqbroker.admin.commands.queues import MESSAGES_MAX
 from amqbroker.admin.registry import Rows
-from amqbroker.config import Config
 from amqbroker.config.model import DEFAULT_VHOST
+from amqbroker.core.broker import Broker as Core
 from amqbroker.core.client_problems import CHANNEL_LIMIT, TLS_FAILED, UNFINISHED_PUBLISH
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.findings.summary import (
@@ -95,7 +95,7 @@ class Inspection:
     """The inspection methods shared by `Broker` and `Cluster`.
 
     Each method first waits until the broker has processed all client input. If `vhost` is `/` and
-    the broker has no such virtual host, the one named by the `first_start.vhost` setting is used.
+    the broker has no such virtual host, its first virtual host is used.
     """
 
     def queues(self, vhost: str = "/") -> dict[str, int]:
@@ -208,8 +208,7 @@ class Inspection:
 
         async def run_command() -> list[dict[str, Any]]:
             assert thread.environment.commands is not None
-            is_absent = vhost == DEFAULT_VHOST and vhost not in thread.runner.node.broker.vhosts
-            name = default_vhost(thread.config) if is_absent else vhost
+            name = default_vhost(thread.runner.node.broker) if vhost == DEFAULT_VHOST else vhost
             found = await thread.environment.commands.run(command, {**arguments, "vhost": name})
             if not isinstance(found, Rows):
                 return [found]
@@ -218,9 +217,11 @@ class Inspection:
         return thread.run(run_command)
 
 
-def default_vhost(config: Config) -> str:
-    """Return the `first_start` virtual host if the broker creates it, otherwise `/`."""
-    return DEFAULT_VHOST if config.vhosts or config.definitions.file else config.first_start.vhost
+def default_vhost(broker: Core) -> str:
+    """Return `/` if it exists, or else the first virtual host."""
+    if DEFAULT_VHOST in broker.vhosts:
+        return DEFAULT_VHOST
+    return next(iter(broker.vhosts), DEFAULT_VHOST)
 
 
 def _message_from_row(row: dict[str, Any]) -> Message:

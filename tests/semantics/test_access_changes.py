@@ -109,6 +109,14 @@ def test_vhost_default_type_applies_if_flags_allow(memory_bench: Bench) -> None:
     ch.declare_queue("transient", arguments={"x-queue-type": "classic"})
 
 
+def test_a_new_default_type_does_not_break_the_declaration_of_an_existing_queue(memory_bench):
+    ch = memory_bench.channel()
+    ch.declare_queue("q", durable=True)
+    vhosts.add_vhost(_broker(memory_bench), "/", default_queue_type="quorum")
+    ch.declare_queue("q", durable=True)
+    assert _broker(memory_bench).vhosts["/"].queues["q"].type.name == "classic"
+
+
 # Forced closes.
 
 

@@ -49,3 +49,15 @@ def test_unchanged_definitions_do_not_restore_a_deleted_user_if_they_are_skipped
     write(tmp_path, b={"vhosts": [{"name": "shop"}]})
     import_file(broker, str(tmp_path))
     assert broker.users.password_hash("ann") is not None
+
+
+def test_a_configured_user_can_have_permissions_in_an_imported_virtual_host(tmp_path):
+    def config_for(vhost):
+        permissions = {vhost: {"configure": ".*", "write": ".*", "read": ".*"}}
+        users = [{"name": "app", "password": "secret", "permissions": permissions}]
+        return load(options={"definitions": {"file": str(tmp_path)}, "users": users})
+
+    write(tmp_path, a={"vhosts": [{"name": "shop"}]})
+    assert check_file(config_for("shop")) == ([], [])
+    (error,), _ = check_file(config_for("shopp"))
+    assert error.startswith("users[0].permissions: unknown virtual host 'shopp'")

@@ -14,7 +14,7 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.client import complete_from_list, request, request_rows
-from amqbroker.cli.common import standard_input
+from amqbroker.cli.common import password_from, standard_input
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost, vhost_option
 from amqbroker.cli.output import print_info, print_rows, print_warnings
@@ -115,7 +115,7 @@ def _read_password(given: str | None) -> str:
         return given
     stdin = standard_input("give the password as an argument")
     if not stdin.isatty():
-        return stdin.readline().rstrip("\r\n")
+        return password_from(stdin) or ""
     entered = click.prompt("Password", hide_input=True, confirmation_prompt=True, err=True)
     return str(entered)
 

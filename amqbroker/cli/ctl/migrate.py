@@ -12,7 +12,7 @@ from urllib.parse import SplitResult, unquote
 
 import click
 
-from amqbroker.cli.common import standard_input
+from amqbroker.cli.common import password_from, standard_input
 from amqbroker.cli.ctl.command import ctl_command
 
 PASSWORD_VARIABLE: Final = "RABBITMQ_PASSWORD"
@@ -119,4 +119,4 @@ def _read_password(url: SplitResult) -> str:
     stdin = standard_input(f"set {PASSWORD_VARIABLE}")
     if stdin.isatty():
         return str(click.prompt("RabbitMQ password", hide_input=True, err=True))
-    return stdin.readline().rstrip("\r\n")
+    return password_from(stdin) or ""

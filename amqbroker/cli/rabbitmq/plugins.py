@@ -16,11 +16,12 @@ from typing import Final
 import click
 
 from amqbroker import __version__
-from amqbroker.cli.client import EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
+from amqbroker.cli.client import EXIT_DATA, EXIT_SOFTWARE, EXIT_UNAVAILABLE, data_dir
 from amqbroker.cli.rabbitmq.command import Call, Command, ToolError, arguments
 from amqbroker.cli.rabbitmq.output import Document
 from amqbroker.management.plugins import PLUGINS, UNLISTED_PLUGINS
 from amqbroker.operations.image.container import Container
+from amqbroker.text.decoding import decode_text
 
 FILE_NAME: Final = "enabled_plugins"
 # The image accepts these, because no client depends on them.
@@ -37,9 +38,11 @@ def enabled_plugins() -> tuple[list[str], Path]:
     """Return the explicitly enabled plugins and the file that records them."""
     file = _plugins_file()
     try:
-        return NAME.findall(re.sub("%.*", "", file.read_text(encoding="utf-8"))), file
+        return NAME.findall(re.sub("%.*", "", decode_text(file.read_bytes()))), file
     except OSError:
         return [], file
+    except ValueError as error:
+        raise ToolError(EXIT_DATA, f"{file}: {error}") from None
 
 
 def _save_enabled_plugins(names: list[str]) -> None:

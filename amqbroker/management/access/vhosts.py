@@ -14,6 +14,7 @@ from typing import Final
 from amqbroker.auth.users import NO_LIMIT
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.apply_config import is_configured_vhost
+from amqbroker.core.definitions.encoding import vhost_value
 from amqbroker.core.topology.deletions import VhostDeletion
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
@@ -70,6 +71,7 @@ def add_vhost(
     if vhost is not None and vhost.deletion_intents.includes_vhost:
         raise ManagementError(REFUSED, f"Virtual host '{name}' is being deleted")
     is_new = vhost is None
+    before = b"" if vhost is None else vhost_value(vhost)
     if vhost is None:
         vhost = VirtualHost(name, broker.journal, broker.events)
         vhost.default_queue_type = broker.config.default_queue_type
@@ -80,6 +82,8 @@ def add_vhost(
         vhost.tags = tuple(tags)
     if default_queue_type is not None:
         vhost.default_queue_type = default_queue_type
+    if vhost_value(vhost) == before:
+        return vhost.store_definition()
     if is_new:
         broker.events.emit("vhost.created", {"name": name})
     return _record_change(broker, vhost, "was added" if is_new else "was changed")

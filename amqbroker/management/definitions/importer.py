@@ -162,6 +162,10 @@ class DefinitionsImport:
         yield from self._access.find_losses()
         self.losses = self._plan.losses.lines()
 
+    def vhosts(self) -> list[str]:
+        """Return the virtual hosts that the checked document declares or changes."""
+        return list(self._plan.vhosts)
+
     def _note_unknown_keys(self, section: str, reader: EntryReader) -> None:
         """Add a note for each unknown key of an entry, since the key may be misspelled."""
         known = IDENTITY_KEYS[section] + OTHER_KEYS[section]

@@ -43,7 +43,7 @@ class ImportPlan:
         self.queues: dict[tuple[str, str], str] = {}
         # Skipped exchanges and queues, whose bindings must be skipped too.
         self.skipped_objects: dict[tuple[int, str, str], bool] = {}
-        self._planned_vhosts: dict[str, VirtualHost] = {}
+        self.vhosts: dict[str, VirtualHost] = {}
 
     def add_step(self, reader: EntryReader, step: Step) -> None:
         """Add an import step, labelled with the JSON path of the reader's entry."""
@@ -66,7 +66,7 @@ class ImportPlan:
     def vhost(self, name: str) -> VirtualHost | None:
         """Return the virtual host as it will be after the import, without its queues, or None."""
         existing = self.broker.vhosts.get(name)
-        if name not in self._planned_vhosts and existing is not None:
+        if name not in self.vhosts and existing is not None:
             planned = self.add_vhost(name)
             planned.default_queue_type = existing.default_queue_type
             planned.exchanges.update(existing.exchanges)
@@ -74,13 +74,13 @@ class ImportPlan:
                 planned.policies.put(policy)
             for policy in existing.operator_policies.ranked():
                 planned.operator_policies.put(policy)
-        return self._planned_vhosts.get(name)
+        return self.vhosts.get(name)
 
     def add_vhost(self, name: str) -> VirtualHost:
         """Add an empty virtual host to the plan."""
         planned = VirtualHost(name, None)
         planned.default_queue_type = self.broker.config.default_queue_type
-        self._planned_vhosts[name] = planned
+        self.vhosts[name] = planned
         return planned
 
     def has_queue(self, vhost: str, name: str) -> bool:

@@ -33,6 +33,7 @@ from amqbroker.operations.image.ignored import check_first_password, report_igno
 from amqbroker.operations.image.settings import read_settings
 from amqbroker.operations.image.sources import read_sources
 from amqbroker.server.encryption.keys import COMMAND_LOCK
+from amqbroker.text.decoding import decode_text
 
 _DATA_VARIABLES: Final = "RABBITMQ_(MNESIA_BASE|(MNESIA|QUORUM|STREAM)_DIR)"
 
@@ -127,7 +128,7 @@ def _read_secret_files(container: Container) -> None:
     for name in ("RABBITMQ_DEFAULT_USER", "RABBITMQ_DEFAULT_PASS"):
         if file := os.environ.pop(f"{name}_FILE", ""):
             try:
-                value = Path(file).read_text().rstrip("\r\n")
+                value = decode_text(Path(file).read_bytes()).rstrip("\r\n")
                 if not value:
                     raise ValueError(f"{file} is empty")
                 if (os.environ.get(name) or value) != value:

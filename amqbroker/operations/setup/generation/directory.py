@@ -26,6 +26,7 @@ from amqbroker.operations.setup.generation.certificates import KeyPair
 from amqbroker.operations.setup.generation.clients import client_modules, trusted_authority
 from amqbroker.operations.setup.generation.node_files import CONTROL_PAIR, FILES, SYSTEM, node_files
 from amqbroker.operations.setup.generation.plan import ADMINISTRATOR, APPLICATION, Node, Plan
+from amqbroker.text.decoding import decode_text
 
 # The operator's directory that works until the nodes have their new keys.
 OLD_KEYS: Final = "old-keys"
@@ -83,7 +84,11 @@ def changing(directory: Path) -> Iterator[Plan]:
 def _read_passwords(plan: Plan, directory: Path) -> None:
     """Adopt changed passwords, so that a broker that starts afresh does not get the old ones."""
     for user, (file, prefix) in _PASSWORD_FILES.items() if plan.users else ():
-        text = (read_if_present(directory / file) or "").strip()
+        path = directory / file
+        try:
+            text = decode_text(path.read_bytes()).strip() if path.exists() else ""
+        except ValueError as error:
+            raise SetupError(f"{path}: {error}") from None
         password = text.removeprefix(prefix) if text.startswith(prefix) else ""
         if password not in ("", plan.users[user].password):
             plan.add_user(user, password)
