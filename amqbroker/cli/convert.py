@@ -82,6 +82,8 @@ def convert(
 
     if in_place == (destination is not None):
         raise click.UsageError("use either --in-place or --to DIR")
+    if destination == "-":
+        raise click.UsageError("--to needs a directory, and cannot write to standard output")
     source = find_data_dir(config_file, data_dir)
     target = None if destination is None else Path(destination).absolute()
     _check_paths(source, target)
@@ -227,10 +229,10 @@ def _progress_bar(conversion: Conversion) -> Iterator[Callable[[int], None]]:
 def _files_without_data() -> tuple[str, ...]:
     """Return the names of the files that are the same with and without encryption."""
     from amqbroker.cli.rabbitmq.plugins import FILE_NAME as PLUGINS_FILE_NAME
-    from amqbroker.store.directory import ID_FILE_NAME, REASON_NAME
+    from amqbroker.store.directory import BACKUP_NOTE_NAME, ID_FILE_NAME, REASON_NAME
     from amqbroker.store.recovery.salvage import NEEDS_REPAIR_NAME
 
-    return ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, PLUGINS_FILE_NAME
+    return ID_FILE_NAME, NEEDS_REPAIR_NAME, REASON_NAME, BACKUP_NOTE_NAME, PLUGINS_FILE_NAME
 
 
 def _foreign_files(disk: Disk) -> list[str]:

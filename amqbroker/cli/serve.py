@@ -209,7 +209,8 @@ def main() -> None:
 @click.option(
     "--pause-links",
     is_flag=True,
-    help="Pause all shovels and federation upstreams until `ctl resume_link`, to try a backup.",
+    help="Pause all shovels and federation upstreams until `ctl resume_link`, to try a disk "
+    "snapshot.",
 )
 @click.option(
     "--log-format",

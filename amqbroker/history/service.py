@@ -61,7 +61,8 @@ class HistoryService:
         runner.on_log_line = self.events.add_log_line
         commands.recorder = self._add_event
         details: dict[str, object] = {"version": __version__}
-        if directory.recovered.files and not directory.recovered.clean:
+        recovered = directory.recovered
+        if recovered.files and not (recovered.clean or recovered.has_outdated_stop):
             details["after_crash"] = True
         self.events.add(node_event("node_started", details))
 

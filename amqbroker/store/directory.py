@@ -31,6 +31,7 @@ mark until its sync has succeeded.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, final
 
@@ -53,7 +54,14 @@ from amqbroker.store.format.segment_file import SEGMENT_SUFFIX, SEGMENTS_DIRECTO
 from amqbroker.store.horizon_seal import SEAL_NAME, HorizonSeal
 from amqbroker.store.journal.appender import JournalAppender
 from amqbroker.store.journal.journal import JOURNAL_FILE_BYTES, RELIEF_POSITION, Batch, Journal
-from amqbroker.store.recovery.replay import NO_JOURNAL, Problem, Recovered, Recovery, refuse_damage
+from amqbroker.store.recovery.replay import (
+    NO_JOURNAL,
+    Evidence,
+    Problem,
+    Recovered,
+    Recovery,
+    refuse_damage,
+)
 from amqbroker.store.recovery.salvage import (
     NEEDS_REPAIR_NAME,
     read_salvaging,
@@ -79,6 +87,10 @@ DAMAGED_SUFFIX: Final = ".damaged"
 # file in such a copy that gives the reason.
 SET_ASIDE_PREFIX: Final = "set-aside-"
 REASON_NAME: Final = "set-aside.txt"
+# Marks a backup, and differs for each. The `restore` of every release omits a file of this name.
+BACKUP_NOTE_NAME: Final = "restore.txt"
+# See store/io/origin.py.
+ORIGIN_NAME: Final = "origin"
 # The number of segment files that a batch keeps open in order to sync them together.
 SEGMENT_GROUP_SIZE: Final = 16
 
@@ -130,6 +142,12 @@ class JournalFiles:
         self._needs_repair = needs_repair
         self.segment_group_size = SEGMENT_GROUP_SIZE
         self.seal: HorizonSeal | None = None
+        # Called with the last block of each synced batch.
+        self.on_synced: Callable[[int], None] | None = None
+
+    def created_file_number(self) -> int:
+        """Return the number of the file that this start has created, or 0 if the disk was full."""
+        return 0 if self._appender is None else self.first_file_number
 
     def create_reserves(self) -> None:
         """Create the reserve files, whose space is released when the disk is full."""
@@ -165,6 +183,8 @@ class JournalFiles:
             self._unmarked_batch = batch
             if update_mark or batch.is_last or self._marked_file_number != self._file_number:
                 self.mark()
+            if self.on_synced is not None and batch.position != RELIEF_POSITION:
+                self.on_synced(batch.sequence)
             if self._needs_repair and batch.position != RELIEF_POSITION:
                 self._needs_repair = False
                 # If the deletion fails, the next start merely repeats the repair.
@@ -479,7 +499,11 @@ def read_directory(disk: Disk, keyring: Keyring | None = None) -> Recovered:
 
 
 def _recover(
-    disk: Disk, snapshots: SnapshotCopies, keyring: Keyring | None, is_cluster_node: bool
+    disk: Disk,
+    snapshots: SnapshotCopies,
+    keyring: Keyring | None,
+    is_cluster_node: bool,
+    evidence: Evidence | None = None,
 ) -> Recovered:
     names = disk.list_names()
     recovery = Recovery(keyring, is_cluster_node, NEEDS_REPAIR_NAME in names)
@@ -492,6 +516,8 @@ def _recover(
     for number in numbers:
         data, read_error = read_salvaging(disk, journal_name(number), is_cluster_node)
         recovery.add_file(number, data, number == numbers[-1], read_error)
+    if evidence is not None:
+        recovery.add_evidence(evidence)
     recovered = recovery.finish(disk)
     snapshots.report(recovered, is_cluster_node)
     if (
@@ -510,6 +536,7 @@ def open_directory(
     keyring: Keyring | None = None,
     is_cluster_node: bool = False,
     seal_copy: tuple[Disk, str] | None = None,
+    evidence: Evidence | None = None,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     """Recover the data directory and prepare it for the first batch. `seed` must be random.
 
@@ -526,14 +553,14 @@ def open_directory(
     may_seal = is_cluster_node or seal_copy is not None
     try:
         recovered, journal, files = _open_directory(
-            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, False
+            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, evidence, False
         )
     except DiskFullError:
         may_seal = False
         if RESERVE_NAME in disk.list_names():
             disk.delete(RESERVE_NAME)
         recovered, journal, files = _open_directory(
-            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, True
+            disk, seed, file_bytes_max, keyring, is_cluster_node, is_sealed, evidence, True
         )
     if may_seal:
         seal.renew(files.first_file_number)
@@ -570,6 +597,7 @@ def _open_directory(
     keyring: Keyring | None,
     is_cluster_node: bool,
     is_sealed: bool,
+    evidence: Evidence | None,
     is_full: bool,
 ) -> tuple[Recovered, Journal, JournalFiles]:
     existing = _journal_numbers(disk.list_names())
@@ -578,9 +606,9 @@ def _open_directory(
         # so that recovery reads only data that is really on disk.
         disk.drop_cache(journal_name(existing[-1]))
     snapshots = SnapshotCopies(disk)
-    recovered = _recover(disk, snapshots, keyring, is_cluster_node)
+    recovered = _recover(disk, snapshots, keyring, is_cluster_node, evidence)
     refuse_damage(recovered, keyring, is_cluster_node)
-    recovered.is_sealed = is_sealed
+    recovered.is_sealed = is_sealed and not recovered.may_be_outdated
     is_damaged = bool(recovered.problems)
     needs_repair = recovered.has_journal_damage()
     number = max([recovered.marked_number, *existing]) + 1
@@ -625,14 +653,24 @@ def _open_directory(
     journal.health.has_both_snapshots = has_both_snapshots
     if not is_full:
         journal.files_by_number[number].size = len(header)
-    # Replace the old files soon, so that the next start finds no damage and needs no old key.
+    _replace_old_files(journal, recovered, keyring, is_damaged, needs_repair)
+    damaged = frozenset(problem.file for problem in recovered.problems) - {copied}
+    files = JournalFiles(disk, file, [*numbers, number], header, damaged, needs_repair)
+    return recovered, journal, files
+
+
+def _replace_old_files(
+    journal: Journal,
+    recovered: Recovered,
+    keyring: Keyring | None,
+    is_damaged: bool,
+    needs_repair: bool,
+) -> None:
+    """Have the files replaced soon, so that the next start finds no damage and needs no old key."""
     if keyring is not None and (is_damaged or recovered.key_ids - {keyring.key_ids[0]}):
         journal.rotate_key()
     if needs_repair:
         journal.replace_files()
-    damaged = frozenset(problem.file for problem in recovered.problems) - {copied}
-    files = JournalFiles(disk, file, [*numbers, number], header, damaged, needs_repair)
-    return recovered, journal, files
 
 
 def _create_journal_file(disk: Disk, number: int, header: bytes) -> DiskFile:

@@ -87,7 +87,7 @@ def cluster(pause_max_s: float) -> None:
         _check_prometheus()
     with step("Take a backup, and upgrade", load, pause_max_s):
         shell(manual("Take a backup"))
-        shell("tar -xf mq1-monday.tgz && amqbroker journal verify --data-dir monday")
+        shell("tar -xf mq1-monday.tgz && amqbroker journal verify --data-dir backup")
         upgrade("mq1 mq2 mq3")
         shell("amqbroker ctl --remote east rebalance")
     with step("Cut off the first machine", load, max(pause_max_s, DEAD_MACHINE_PAUSE_S)):

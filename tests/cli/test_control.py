@@ -63,9 +63,9 @@ def test_a_broker_starts_from_a_backup(running: Broker, tmp_path: Path) -> None:
     copy = tmp_path / "copy"
     result = invoke("backup", "--data-dir", running.config.data_dir, str(copy))
     assert result.exit_code == 0
-    # The journal file, the mark, the seeds, and the event log if it has been written yet.
+    # The journal file, the mark, the seeds, the note, and the event log if it is written yet.
     file_count = sum(path.is_file() for path in copy.rglob("*"))
-    assert file_count - len(list(copy.glob("history/*"))) == 3
+    assert file_count - len(list(copy.glob("history/*"))) == 4
     assert result.stdout.startswith(f"{copy}: {file_count} files (0 hard links), ")
     again = invoke("backup", "--data-dir", running.config.data_dir, str(copy))
     assert again.exit_code == 70

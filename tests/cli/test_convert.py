@@ -162,6 +162,11 @@ def test_a_conversion_needs_one_destination(plain: Path, options: tuple[str, ...
     assert (result.exit_code, "either --in-place or --to" in result.stderr) == (2, True)
 
 
+def test_a_conversion_refuses_standard_output(plain: Path) -> None:
+    result = journal("convert", "--data-dir", plain, "--to", "-", keys=(1,))
+    assert (result.exit_code, "needs a directory" in result.stderr) == (2, True)
+
+
 def test_a_running_node_is_not_converted(plain: Path, tmp_path: Path) -> None:
     lock = DirectoryLock(plain)
     result = journal("convert", "--data-dir", plain, "--to", tmp_path / "copy", keys=(1,))

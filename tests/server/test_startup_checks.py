@@ -1,6 +1,6 @@
 """The warning about the default password of the `guest` user.
 
-`--pause-links` keeps a broker from running the links in its data directory.
+A broker does not run the links of a backup, nor any with `--pause-links`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,9 @@ import json
 from random import Random
 
 import pytest
+from click.testing import CliRunner
 
+from amqbroker.cli import main
 from amqbroker.config import ConfigError, load
 from amqbroker.node import Node
 from amqbroker.server.startup_checks import warn_about_guest
@@ -72,3 +74,38 @@ def test_cluster_node_refuses_to_pause_the_links_of_its_cluster():
     cluster = {"name": "east", "node": "a", "secret": "s" * 32, "zookeeper": {"hosts": ["zk:2181"]}}
     with pytest.raises(ConfigError, match=r"links\.pause_at_start.*single broker"):
         load(json.dumps({"cluster": cluster, "links": {"pause_at_start": True}}))
+
+
+def _paused_links(data, *commands):
+    """Start a broker, run `ctl` commands, and return the names of the paused shovels."""
+    with broker_process(data) as broker:
+        for command in commands:
+            broker.control(*command)
+        rows = broker.control("shovel_status").splitlines()
+        paused = {name for name in ("busy", "idle") for x in rows if name in x and "paused" in x}
+        has_warned = bool(broker.find_log("is a backup"))
+        broker.stop()
+    return paused, has_warned
+
+
+@pytest.mark.long
+def test_a_backup_starts_with_its_links_paused_and_restore_resumes_them(tmp_path):
+    data, backup, second = tmp_path / "data", tmp_path / "monday", tmp_path / "tuesday"
+    ends = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "d"}
+    links = [("set_parameter", "shovel", name, json.dumps(ends)) for name in ("busy", "idle")]
+    _paused_links(data, *links, ("pause_link", "shovel", "idle"), ("backup", str(backup)))
+
+    def restore():
+        done = CliRunner().invoke(main, ["restore", str(backup), "--data-dir", str(data)])
+        assert done.exit_code == 0, done.output
+
+    restore()
+    assert _paused_links(data) == ({"idle"}, False)
+    for _ in range(2):
+        assert _paused_links(backup) == ({"busy", "idle"}, True)
+    restore()
+    assert _paused_links(data) == ({"idle"}, False)
+    # A backup may take the original's place. Its own backups are paused again.
+    _paused_links(backup, ("resume_link", "shovel", "busy"), ("backup", str(second)))
+    assert _paused_links(backup) == ({"idle"}, False)
+    assert _paused_links(second) == ({"busy", "idle"}, True)

@@ -19,7 +19,7 @@ from amqbroker.cluster.membership.register import Member, Register
 from amqbroker.cluster.transport.packing import Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.queues.queue import Queue
-from amqbroker.queues.replication.placement import Placement
+from amqbroker.queues.replication.placement import Placement, offset_of_time, offsets_from
 from amqbroker.runtime import log
 
 # The time for which a new controller waits for more restored nodes to join.
@@ -97,7 +97,9 @@ class Replacements:
         if not in_sync and any(node in self.awaited_nodes for node in placement.in_sync):
             return None
         # A backup lacks the newest messages, so a stream must not continue where the backup ends.
-        offsets = placement.offsets if in_sync else placement.offsets.skipped()
+        offsets = placement.offsets
+        if not in_sync:
+            offsets = offsets_from(max(offsets.limit, offset_of_time(queue.context.system_ms())))
         # If an in-sync replica survives, the replacement catches up like any other mirror.
         in_sync = in_sync or _unique([by_lost_node.get(node, node) for node in placement.in_sync])
         replicas = _unique([by_lost_node.get(node, node) for node in placement.replicas])

@@ -59,6 +59,7 @@ def restore(broker: Broker, recovered: Recovered) -> None:
             recovered.messages,
             may_have_lost_messages=bool(recovered.problems),
             was_clean=recovered.clean and not recovered.problems,
+            is_restored=recovered.is_restored,
         )
         if queue.settings().default_priorities and not broker.context.damage.node_id:
             broker.journal.state.is_release_stamped = True

@@ -22,11 +22,12 @@ def restore_messages(
     *,
     may_have_lost_messages: bool,
     was_clean: bool = False,
+    is_restored: bool = False,
 ) -> None:
     """Move a queue's messages and deduplication ids out of `messages`, which is keyed by log id.
 
     The queue must have opened its logs, and must be empty. `was_clean` is true if the messages come
-    from a clean shutdown.
+    from a clean shutdown, and `is_restored` if they come from a backup or a snapshot.
     """
     # A replicated queue's record is for its next term (cluster/handover_state.py).
     carry_over = CarryOver(queue, take_stored_record(queue) if queue.placement is None else b"")
@@ -45,6 +46,8 @@ def restore_messages(
             # Another replica supplies the lost messages, so their offsets must not be skipped.
             must_skip = may_have_lost_messages and not has_other_source(queue)
             queue.stream.recover(entries, must_skip, was_clean=was_clean)
+            if is_restored and not has_other_source(queue):
+                queue.stream.skip_used_offsets()
         if queue.needs_message_checks:
             queue.wake()
     if queue.placement is None:

@@ -45,7 +45,7 @@ def run_translation(
     if not any(finding.verdict is Verdict.INVALID for finding in translation.findings):
         _check_loads(translation, document)
     _report(translation, accept)
-    if output is None:
+    if output is None or output == "-":
         click.echo(document.encode(), nl=False)
     else:
         _create(output, document)

@@ -20,7 +20,11 @@ from amqbroker.message import Entry, Message
 from amqbroker.queues.clock import TOLERANCE_MS
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
-from amqbroker.queues.replication.placement import OFFSETS_PER_RESERVATION, REMOTE_LEADER
+from amqbroker.queues.replication.placement import (
+    OFFSETS_PER_RESERVATION,
+    REMOTE_LEADER,
+    offset_of_time,
+)
 from amqbroker.queues.replication.watermark import Watermark
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
@@ -125,13 +129,22 @@ class Stream(Job):
         if not (was_clean and self.checkpoint.has_delivery_marks):
             self.checkpoint.assume_delivered(self._next_offset)
         if may_have_lost_messages:
-            self._next_offset += OFFSETS_PER_RESERVATION
-            self.checkpoint.committed_offset = self._next_offset
-            self.checkpoint.save()
-            self._log(
-                "may have lost its newest messages in the damaged journal. To avoid reusing their "
-                f"offsets, this node continues at offset {self._next_offset}"
-            )
+            self._continue_at(self._next_offset + OFFSETS_PER_RESERVATION, "in the damaged journal")
+
+    def skip_used_offsets(self) -> None:
+        """Continue beyond the offsets that were used after this copy of the stream was made."""
+        offset = offset_of_time(self._queue.context.system_ms())
+        if offset <= self._next_offset:
+            offset = self._next_offset + OFFSETS_PER_RESERVATION
+        self._continue_at(offset, "because its data is a copy or a snapshot")
+
+    def _continue_at(self, offset: i64, cause: str) -> None:
+        self._next_offset = self.checkpoint.committed_offset = offset
+        self.checkpoint.save()
+        self._log(
+            f"may have lost its newest messages {cause}. To avoid reusing their offsets, this "
+            f"node continues at offset {offset}"
+        )
 
     def truncate_at_gap(self) -> None:
         """Drop the messages that follow a missing one, before this in-sync replica starts to lead.

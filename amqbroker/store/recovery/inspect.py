@@ -26,7 +26,14 @@ from mypy_extensions import i64
 
 from amqbroker.errors import DiskError
 from amqbroker.message import Entry, Message
-from amqbroker.store.directory import DAMAGED_SUFFIX, LOCK_NAME, REASON_NAME, SET_ASIDE_PREFIX
+from amqbroker.store.directory import (
+    BACKUP_NOTE_NAME,
+    DAMAGED_SUFFIX,
+    LOCK_NAME,
+    ORIGIN_NAME,
+    REASON_NAME,
+    SET_ASIDE_PREFIX,
+)
 from amqbroker.store.disk import HISTORY_DIRECTORY, SOCKET_NAME, Disk
 from amqbroker.store.encryption.key_usage import stored_features
 from amqbroker.store.encryption.keyring import TAMPERED_BLOCK, FileCipher, Keyring, key_id_in
@@ -78,7 +85,7 @@ UNKNOWN: Final = -1
 # Names that belong in a data directory, besides the journal files and the lock.
 KNOWN_NAMES: Final = (
     *(*SNAPSHOT_NAMES, MARK_NAME, SEEDS_NAME, SOCKET_NAME, SEAL_NAME, *RESERVE_NAMES),
-    *(SEGMENTS_DIRECTORY, HISTORY_DIRECTORY),
+    *(SEGMENTS_DIRECTORY, HISTORY_DIRECTORY, ORIGIN_NAME, BACKUP_NOTE_NAME),
 )
 
 

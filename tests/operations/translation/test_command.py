@@ -83,3 +83,9 @@ def test_messages_and_comments_never_quote_a_password(translate, line):
     outcome = translate(line)
     comments = [each for each in outcome.document.splitlines() if each.lstrip().startswith("#")]
     assert "s3cret" not in outcome.messages + "".join(comments)
+
+
+def test_a_dash_is_standard_output(translate):
+    outcome = translate("default_pass = first", options=["--output", "-"])
+    assert load(outcome.document).first_start.password == "first"
+    assert not Path("-").exists()

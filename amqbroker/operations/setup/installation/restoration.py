@@ -40,19 +40,22 @@ from amqbroker.server.cluster.resolver import split_host
 from amqbroker.server.cluster.restore_notice import RestoreNotice, read_notice
 from amqbroker.server.cluster.zookeeper import ZooKeeper, settings_of
 from amqbroker.server.tls.certificates import TlsError
-from amqbroker.store.directory import ID_FILE_NAME, LOCK_NAME
+from amqbroker.store.directory import BACKUP_NOTE_NAME, ID_FILE_NAME, LOCK_NAME, REASON_NAME
 from amqbroker.store.format.records import journal_number
 from amqbroker.store.horizon_seal import SEAL_NAME
 from amqbroker.store.io import swap
 from amqbroker.store.io.files import DirectoryLock, RealDisk, lock_holder
 from amqbroker.store.io.open_file import sync_all
+from amqbroker.store.io.origin import mark_as_copy
 from amqbroker.store.journal.local_records import local_key, local_records
 from amqbroker.store.recovery.inspect import inspect_directory
 from amqbroker.wire.tables import decode_table
 
 # A copy of a data directory has these too. They would make the node pass for the original.
+# The two notes would keep its links paused.
 _omitted = shutil.ignore_patterns(
-    ID_FILE_NAME, SEAL_NAME, LOCK_NAME, ".*", "*.sock", "restore.*", "lost+found"
+    *(ID_FILE_NAME, SEAL_NAME, LOCK_NAME, ".*", "*.sock", "restore.*", "lost+found"),
+    *(BACKUP_NOTE_NAME, REASON_NAME),
 )
 
 
@@ -128,6 +131,7 @@ def _copy(backup: Path, staged: Path) -> None:
         raise SetupError(f"{backup} is not a backup: it has no journal file")
     transfer = shutil.copy if backup.is_dir() else shutil.move
     shutil.copytree(source, staged, ignore=_omitted, copy_function=transfer, dirs_exist_ok=True)
+    mark_as_copy(staged)
     for path in (staged, *staged.rglob("*")):
         path.chmod(0o700 if path.is_dir() else 0o600)
 

@@ -1,0 +1,55 @@
+"""Turns a backup into the archive that `amqbroker backup -` writes.
+
+The broker makes the backup inside its data directory. That is the one place which it can certainly
+write, which this command can see, and where the backup consists of hard links.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import tarfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from gzip import GzipFile
+from pathlib import Path
+from typing import BinaryIO, Final
+from uuid import uuid4
+
+from amqbroker.store.format.records import journal_number
+from amqbroker.store.io.backup import TEMPORARY_PREFIX
+
+TOP_DIRECTORY: Final = "backup"
+# Higher levels would make compression slower than most disks and networks.
+COMPRESSION_LEVEL: Final = 1
+
+
+@contextmanager
+def temporary_backup(data_dir: Path) -> Iterator[Path]:
+    """Yield the path for a backup, which is deleted even if a signal ends the command."""
+    directory = data_dir / f"{TEMPORARY_PREFIX}{uuid4().hex}"
+    handlers = {
+        number: signal.signal(number, signal.default_int_handler)
+        for number in (signal.SIGTERM, signal.SIGHUP)
+    }
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def write_archive(directory: Path, file_count: int, output: BinaryIO) -> None:
+    """Write a backup of `file_count` files as a compressed tar archive. Raises OSError."""
+    # The journal files come last. If the archive is cut off, `journal.last` then shows the loss.
+    paths = sorted(directory.rglob("*"), key=lambda path: (journal_number(path.name) or 0, path))
+    if (found := sum(path.is_file() for path in paths)) != file_count:
+        raise OSError(f"only {found} of the {file_count} files in {directory} can be read")
+    with (
+        GzipFile("", "wb", COMPRESSION_LEVEL, output) as compressed,
+        tarfile.open(fileobj=compressed, mode="w|") as archive,
+    ):
+        for path in (directory, *paths):
+            archive.add(path, Path(TOP_DIRECTORY, path.relative_to(directory)), recursive=False)
+    output.flush()

@@ -1,0 +1,68 @@
+"""`amqbroker backup -` writes an archive that `restore -` reads, or fails."""
+
+import io
+import tarfile
+from pathlib import Path
+
+import pika
+import pytest
+from click.testing import CliRunner
+
+from amqbroker.cli import main
+from amqbroker.cli.archive import write_archive
+from amqbroker.store.io.backup import TEMPORARY_PREFIX
+from amqbroker.store.io.files import open_data_directory
+from amqbroker.testing import broker
+
+
+def run(*arguments, **options):
+    return CliRunner().invoke(main, list(map(str, arguments)), catch_exceptions=False, **options)
+
+
+@pytest.fixture
+def archive(running, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("q", durable=True)
+        channel.basic_publish("", "q", b"kept", pika.BasicProperties(delivery_mode=2))
+    done = run("backup", "--data-dir", running.config.data_dir, "-")
+    assert (done.exit_code, done.stderr) == (0, "")
+    assert not [*Path(running.config.data_dir).glob(f"{TEMPORARY_PREFIX}*"), *tmp_path.glob("-")]
+    return done.stdout_bytes
+
+
+def test_restore_reads_the_archive(archive, tmp_path):
+    assert run("restore", "--data-dir", tmp_path / "new", "-", input=archive).exit_code == 0
+    with (
+        broker(data_dir=str(tmp_path / "new")) as restored,
+        pika.BlockingConnection(pika.URLParameters(restored.url)) as connection,
+    ):
+        assert connection.channel().basic_get("q")[2] == b"kept"
+
+
+def test_an_archive_that_ends_between_two_files_is_refused(archive, tmp_path):
+    with tarfile.open(fileobj=io.BytesIO(archive)) as whole:
+        ends = [member.offset for member in whole]
+        whole.fileobj.seek(0)
+        plain = whole.fileobj.read()
+    for end in ends:
+        assert run("restore", "--data-dir", tmp_path / "new", "-", input=plain[:end]).exit_code == 1
+
+
+def test_json_cannot_share_standard_output(running):
+    done = run("backup", "--json", "--data-dir", running.config.data_dir, "-")
+    assert (done.exit_code, done.stdout) == (64, "")
+
+
+def test_no_archive_is_written_if_a_file_is_missing(tmp_path):
+    with pytest.raises(OSError, match="only 0 of the 3 files"):
+        write_archive(tmp_path / "gone", 3, output := io.BytesIO())
+    assert output.getvalue() == b""
+
+
+def test_a_start_removes_the_backup_of_a_killed_command(tmp_path):
+    (left := tmp_path / f"{TEMPORARY_PREFIX}1").mkdir()
+    open_data_directory(tmp_path).close()
+    assert not left.exists()
