@@ -1,10 +1,11 @@
 """Decides whether a message fits a queue, and enqueues or refuses it.
 
 Publishes, commits, dead letters, moves and links all depend on `verdict`, but may skip it unless
-`Rules.may_refuse`. Requeued messages are never refused.
+`may_refuse`. Requeued messages are never refused.
 
 With `reject-publish`, the length is checked before the message is enqueued, whether or not a
-consumer could take it. With `drop-head`, length_limits.py makes room afterwards.
+consumer could take it. With `drop-head`, length_limits.py makes room afterwards. A moved
+message never makes room: it is refused in every overflow mode, and stays in its source.
 
 An `at-least-once` queue also counts its waiting dead letters against a publish, as RabbitMQ does.
 It does not count them against a dead letter, because two full queues could wait for each other.
@@ -58,6 +59,16 @@ FROM_LINK: Final = 128
 SUCCESSOR: Final = 256
 
 
+def may_refuse(queue: Queue, message: Message) -> bool:
+    """Return whether a limit of the queue could refuse this message."""
+    return queue.rules.may_refuse() or _would_displace(queue, message)
+
+
+def _would_displace(queue: Queue, message: Message) -> bool:
+    """Return whether this is a moved message, for which the queue might drop an older one."""
+    return message.bits & MOVED != 0 and queue.rules.has_length_limit() and queue.stream is None
+
+
 def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) -> i64:
     """Return whether a message fits behind the ready ones and `ahead_count` others.
 
@@ -66,7 +77,9 @@ def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) 
     """
     rules = queue.rules
     body_bytes: i64 = len(message.body)
-    if rules.overflow != DROP_HEAD and NO_LIMIT < rules.max_length_bytes < body_bytes:
+    if rules.overflow == DROP_HEAD and not _would_displace(queue, message):
+        return FULL if queue.is_closed else FITS
+    if NO_LIMIT < rules.max_length_bytes < body_bytes:
         return NEVER
     if queue.is_closed or _room(queue, body_bytes, ahead_count, ahead_bytes) <= 0:
         return FULL
@@ -76,8 +89,6 @@ def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) 
 def _room(queue: Queue, body_bytes: i64, ahead_count: i64, ahead_bytes: i64) -> i64:
     rules = queue.rules
     count: i64 = UNLIMITED
-    if rules.overflow == DROP_HEAD:
-        return count
     deliverable = _deliverable_count(queue)
     if rules.max_length != NO_LIMIT:
         count = rules.max_length - (max(queue.limited_count() - deliverable, 0) + ahead_count)
@@ -94,6 +105,8 @@ def room(queue: Queue, body_bytes: i64) -> i64:
     A byte limit allows one if the size is unknown (0). An empty queue also allows one that can
     never fit, so that it is refused instead of awaited.
     """
+    if queue.rules.overflow == DROP_HEAD:
+        return UNLIMITED
     size: i64 = max(body_bytes, 1)
     if queue.rules.max_length_bytes != NO_LIMIT:
         size = min(size, queue.rules.max_length_bytes)
@@ -176,7 +189,7 @@ def enqueue(queue: Queue, line: Line, message: Message, flags: i64) -> i64:
         return delays.enqueue(queue, message)
     if queue.deduplication is not None and queue.deduplication.drop_if_duplicate(message, flags):
         return queue.deduplication.confirm_position()
-    must_check = queue.is_closed or (flags & CAPACITY_CHECKED == 0 and queue.rules.may_refuse())
+    must_check = queue.is_closed or (flags & CAPACITY_CHECKED == 0 and may_refuse(queue, message))
     is_published = flags & IGNORE_LIMITS == 0
     if must_check and not fits(queue, message, is_published):
         # Pending deliveries and expiry may free enough capacity.
