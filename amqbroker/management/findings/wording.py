@@ -72,7 +72,7 @@ _BACKLOGS: Final = {
     "unacknowledged[: {reason}] | Acknowledge or reject every message, and restart the worker if "
     "it hangs",
     "held_dead_letters": "{Queue} keeps {n:dead letter} waiting: {reason} | Give them a target with"
-    " room, or purge the queue",
+    " room, or purge the queue, which discards its other messages too",
 }
 CLIENT_NOUNS: Final = {
     "returned": "returned message",
@@ -96,7 +96,8 @@ TEMPLATES: Final = {
     "failing": "{Queue} has had {n:failure}: most of its messages fail, and {reason} | Check the "
     "workers' logs, and pause the queue until they are fixed",
     "poison": "{Queue} keeps redelivering a message that has failed {n:time}[: {reason}] | Pause "
-    "the queue, delete or move the message, and resume. A delivery limit prevents this",
+    "the queue, delete or move the message, and resume. A delivery limit prevents this, but "
+    "drops such messages unless the queue has a dead-letter exchange",
     "dying": "{Queue} dead-lettered {n:message} in the last hour | Their x-death header says why",
     "priority_ignored": "{Queue} has no priorities, but holds at least {n:message} with one | "
     "Declare a new classic queue with x-max-priority, or set strict-priorities on a quorum queue",
@@ -128,8 +129,8 @@ TEMPLATES: Final = {
     "queues_down": "{Node} has {n:unavailable queue} | Start the nodes that are down",
     "behind": "{Node} has out-of-sync replicas of {n:queue}[, because {reason}] | Replicas "
     "resynchronize automatically while their node is healthy",
-    "alarm": "{Node} blocks publishers, because {reason} | Start consumers, purge unneeded queues, "
-    "or add memory or disk space",
+    "alarm": "{Node} blocks publishers, because {reason} | Start consumers, add memory or disk "
+    "space, or discard unneeded messages with a purge",
     "journal_failed": "{Node} cannot write its journal | Its log has the error. Repair the disk",
     "disk_damage": "{Node} has found {n:damaged file} since it started | Its log lists the damage, "
     "including failed writes, and the repairs. Check the disk",
