@@ -139,6 +139,9 @@ loopback_users: [guest]
 auth:
   # Whether the users that the broker stores can log in. If false, only the users of the two back ends below can.
   internal_users: true
+  # Who may bind to amq.rabbitmq.event, whose events describe all users and virtual hosts. With "permitted", any user with the read
+  # permission for that exchange may, as with RabbitMQ's plugin.
+  event_readers: administrators
   # An HTTP service that speaks the protocol of rabbitmq_auth_backend_http. It handles every user name that is not an internal user.
   http:
     # The URL that checks a password. It requires vhost_path and resource_path.
