@@ -10,6 +10,8 @@ import base64
 from random import Random
 from typing import Final
 
+# Clients cannot declare a queue or an exchange whose name starts with this.
+RESERVED_PREFIX: Final = "amq."
 # The pseudo-queue that clients consume from to use direct reply-to (sessions/consume/reply_to.py).
 REPLY_QUEUE: Final = "amq.rabbitmq.reply-to"
 # The prefix of the generated addresses that replace REPLY_QUEUE in the `reply_to` property.

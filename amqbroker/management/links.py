@@ -34,7 +34,7 @@ STATES: Final = (STARTING, RUNNING, BLOCKED, TERMINATED, PAUSED)
 # The fields of `LinkStatus` that are columns under the same name.
 _STATUS_COLUMNS: Final = (
     *("state", "reason", "since_ms", "source_uri", "destination_uri"),
-    *("forwarded", "pending", "remaining", "backlog", "waiting_s", "offset"),
+    *("forwarded", "dropped", "pending", "remaining", "backlog", "waiting_s", "offset"),
 )
 COLUMNS: Final = (
     *("kind", "vhost", "name", "id", "node", *_STATUS_COLUMNS),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from amqbroker.auth.users import User
 from amqbroker.core.broker import Broker
@@ -21,15 +22,18 @@ from amqbroker.management.errors import (
 )
 from amqbroker.management.session import administrator
 from amqbroker.management.values import field_value_error
-from amqbroker.queue_options import ARGUMENTS
+from amqbroker.queue_options import ARGUMENTS, OPTIONS
 from amqbroker.queues.priorities import uses_added_lines
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.rules.arguments import GROUP_HEADER, same_value
-from amqbroker.queues.rules.effective import Rules
+from amqbroker.queues.rules.effective import DROP_HEAD, Rules
+from amqbroker.queues.rules.policies import effective_definition, effective_value
 from amqbroker.queues.rules.settings import Settings
-from amqbroker.queues.types import type_of
+from amqbroker.queues.types import QueueType, type_of
 from amqbroker.runtime import log
 from amqbroker.text.spelling import did_you_mean
+
+_DEAD_LETTER_OPTIONS: Final = ("dead-letter-exchange", "dead-letter-routing-key")
 
 
 def pause_queue(broker: Broker, vhost: str, name: str, is_paused: bool) -> int:
@@ -57,6 +61,7 @@ def change_queue(
     _validate(broker, user, queue, arguments)
     if same_value(arguments, before.arguments):
         return int(change_settings(broker, queue, before))
+    _check_type_change(broker, queue, type_of(before.arguments), arguments)
     had, has = (_has_priorities(broker, queue, before, x) for x in (before.arguments, arguments))
     if GROUP_HEADER in arguments and GROUP_HEADER not in before.arguments:
         were_chosen = (had or before.had_priorities) and not before.default_priorities
@@ -78,6 +83,52 @@ def _has_priorities(broker: Broker, queue: Queue, settings: Settings, arguments:
     assert queue.vhost is not None, queue.name
     policy = broker.vhosts[queue.vhost.name].policies.for_queue(queue.name, type_of(arguments))
     return Rules(arguments, policy).gives_priorities(settings.default_priorities)
+
+
+def _check_type_change(broker: Broker, queue: Queue, old: QueueType, arguments: Table) -> None:
+    """Raise ManagementError if the new type would switch off or redirect an option.
+
+    Other policies may apply to it: it ignores a whole policy that has an unsuitable key.
+    """
+    new = type_of(arguments)
+    if new is old:
+        return
+    assert queue.vhost is not None, queue.name
+    vhost = broker.vhosts[queue.vhost.name]
+    before, after = (
+        Rules(
+            {**arguments, "x-queue-type": kind.name},
+            vhost.policies.for_queue(queue.name, kind),
+            vhost.operator_policies.for_queue(queue.name, kind),
+        )
+        for kind in (old, new)
+    )
+    if lost := _lost_options(arguments, before, after):
+        names = [f"'{each.name}'" for each in (before.policy, before.operator_policy) if each]
+        problem = (
+            f"it would lose {', '.join(lost)} of the policy {' or '.join(names)}. First set a "
+            f"policy with the same values that applies to {new.policy_target}"
+        )
+    elif before.has_length_limit() and before.overflow != after.overflow == DROP_HEAD:
+        problem = "it would drop its oldest messages when full. Set overflow to reject-publish"
+    else:
+        return
+    resource = queue_resource(queue.name, vhost.name)
+    raise ManagementError(REFUSED, f"{resource} cannot become a {new.name} queue: {problem}")
+
+
+def _lost_options(arguments: Table, before: Rules, after: Rules) -> list[str]:
+    """Return the policy keys that suit both types, but whose values would not remain in effect."""
+    old = effective_definition(before.policy, before.operator_policy)
+    new = effective_definition(after.policy, after.operator_policy)
+    lost = []
+    for key in old:
+        if key in OPTIONS and key in after.queue_type.policy_keys:
+            was = effective_value(key, arguments, old, before.queue_type)
+            will_be = effective_value(key, arguments, new, after.queue_type)
+            if will_be != was and (will_be is None or key in _DEAD_LETTER_OPTIONS):
+                lost.append(key)
+    return lost
 
 
 def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) -> Table:

@@ -36,6 +36,7 @@ from amqbroker.queues.waiting.base import WaitingMessages
 if TYPE_CHECKING:
     from amqbroker.queues.line import Line
     from amqbroker.queues.queue import Queue
+    from amqbroker.queues.unacked import Holder
 
 # Larger than any count or index.
 ALL: Final = (1 << 62) - 1
@@ -80,12 +81,22 @@ def held_count(queue: Queue) -> int:
     return int(queue.waiting_count() + queue.unacked_messages()) + _dead_lettering_count(queue)
 
 
-def is_empty(queue: Queue) -> bool:
-    """Return whether `if-empty` allows the queue's deletion. As in RabbitMQ, unacknowledged
-    messages do not count.
+def is_empty(queue: Queue, own_deliveries: Holder | None = None) -> bool:
+    """Return whether a deletion would destroy no message, as `if-empty` requires.
+
+    Unacknowledged messages count, because their consumer may still fail. Those in `own_deliveries`
+    do not, because the channel that holds them has asked for the deletion.
     """
     queue.catch_up()
-    return queue.waiting_count() == 0 and not has_waiting_dead_letters(queue)
+    if queue.waiting_count() > 0 or has_waiting_dead_letters(queue):
+        return False
+    unacked = int(queue.unacked_messages())
+    for holder in queue.context.holders.external:
+        if not holder.awaits_consumer():
+            unacked -= holder.count_in_flight(queue)
+    if unacked > 0 and own_deliveries is not None:
+        unacked -= len([each for each in own_deliveries.held_entries() if each.line.queue is queue])
+    return unacked <= 0
 
 
 def has_waiting_dead_letters(queue: Queue) -> bool:

@@ -14,7 +14,15 @@ from pamqp.header import ContentHeader
 from amqbroker.runtime.scheduler import SHARE_COUNT
 from tests.model import rules
 from tests.model.channel import ACK, FAILED, REJECT, RETURNED, Consumer, Transaction
-from tests.model.queue import DEAD_LETTERING, DELAYED, SCHEDULED, WAITING, Content, Queue
+from tests.model.queue import (
+    DEAD_LETTERING,
+    DELAYED,
+    SCHEDULED,
+    UNACKNOWLEDGED,
+    WAITING,
+    Content,
+    Queue,
+)
 from tests.model.rules import UNLIMITED
 from tests.model.view import Shown
 from tests.support.messages import Message, show
@@ -183,11 +191,14 @@ def delete(run):
         return
     expected = len(queue.having(WAITING, DELAYED, SCHEDULED))
     method = QueueMethod.Delete(queue=queue.name, if_empty=run.chance(0.3))
-    if method.if_empty and queue.having(WAITING, DELAYED, SCHEDULED, DEAD_LETTERING):
+    own = [delivery.message for delivery in channel.held()]
+    held_by_others = [each for each in queue.having(UNACKNOWLEDGED) if each not in own]
+    waiting = queue.having(WAITING, DELAYED, SCHEDULED, DEAD_LETTERING)
+    if method.if_empty and (waiting or held_by_others):
         run.call(channel, method, Channel.Close)
         run.wires[channel].send(Channel.CloseOk())
         return _closed(run, channel)
-    if run.chance(0.5):
+    if run.chance(0.5) or (method.if_empty and queue.having(UNACKNOWLEDGED)):
         count = run.call(channel, method, QueueMethod.DeleteOk).message_count
     else:
         count = run.ctl("delete_queue", name=queue.name, if_empty=method.if_empty)["messages"]

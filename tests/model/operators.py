@@ -290,6 +290,9 @@ def move(run):
         comes_back = is_crowded and home.rules.dead_letters_to == queue.name
         if home.depends_on_turns() or (home.takers() and home.rules.has_priorities()) or comes_back:
             count = 1
+        # Consumers make room between turns, and every limited queue refuses moved messages.
+        if home.has_limit() and (home.awaits_commit() or home.consumers):
+            count = 1
     # A unique job stays if its target has it, which may be the result of this very move.
     held = [
         message for message, home in homes.items() if home and home.holds_id_of(message.content)
@@ -325,7 +328,6 @@ def _follow_move(queue, plan, answer, expected, view):
         yield
         for message, state in states.items():
             message.state = state
-    overflowing = []
     for message, home in plan:
         if "refused" in expected and message in stayed:
             continue
@@ -334,18 +336,26 @@ def _follow_move(queue, plan, answer, expected, view):
         )
         # An expired message that was paged out takes space until the queue has read it.
         is_unread = queue.broker.pages and queue.broker.order.deviates()
-        if home.refuses(message.content) if is_unread else not home.has_room_for(message.content):
+        if _refuses_move(home, message.content, is_unread):
             expected = {"refused": True}
             continue
         home.append(replace(message.content, link_id=None))
         queue.remove(message)
-        lasting = [each.content for each in home.counted() if not home.has_expired(each)]
-        if not home.rules.refuses and not home.takers() and home.exceeds_limits(lasting):
-            overflowing.append(home.name)
         yield
     assert expected.items() <= answer.items(), f"the move says {answer}, not {expected}"
-    if overflowing and "refused" not in expected:
-        assert answer.get("warning"), f"the move does not say that {overflowing[0]} drops messages"
+
+
+def _refuses_move(home, content, is_unread):
+    """Return whether a message stays in its source, because a message would be lost otherwise."""
+
+    def is_full():
+        return home.exceeds_limits([*(each.content for each in home.counted()), content])
+
+    if home.rules.ttl == 0 and home.rules.dead_letters_to is None:
+        return True
+    if is_full() and not is_unread:
+        home.expire(also_new=True, behind=home.blocked)
+    return is_full()
 
 
 def _home(run, queue, message):
@@ -368,7 +378,7 @@ def _run_move(run, queue, moving, **arguments):
     try:
         return run.ctl("move_messages", name=queue.name, **arguments)
     except ManagementError as error:
-        return {"refused": "full" in error.text, "text": error.text}
+        return {"refused": "full" in error.text or "time to live" in error.text, "text": error.text}
     finally:
         run.node.between_turns = lambda: None
 

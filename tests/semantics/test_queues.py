@@ -448,7 +448,7 @@ def test_delete_if_empty_fails_while_the_queue_has_messages(bench: Bench) -> Non
     ch.fails(Queue.Delete(queue=queue, if_empty=True, if_unused=True), 406, not_empty)
 
 
-def test_if_empty_ignores_unacked_messages(bench: Bench) -> None:
+def test_if_empty_ignores_the_channels_own_unacked_messages(bench: Bench) -> None:
     ch = bench.channel()
     queue = bench.name()
     ch.declare_queue(queue)

@@ -347,40 +347,41 @@ def test_a_small_message_does_not_overtake_a_refused_one(ch: Channel, node: Memo
 
 
 @pytest.mark.parametrize(
-    ("arguments", "dropped", "warning"),
+    ("arguments", "moved"),
     [
-        ({"x-max-length": 4}, 0, ""),
-        ({"x-max-length": 2}, 2, "queue 'other' is full and dropped 2 of its messages"),
-        ({"x-max-length-bytes": 1, **TO_DEAD}, 3, "queue 'other' is full and dead-lettered 3"),
-        ({"x-message-ttl": 0}, 0, "queue 'other' has a time to live of 0"),
+        ({"x-max-length": 4}, [b"1", b"2", b"3"]),
+        ({"x-max-length": 2}, [b"1"]),
+        ({"x-max-length-bytes": 1, **TO_DEAD}, []),
+        # Its messages are uncommitted until they are on disk.
+        ({"x-max-length-bytes": 3, "x-message-deduplication": True}, [b"1", b"2"]),
     ],
 )
-def test_a_move_warns_when_its_destination_drops_messages(
-    ch: Channel, node: MemoryNode, arguments: dict[str, object], dropped: int, warning: str
+def test_a_move_displaces_no_message(
+    ch: Channel, node: MemoryNode, arguments: dict[str, object], moved: list[bytes]
 ) -> None:
     ch.declare_queue("q")
-    ch.declare_queue("other", arguments=arguments)
+    ch.declare_queue("other", durable=True, arguments=arguments)
     ch.publish(b"0", key="other")
-    ch.fill("q", b"1", b"2", b"3")
+    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
     move = begin(node, "q", "other")
     carry_out(node, move)
     move.end()
-    assert (move.moved_count, move.targets.dropped_count()) == (3, dropped)
-    assert move.warning().startswith(warning)
-    assert bool(move.warning()) == bool(warning)
+    assert ch.get_bodies("other") == [b"0", *moved]
+    assert moved + ch.get_bodies("q") == [b"1", b"2", b"3"]
 
 
-def test_a_move_counts_pending_drops_at_its_destination(ch: Channel, node: MemoryNode) -> None:
-    arguments = {"x-max-length-bytes": 1, "x-message-deduplication": True}
+@pytest.mark.parametrize(("arguments", "kept"), [({}, [b"m"]), (TO_DEAD, [])])
+def test_a_target_with_a_ttl_of_0_needs_a_dead_letter_exchange(
+    ch: Channel, node: MemoryNode, arguments: dict[str, object], kept: list[bytes]
+) -> None:
     ch.declare_queue("q")
-    ch.declare_queue("other", durable=True, arguments=arguments)
-    ch.fill("q", b"1", b"2", b"3", properties=PERSISTENT)
+    ch.declare_queue("other", arguments={"x-message-ttl": 0, **arguments})
+    ch.fill("q", b"m")
     move = begin(node, "q", "other")
-    move.send_batch(3, 3)
-    # Until the messages are on disk, they push out no others.
-    move.targets.update_drop_counts()
-    assert move.targets.dropped_count() == 2
+    carry_out(node, move)
     move.end()
+    assert ch.get_bodies("q") == kept
+    assert ("time to live of 0" in move.warning()) == (not kept)
 
 
 def test_a_moved_dead_letter_starts_a_new_history(ch: Channel, node: MemoryNode) -> None:

@@ -54,6 +54,7 @@ from amqbroker.transfer.moves import (
     SKIPPED_MAX,
     InFlightMessage,
     Move,
+    drops_on_arrival,
 )
 
 # The maximum number of messages that a move has in flight.
@@ -129,7 +130,7 @@ class MoveProgress:
         )
 
     def warning(self) -> str:
-        """Describe the messages that were dropped, left behind or not examined."""
+        """Describe the messages that were left behind or not examined."""
         own = self.move.warning()
         others = [text for text in self.search_problems if text not in own]
         return "; ".join(filter(None, [*others, own]))
@@ -140,14 +141,14 @@ class MoveProgress:
         return {
             "messages": move.moved_count,
             "skipped": move.skipped_count,
-            "dropped": move.targets.dropped_count(),
+            "dropped": 0,
             "warning": self.warning(),
             **self.replay_destinations(),
         }
 
     def replay_destinations(self) -> dict[str, list[str]]:
         """Return the field that names the queues to which dead letters have returned, if any."""
-        names = [] if self.destination else self.move.targets.names()
+        names = [] if self.destination else [each.name for each in self.move.targets.values()]
         return {DESTINATIONS: names} if names else {}
 
     def end_event(self) -> Event:
@@ -227,7 +228,7 @@ class MoveCommands:
         if progress.suspended is not None:
             rest: Any = await self._resume(progress.suspended, wait=True)
             warning = "; ".join(filter(None, dict.fromkeys([progress.warning(), rest["warning"]])))
-            result = {**rest, "dropped": rest["dropped"] + result["dropped"], "warning": warning}
+            result = {**rest, "warning": warning}
             if names := progress.replay_destinations().get(DESTINATIONS):
                 result[DESTINATIONS] = list(dict.fromkeys(names + rest.get(DESTINATIONS, [])))
         return {**result, **_named(request.where, [] if extent is None else extent.ids)}
@@ -640,5 +641,7 @@ def _refusal_reason(broker: Broker, move: Move, sent: InFlightMessage) -> str:
     target = sent.target
     if target.deleted:
         return f"queue '{target.name}' was deleted"
+    if drops_on_arrival(target):
+        return f"queue '{target.name}' has a time to live of 0, and would drop the messages"
     reason = NACK_ERROR_TEXT if sent.position != NOT_TAKEN else queue_full_text(broker)
     return queue_down_reason(broker, target, move.vhost) or reason

@@ -12,15 +12,22 @@ from pamqp.base import Frame
 
 from amqbroker.admin.audit import Subject
 from amqbroker.admin.cleanup import wait_for_deletion
-from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result
+from amqbroker.admin.registry import RESOLVE_NODE, Commands, On, Result, Rows, next_rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.encoding import exchange_key
 from amqbroker.core.names import strip_line_ends
+from amqbroker.core.topology.partitions import nonempty_partition_error, partitions_of
 from amqbroker.management.access.users import find_user
-from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
+from amqbroker.management.errors import (
+    BAD_ARGUMENT,
+    REFUSED,
+    ManagementError,
+    invalid_request_error,
+)
 from amqbroker.management.lookup import find_vhost
-from amqbroker.management.session import Session
+from amqbroker.management.session import Session, queue_down_reason
 from amqbroker.management.values import field_value_error
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.runtime.scheduler import (
     MustWait,
 )
@@ -37,6 +44,7 @@ class TopologyCommands:
 
     def __init__(self, runner: Runner, commands: Commands) -> None:
         self._runner = runner
+        self._commands = commands
         commands.add(On.CONTROLLER, self.declare_queue, subject=Subject.QUEUE)
         commands.add(On.CONTROLLER, self.declare_exchange, subject=Subject.EXCHANGE)
         commands.add(On.CONTROLLER, self.delete_exchange, subject=Subject.EXCHANGE)
@@ -91,6 +99,7 @@ class TopologyCommands:
         frame = m.ExchangeDelete(exchange=name, if_unused=if_unused)
         execute = self._action_for(frame, vhost, user)
         name = strip_line_ends(name)
+        await self._check_remote_partitions(vhost, name)
 
         def start(broker: Broker) -> Awaitable[None]:
             try:
@@ -104,6 +113,28 @@ class TopologyCommands:
         completion = await self._runner.administer_across_turns(start)
         await completion
         return {}
+
+    async def _check_remote_partitions(self, vhost_name: str, name: str) -> None:
+        """Raise ManagementError if a partition on another node has messages, or may have some."""
+        broker = self._runner.node.broker
+        vhost = find_vhost(broker, vhost_name)
+        exchange = vhost.exchanges.get(name)
+        partitions = [] if exchange is None else partitions_of(vhost, exchange)
+        remote = [queue for queue in partitions if queue.role == REMOTE_LEADER]
+        if not remote:
+            return
+        for queue in remote:
+            if reason := queue_down_reason(broker, queue, vhost):
+                raise ManagementError(REFUSED, reason)
+        names = [queue.name for queue in remote]
+        arguments = {"vhost": vhost_name, "names": names, "columns": ["name", "messages"]}
+        listing = await self._commands.run("list_queues", arguments)
+        assert isinstance(listing, Rows), listing
+        while rows := next_rows(listing):
+            for partition, messages in rows:
+                if messages != 0:
+                    error = nonempty_partition_error(vhost_name, name, str(partition))
+                    raise invalid_request_error(error)
 
     async def bind(
         self,

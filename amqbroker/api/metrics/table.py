@@ -312,7 +312,7 @@ LINK_METRIC_SPECS: Final = (
         _LINK_FAMILY,
         "link_forwarded",
         COUNTER,
-        "Messages that the destination of a link has confirmed",
+        "Messages that the destination of a link has accepted",
         _column_source("forwarded"),
     ),
     MetricSpec(

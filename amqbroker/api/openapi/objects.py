@@ -320,7 +320,7 @@ MOVE_RESULT: Final = named(
     "The outcome of a move so far.",
     messages=integer("The messages that were moved."),
     skipped=_SKIPPED,
-    dropped=integer("Dropped by the length limit of a destination on the same node."),
+    dropped=integer("Always 0, because a move stops at a full destination."),
     warning=_WARNING,
     ids=texts("As in the result of a deletion."),
     destinations=texts("The queues to which dead letters have returned, if any."),
@@ -416,7 +416,8 @@ DEFINITIONS: Final = named(
 _LINK_STATUS: Final = {
     **alike("vhost node", text()),
     "reason": text("Why the link has failed or is blocked."),
-    "forwarded": integer("The messages that the destination has confirmed."),
+    "forwarded": integer("The messages that the destination has accepted."),
+    "dropped": nullable(integer("The messages that a shovel's exchange did not route.")),
     "pending": integer("The messages in flight."),
     "backlog": nullable(integer("The ready messages at the source.")),
     "waiting_s": nullable(number("How long no pending message has been confirmed.")),

@@ -18,7 +18,7 @@ from amqbroker.management.link_fields import (
     shovel_fields,
 )
 
-_PROGRESS_COLUMNS: Final = ("forwarded", "pending", "backlog", "node", "reason")
+_PROGRESS_COLUMNS: Final = ("forwarded", "dropped", "pending", "backlog", "node", "reason")
 
 _any_vhost_option = click.option("-p", "--vhost", default="", help="Only this virtual host.")
 _component_argument = click.argument(

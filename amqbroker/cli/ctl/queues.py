@@ -89,7 +89,7 @@ def resume_queue(vhost: str, name: str) -> None:
 
 @ctl_command()
 @vhost_option
-@click.option("-e", "--if-empty", is_flag=True, help="Fail if the queue has waiting messages.")
+@click.option("-e", "--if-empty", is_flag=True, help="Fail if the queue has any messages.")
 @click.option("-u", "--if-unused", is_flag=True, help="Fail if the queue has consumers.")
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def delete_queue(vhost: str, if_empty: bool, if_unused: bool, name: str) -> None:

@@ -55,7 +55,8 @@ class DeadLetterWarnings:
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because exchange "
                 f"'{queue.rules.dead_letter_exchange}' routes them to no queue (routing key: "
-                f"'{', '.join(keys)}'). Declare and bind their target, or purge the queue",
+                f"'{', '.join(keys)}'). Declare and bind their target, or purge the queue, which "
+                "discards its other messages too",
             )
 
     def overflow_lost(self, queue: Queue) -> None:

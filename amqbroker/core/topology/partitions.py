@@ -9,7 +9,8 @@ routing key (or hashed header or property) stay in order in one queue. With
 The declare needs the same permissions as the individual steps. It is atomic: a name conflict, a
 limit or an invalid argument means that nothing is created. Redeclaring the exchange recreates
 deleted partitions. A different partition count fails with 406, because it would move keys to other
-queues while their messages wait in the old ones. Deleting the exchange deletes its queues.
+queues while their messages wait in the old ones. Deleting the exchange deletes its queues, and
+is refused while one of them has messages.
 """
 
 from __future__ import annotations
@@ -27,9 +28,11 @@ from amqbroker.core.topology.checks import (
     check_queue_limit,
 )
 from amqbroker.core.vhost import VirtualHost
-from amqbroker.errors import precondition_failed
+from amqbroker.errors import AmqpError, precondition_failed
 from amqbroker.exchanges.base import QUEUE, Binding, Destination, Exchange, Table
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
+from amqbroker.queues.states import is_empty
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -112,6 +115,20 @@ def is_exchange_in_use(vhost: VirtualHost, exchange: Exchange) -> bool:
         if binding.destination.kind != QUEUE or binding.destination.name not in names:
             return True
     return any(queue.consumers.all for queue in partitions_of(vhost, exchange))
+
+
+def check_partitions_are_empty(vhost: VirtualHost, exchange: Exchange) -> None:
+    """Raise 406 if a partition that this node leads has messages."""
+    for queue in partitions_of(vhost, exchange):
+        if queue.role != REMOTE_LEADER and not is_empty(queue):
+            raise nonempty_partition_error(vhost.name, exchange.name, queue.name)
+
+
+def nonempty_partition_error(vhost: str, exchange: str, partition: str) -> AmqpError:
+    """Return the 406 error for the deletion of an exchange whose partition has messages."""
+    return precondition_failed(
+        f"{exchange_resource(exchange, vhost)} has messages in its partition '{partition}'"
+    )
 
 
 def delete_exchange(broker: Broker, vhost: VirtualHost, exchange: Exchange) -> int:

@@ -29,8 +29,8 @@ _BY_KIND: Final = {
     "consumer timeout",
     client_problems.AUTO_ACK_LOST: "With auto-ack, a message is removed when it is sent. Turn it "
     "off, acknowledge after processing, and set a prefetch limit",
-    client_problems.INEFFECTIVE_ARGUMENT: "Correct the declaration, and then delete the queue or "
-    "change it with `amqbroker ctl change_queue`",
+    client_problems.INEFFECTIVE_ARGUMENT: "Correct the declaration, and then run `amqbroker ctl "
+    "change_queue`, which keeps the queue's messages",
     client_problems.TLS_FAILED: "On this port, use amqps:// and certificates that both sides "
     "trust. Without TLS, connect to a plain port",
     client_problems.UNFINISHED_PUBLISH: "A publish returns before the message is sent. Close the "
@@ -70,8 +70,8 @@ _BY_REASON: Final = {
     "supports it",
     "- user_id property": "Omit `user_id`, and put your application's user into a header",
     "- message size": "Send smaller messages, or raise limits.message_size_bytes_max",
-    "(is|has) reached": "Reuse connections, channels and queues, and remove unused ones, or raise "
-    "the limit",
+    "(is|has) reached": "Reuse connections, channels and queues, or raise the limit. Deleting an "
+    "unused queue discards its messages",
     "- vhost .* not found": "Correct the URL's path, in which %2F is the virtual host '/', or run "
     "`amqbroker ctl add_vhost`",
     "access to topic": "Grant access with `amqbroker ctl set_topic_permissions`",
@@ -103,7 +103,10 @@ def _redeclaration_advice(cause: Cause) -> str:
     advice = f"Declare it with the same options everywhere. To change {cause.argument}, "
     option = OPTIONS.get(cause.argument.removeprefix("x-"))
     if cause.object_type != QUEUE:
-        advice += "use a new name, or delete the exchange, which removes its bindings"
+        advice += (
+            "use a new name. Deleting an exchange removes its bindings, and discards the messages "
+            "that it delays"
+        )
     elif option is not None and option.changeable:
         advice += "run `amqbroker ctl change_queue`"
     else:

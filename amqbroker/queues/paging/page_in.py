@@ -125,6 +125,7 @@ def retry_if_stopped(
         context.damage.count_segment(segment)
         discard = "purge the queue" if queue.stream is None else "delete the stream"
         advice = f"The queue cannot deliver past it: restore the file, or {discard}"
+        advice += ", which discards its intact messages too"
         if reader.stop_reason != TAMPERED_BLOCK:
             advice += f", or {SKIP_ADVICE}"
         problem = f"{reader.stop_reason}. {advice}"

@@ -9,20 +9,22 @@ from typing import TYPE_CHECKING, Final, cast
 
 from pamqp.base import Frame
 
-from amqbroker.core.cluster_api import require_controller
+from amqbroker.core.cluster_api import require_controller, require_leader
 from amqbroker.core.definitions.encoding import exchange_key
-from amqbroker.core.names import exchange_resource, strip_line_ends
+from amqbroker.core.names import RESERVED_PREFIX, exchange_resource, strip_line_ends
 from amqbroker.core.older_nodes import check_arguments, check_exchange_type
 from amqbroker.core.topology import delay_queues
+from amqbroker.core.topology.deletion_jobs import is_being_deleted
 from amqbroker.core.topology.partitions import (
     check_partitions,
+    check_partitions_are_empty,
     delete_exchange,
     is_exchange_in_use,
     make_partitions,
     partitions_of,
 )
 from amqbroker.errors import access_refused, precondition_failed
-from amqbroker.exchanges.base import EXCHANGE, Binding, Destination, Table
+from amqbroker.exchanges.base import EXCHANGE, Binding, Destination, Exchange, Table
 from amqbroker.exchanges.registry import DEFAULT_EXCHANGE, check_type, make_exchange
 from amqbroker.exchanges.terms import field_type
 from amqbroker.queues.rules.arguments import (
@@ -42,7 +44,6 @@ from amqbroker.wire import methods as m
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
 
-RESERVED_PREFIX: Final = "amq."
 ALTERNATE_EXCHANGE_ARGUMENT: Final = "alternate-exchange"
 
 
@@ -150,6 +151,9 @@ def delete(channel: Channel, frame: Frame) -> None:
         raise precondition_failed(f"{exchange_resource(name, vhost.name)} in use")
     for queue in partitions_of(vhost, exchange):
         permissions.check(channel.client, permissions.CONFIGURE, permissions.QUEUE, queue.name)
+    if exchange.partitions and not is_being_deleted(channel.client.broker, vhost, exchange):
+        check_partitions_are_empty(vhost, exchange)
+        _ask_partition_leaders(channel, exchange)
     require_controller(channel.client.broker.cluster)
     # A binding or a consumer could arrive between two turns, so a conditional deletion takes one.
     if not method.if_unused:
@@ -163,6 +167,23 @@ def delete(channel: Channel, frame: Frame) -> None:
         channel.reply_to_change(position, m.ExchangeDeleteOk(), method.nowait)
     finally:
         client.cancel_notifier.flush()
+
+
+def _ask_partition_leaders(channel: Channel, exchange: Exchange) -> None:
+    """Raise `Redirect` until every other leader of a partition has seen the deletion.
+
+    Such a node refuses it if one of its partitions has messages, and otherwise bounces it. The
+    controller checks its own partitions last. An administrator's command has asked already.
+    """
+    client, cluster = channel.client, channel.client.broker.cluster
+    if cluster is None or client.proxy_for or client.id == 0:
+        return
+    by_leader = {queue.leader: queue for queue in partitions_of(channel.vhost, exchange)}
+    checked = channel.in_cluster().checked_partitions
+    for leader, queue in by_leader.items():
+        if leader != cluster.controller() and queue.id not in checked:
+            require_leader(queue)
+    checked.clear()
 
 
 def bind(channel: Channel, frame: Frame) -> None:

@@ -371,7 +371,10 @@ class LinkConnection:
                 self.fail("it rejected a message that was not sent")
         elif isinstance(frame, m.BasicReturn):
             # A confirm follows, which must not be mistaken for success.
-            self.fail(f"it returned a message ({frame.reply_text}): the queue no longer exists")
+            if self._window.rewriter.keeps(frame.exchange, frame.routing_key or ""):
+                self.fail(f"it returned a message ({frame.reply_text}): its queue does not exist")
+            else:
+                self._window.unconfirmed_returns += 1
         elif isinstance(frame, m.BasicCancel):
             self.fail("it cancelled the consumer: the queue was deleted or is unavailable")
         elif not isinstance(frame, m.ChannelOpenOk):

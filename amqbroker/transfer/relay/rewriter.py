@@ -19,12 +19,17 @@ _CC_FIELD: Final = encode_short_string("CC")
 class Rewriter:
     """A filter for the messages of a link. This base class forwards every message unchanged.
 
-    If `is_mandatory` is set, a message that the destination cannot route is not acknowledged.
-    Instead the link reconnects the destination, which declares its queue again.
+    With `is_mandatory`, the destination returns a message that it cannot route. If `keeps` agrees,
+    the message is not acknowledged, and the link reconnects the destination, which declares its
+    queue again. Otherwise the message counts as dropped.
     """
 
     def __init__(self, is_mandatory: bool) -> None:
         self.is_mandatory = is_mandatory
+
+    def keeps(self, exchange: str, routing_key: str) -> bool:
+        """Return whether a message that was returned from this address must be sent again."""
+        return True
 
     def rewrite(self, delivery: Delivery) -> bool:
         """Change the delivery's `address` and `header` in place, and return whether to forward it.

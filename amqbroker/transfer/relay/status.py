@@ -30,8 +30,10 @@ class LinkStatus(Struct, frozen=True, kw_only=True):
     # The URIs in use, or those tried last.
     source_uri: str
     destination_uri: str
-    # The number of messages that the destination has confirmed since the link started on this node.
+    # The number of messages that the destination has accepted since the link started on this node.
     forwarded: int = 0
+    # The number of messages that a shovel's destination exchange has routed to no queue.
+    dropped: int = 0
     # The number of messages that were received but are not confirmed yet.
     pending: int = 0
     # The number of messages until the link deletes itself; None if there is no limit.

@@ -101,6 +101,9 @@ class Window:
         self.allowance: i64 = UNLIMITED
         # The number of messages that the destination has ever confirmed.
         self.forwarded: i64 = 0
+        # How many of those it has returned as unroutable, and the returns whose confirms are due.
+        self.dropped: i64 = 0
+        self.unconfirmed_returns: i64 = 0
         # The number of slots that are not DONE, and of those that are IN_FLIGHT.
         self.pending: i64 = 0
         self.in_flight: i64 = 0
@@ -370,6 +373,9 @@ class Window:
             slot.state = DONE
             self.pending -= 1
             self.forwarded += 1
+            if self.unconfirmed_returns > 0:
+                self.unconfirmed_returns -= 1
+                self.dropped += 1
             self._in_flight_max += 1
             if slot.is_suspect and self.screening is not None:
                 self.screening.learn(slot.delivery)
@@ -412,7 +418,7 @@ class Window:
     def on_destination_lost(self) -> None:
         """Prepare to send all unconfirmed messages again on a new channel."""
         self._in_flight_max = 1
-        self._sampled_sequence = 0
+        self._sampled_sequence = self.unconfirmed_returns = 0
         for slot in self._published:
             if slot.state == IN_FLIGHT:
                 slot.state = UNSENT

@@ -4,7 +4,7 @@
 `dest-via-exchange`  Reach `dest-queue` through this fanout exchange, which keeps the routing key.
 `dest-mark`          Set the header `x-shovel-mark`, so that a shovel in the opposite direction can
 `src-skip-mark`      skip the messages of a stream that came from its own destination.
-`dest-accept-known-ids`  Let a deduplicating queue accept a message whose id it remembers.
+`dest-accept-known-ids`  Let a deduplicating queue accept known ids from a stream too.
 
 A shovel whose `src-queue` is a delay queue also sets `x-delay` to each message's remaining delay.
 """
@@ -114,6 +114,9 @@ class _MigrationRewriter(Rewriter):
         self._queue_address = b"\0" + encode_short_string(settings.destination_queue)
         mark = settings.skipped_mark.encode()
         self._skipped_value = len(mark).to_bytes(4, "big") + mark
+
+    def keeps(self, exchange: str, routing_key: str) -> bool:
+        return self._first.keeps(exchange, routing_key)
 
     def rewrite(self, delivery: Delivery) -> bool:
         settings = self._settings

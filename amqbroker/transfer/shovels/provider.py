@@ -232,8 +232,9 @@ class ShovelDriver(LinkDriver):
         if end.spec.queue:
             keeps_key = end.spec.keeps_address or settings.migration.via_exchange
             exchange, routing_key = (None, None) if keeps_key else ("", end.spec.queue)
-        is_local = source.uri.is_local and destination.uri.is_local
-        is_move = is_local and bool(settings.source.spec.queue) and not settings.reads_stream()
+        # The message leaves its source, which may have received it from the destination.
+        is_move = bool(settings.source.spec.queue) and not settings.reads_stream()
+        accepts_known_ids = is_move or settings.migration.accepts_known_ids
         return ShovelRewriter(
             bool(end.spec.queue),
             exchange,
@@ -242,7 +243,7 @@ class ShovelDriver(LinkDriver):
             self._history_entry(source, destination) if settings.adds_forward_headers else None,
             self._broker.context if settings.adds_timestamp_header else None,
             self._broker.context.link_ids,
-            is_move=is_move or settings.migration.accepts_known_ids,
+            is_move=accepts_known_ids and destination.supports_link_ids,
             keeps_redelivered=end.spec.keeps_address,
         )
 

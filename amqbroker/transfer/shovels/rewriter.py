@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, final
 from mypy_extensions import i64
 
 from amqbroker.core.definitions.encoding import encode_short_string
+from amqbroker.core.unroutable import names_a_lasting_queue
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
@@ -31,7 +32,7 @@ class ShovelRewriter(Rewriter):
 
     def __init__(
         self,
-        is_mandatory: bool,
+        has_queue: bool,
         exchange: str | None,
         routing_key: str | None,
         new_properties: FieldTable,
@@ -44,11 +45,13 @@ class ShovelRewriter(Rewriter):
     ) -> None:
         """Create the rewriter. An argument that is None leaves its part of the message unchanged.
 
+        `has_queue` tells whether the shovel has a `dest-queue`.
         `history_entry` is prepended to `x-shovelled`, and `clock` provides the timestamp header.
         With `is_move`, a deduplicating queue accepts a message whose id it remembers. That and
         `keeps_redelivered` need `link_ids`.
         """
-        super().__init__(is_mandatory)
+        super().__init__(True)
+        self._has_queue = has_queue
         # The encoded values are empty if they do not apply.
         self._exchange = b"" if exchange is None else encode_short_string(exchange)
         self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
@@ -67,6 +70,9 @@ class ShovelRewriter(Rewriter):
         self._original = b""
         self._edited = b""
         self._edited_at_s: i64 = 0
+
+    def keeps(self, exchange: str, routing_key: str) -> bool:
+        return self._has_queue or names_a_lasting_queue(exchange, routing_key)
 
     def rewrite(self, delivery: Delivery) -> bool:
         if len(self._address) > 0:

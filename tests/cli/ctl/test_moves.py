@@ -73,11 +73,11 @@ def test_move_messages_needs_either_a_destination_or_back(
     assert "either a DESTINATION or --back" in refused.stderr
 
 
-def test_a_move_warns_of_the_messages_that_its_target_drops(running: Broker) -> None:
+def test_a_move_fails_when_its_target_is_full(running: Broker) -> None:
     with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
         connection.channel().queue_declare("short", arguments={"x-max-length": 1})
     done = invoke(running, "move_messages", "dead", "short")
-    assert done.stdout == "4 messages moved\n", done.stderr
-    assert "queue 'short' is full and dropped 3 of its messages" in done.stderr
+    assert done.exit_code != 0
+    assert "it is full (moved so far: 1)" in done.stderr
     (found,) = json.loads(invoke(running, "list_moves", "--json").stdout)
-    assert "dropped 3" in found["reason"]
+    assert (found["state"], found["moved"]) == ("failed", 1)

@@ -74,7 +74,7 @@ def test_a_deleted_destination_queue_is_declared_again(sites):
     sites.push()
     sites.far.delete_queue("out")
     sites.send(sites.here, numbers(3))
-    assert "the queue no longer exists" in sites.status.reason
+    assert "its queue does not exist" in sites.status.reason
     sites.advance(1.1)
     assert sites.far.get_bodies("out") == numbers(3)
 

@@ -135,3 +135,49 @@ def test_a_rejected_message_is_neither_overtaken_nor_dead_lettered(sites):
     assert sites.far.get_bodies("out") == [b"1", b"2", b"3"]
     sites.advance(1)
     assert (sites.far.get_bodies("out"), sites.far.get_bodies("dead")) == ([b"4 is long", b"5"], [])
+
+
+@pytest.mark.parametrize("uri", [LOCAL, FAR])
+def test_a_message_for_a_missing_queue_waits_behind_the_default_exchange(sites, uri):
+    sites.push(dest_uri=uri, dest_queue=None, dest_exchange="", dest_exchange_key="out")
+    sites.send(sites.here, numbers(3))
+    sites.advance(2.2)
+    assert "its queue does not exist" in sites.status.reason
+    assert (sites.status.forwarded, sites.status.dropped) == (0, 0)
+    destination = sites.here if uri == LOCAL else sites.far
+    destination.declare_queue("out")
+    sites.advance(1.1)
+    assert destination.get_bodies("out") == numbers(3)
+
+
+def test_a_vanished_server_named_queue_does_not_block_a_shovel(sites):
+    sites.push(dest_queue=None, dest_exchange="", dest_exchange_key="amq.gen-gone")
+    sites.send(sites.here, numbers(3))
+    assert (sites.status.state, sites.status.dropped) == ("running", 3)
+
+
+@pytest.mark.parametrize("uri", [LOCAL, FAR])
+def test_unrouted_messages_count_as_dropped(sites, uri):
+    name, destination = ("here", sites.here) if uri == LOCAL else ("far", sites.far)
+    destination.declare_queue("out")
+    destination.bind("out", "amq.direct", "yes")
+    sites.push(dest_uri=uri, dest_queue=None, dest_exchange="amq.direct")
+    for key in ("yes", "no"):
+        sites.here.bind("in", "amq.topic", key)
+    for key in ("no", "yes", "no", "no", "yes"):
+        sites.send(sites.here, [b"x" * 200_000], key, exchange="amq.topic")
+    status = sites.status
+    assert (status.state, status.forwarded, status.dropped, status.pending) == ("running", 2, 3, 0)
+    traffic = sites.sites[name].node.broker.vhosts["/"].exchanges["amq.direct"].traffic
+    assert (traffic.dropped, traffic.returned) == (3, 0)
+
+
+def test_a_deduplicating_queue_accepts_what_a_shovel_brings_back_from_another_broker(sites):
+    headers = {"x-deduplication-header": "1"}
+    sites.here.declare_queue("in", durable=True, arguments={"x-message-deduplication": True})
+    sites.push()
+    sites.send(sites.here, [b"m"], headers=headers)
+    sites.pull(src_queue="out", dest_queue="in")
+    sites.advance(1.1)
+    sites.send(sites.here, [b"duplicate"], headers=headers)
+    assert sites.here.get_bodies("in") == [b"m"]

@@ -68,7 +68,11 @@ const PROGRESS_COLUMNS = [
   {
     title: "Rate",
     numeric: true,
-    cell: (row) => [optional(row.rate, rate), h("small", {}, `${number(row.forwarded)} total`)],
+    cell: (row) => [
+      optional(row.rate, rate),
+      h("small", {}, `${number(row.forwarded)} total`),
+      row.dropped > 0 && h("small", {}, `${number(row.dropped)} dropped`),
+    ],
   },
   {
     title: "Backlog",

@@ -80,7 +80,7 @@ class Plan:
         if queue.is_auto_delete:
             return "it is auto-delete, so a shovel would delete it; let its consumers empty it"
         if not self.can_import(key):
-            return "it cannot be imported; let its consumers empty it, or delete it"
+            return "it cannot be imported; let its consumers empty it, or delete it with its data"
         if queue.is_paused:
             return "it is paused; resume_queue lets it be moved"
         if not self.may_read(key):

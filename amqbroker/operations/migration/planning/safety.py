@@ -269,7 +269,7 @@ class Survey:
         for kind, key, option in diverted(self.plan.definitions, self.destination_definitions):
             text = (
                 f"it would not keep its {option}, because the destination has other arguments or "
-                f"another policy; delete the {kind} or correct the policy there"
+                f"another policy; correct the policy there, or delete the {kind} and any messages"
             )
             yield Risk(kind, key, ALWAYS, text)
 
