@@ -12,6 +12,8 @@ from amqbroker.api.http import bad_request
 CRLF: Final = b"\r\n"
 # The blank line between the headers and the content of a multipart section.
 HEADERS_END: Final = CRLF + CRLF
+# Further parts of a form are ignored, because each takes memory.
+PARTS_MAX: Final = 100
 
 
 def extract_file(body: bytes, content_type: str) -> bytes:
@@ -21,7 +23,7 @@ def extract_file(body: bytes, content_type: str) -> bytes:
     boundary = form.get_boundary("")
     if boundary:
         delimiter = CRLF + b"--" + boundary.encode("utf-8", "surrogateescape")
-        for part in (CRLF + body).split(delimiter)[1:-1]:
+        for part in (CRLF + body).split(delimiter, PARTS_MAX + 1)[1:-1]:
             headers, _, content = part.partition(HEADERS_END)
             if b'name="file"' in headers.replace(b"filename=", b""):
                 return content

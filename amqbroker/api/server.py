@@ -29,8 +29,9 @@ from amqbroker.api.auth import single_sign_on
 from amqbroker.api.auth.access import WEB_UI_HEADER, HttpAuthenticator, check_login
 from amqbroker.api.auth.authorization import run_authorized
 from amqbroker.api.bodies import read_body
-from amqbroker.api.forms import authorization_from_form
-from amqbroker.api.handlers import messages
+from amqbroker.api.body_cost import UNCHECKED_BYTES_MAX, check_cost
+from amqbroker.api.forms import authorization_from_form, extract_file
+from amqbroker.api.handlers import messages, nodes
 from amqbroker.api.handlers.probes import PROBES, Probe
 from amqbroker.api.http import GET, POST, ApiError, DeferredResponse, Request, Response, encode_json
 from amqbroker.api.large_responses import ResponseSlot
@@ -45,6 +46,7 @@ from amqbroker.auth.tokens import TOKEN_CARRIER_BYTES_MAX
 from amqbroker.auth.users import INTERNAL
 from amqbroker.core.events.audit import Actor
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.resources.monitor import free_memory_bytes
 
 # The maximum number of requests handled concurrently for the users of one back end. Further
 # requests wait. A request whose command waits for an external service keeps its slot.
@@ -217,6 +219,8 @@ class HttpServer:
             route.check(self._api, api_request)
 
         await run_authorized(self._api, api_request, check)
+        if len(api_request.body) > UNCHECKED_BYTES_MAX:
+            await self._check_body(route, api_request)
         audit_text = (
             "" if method == GET or parts[-1] in UNAUDITED_ACTIONS else f"{method} {'/'.join(parts)}"
         )
@@ -224,6 +228,21 @@ class HttpServer:
             return await self._execute(route, api_request, audit_text, host)
         async with reserved_output(self._api.runner, "get", messages.requested_bodies(api_request)):
             return await self._execute(route, api_request, audit_text, host)
+
+    async def _check_body(self, route: Route, request: Request) -> None:
+        """Raise 413 if parsing the body would take too much memory."""
+        handler = route.handlers[request.method]
+        is_definitions = handler is nodes.import_definitions
+        document, kind = request.body, request.headers.get("content-type", "")
+        if is_definitions and kind.startswith("multipart/form-data"):
+            document = extract_file(document, kind)
+        free_bytes = free_memory_bytes(self._api.runner.node)
+        await check_cost(
+            document,
+            free_bytes,
+            is_definitions=is_definitions,
+            is_message=handler is messages.publish,
+        )
 
     async def _execute(
         self, route: Route, api_request: Request, audit_text: str, host: str

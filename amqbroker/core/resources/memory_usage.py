@@ -99,6 +99,11 @@ class MemoryUsage:
     def total(self) -> int:
         return sum(self.by_category().values())
 
+    def object_bytes(self) -> int:
+        """Return the usage that lasts when all messages are paged out, without `base`."""
+        topology = self.queues + self.bindings + self.deduplication_ids
+        return int(topology + self.connections + self.channels + self.consumers)
+
     def used_bytes(self) -> int:
         """Return the total usage, excluding freed memory that the allocator retains."""
         return self.total() - int(self.retained_by_allocator)

@@ -22,6 +22,7 @@ from amqbroker.runtime.scheduler import Budget, Job
 from amqbroker.runtime.timers import TimerTarget
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from amqbroker.store.format.segment_file import FLAG_REDELIVERED
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.journal.local_records import sync_settlements
 from amqbroker.store.segments.backlog import SegmentSlice
 
@@ -190,7 +191,7 @@ class SegmentRewrite(ReadHandler):
     ) -> None:
         if not self._is_possible():
             return
-        if data is None or len(data) < request.length:
+        if data is None or read_size(data) < request.length:
             self._give_up()
             return
         old = self._old

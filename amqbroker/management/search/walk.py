@@ -38,6 +38,7 @@ from amqbroker.queues.state_names import DEAD_LETTERING, READY, UNACKNOWLEDGED
 from amqbroker.queues.states import ALL
 from amqbroker.queues.unacked import Holder
 from amqbroker.store.format.segment_file import FLAG_REDELIVERED, SegmentReader
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.line_ids import rank_of
 from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.segment import Segment
@@ -194,7 +195,7 @@ class Search:
             self._read_bytes = min(2 * self._read_bytes, READ_BYTES_MAX)
             readable_bytes = segment.readable_bytes
             data = yield SegmentSlice(segment.name, offset, length, 0)
-            if data is None or len(data) < length:
+            if data is None or read_size(data) < length:
                 # The file is deleted once its messages have been consumed.
                 if source.has_stored(segment):
                     self._report(segment, offset, "the file cannot be read")

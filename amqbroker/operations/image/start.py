@@ -166,11 +166,15 @@ def _take_over(data: Path, user: pwd.struct_passwd) -> None:
     data.parent.mkdir(parents=True, exist_ok=True)
     if (parent := data.parent.stat()).st_uid != user.pw_uid and ~parent.st_mode & stat.S_IWOTH:
         data.mkdir(0o700, exist_ok=True)
+    owner = (user.pw_uid, user.pw_gid)
     # Root may lack the right to enter a directory once it has given it away.
     for _, _, files, directory in os.fwalk(data, topdown=False):
         for name in (*files, "."):
             with suppress(OSError):
-                os.chown(name, user.pw_uid, user.pw_gid, dir_fd=directory, follow_symlinks=False)
+                # Even a chown to the same owner makes the data look copied (store/io/origin.py).
+                found = os.lstat(name, dir_fd=directory)
+                if (found.st_uid, found.st_gid) != owner:
+                    os.chown(name, *owner, dir_fd=directory, follow_symlinks=False)
     if data.stat().st_uid == 0 and not data.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         data.rmdir()
 

@@ -29,6 +29,7 @@ from amqbroker.queues.paging.page_in import page_in, retry_if_stopped
 from amqbroker.queues.statistics import reasons
 from amqbroker.runtime import log
 from amqbroker.store.format.segment_file import SegmentReader
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
@@ -177,9 +178,9 @@ class DeadLetterLoader(ReadHandler):
                 context.log(log.ERROR, text, queue=name)
             if entry.message.is_evicted():
                 # The message is later in the file, unless the file is truncated.
-                is_complete = len(data) == request.length and reader.offset < segment.offset
+                is_complete = read_size(data) == request.length and reader.offset < segment.offset
                 if is_complete and (
-                    reader.offset > request.offset or reader.needed_bytes > len(data)
+                    reader.offset > request.offset or reader.needed_bytes > read_size(data)
                 ):
                     length = max(reader.needed_bytes, SMALL_READ_BYTES)
                     self._request_read(entry, segment, reader.offset, length)

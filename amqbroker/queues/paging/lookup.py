@@ -25,6 +25,7 @@ from amqbroker.queues.hidden_headers import may_have_hidden_headers
 from amqbroker.queues.paging.memory import READ_BYTES, SMALL_READ_BYTES, ReadHandler, ReadRequest
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ class EvictedMessageReader:
         self.problems += [
             f"{segment.name}, offset {at}: {problem}" for at, problem in reader.findings()
         ]
-        needs_more = reader.needed_bytes > self._next_read_length and len(data) > 0
+        needs_more = reader.needed_bytes > self._next_read_length and read_size(data) > 0
         is_stuck = reader.offset == self._next_read_offset and not needs_more
         was_skipped = (
             self._last_read_index >= self._wanted_index and self._wanted_index not in self._messages
@@ -218,7 +219,7 @@ class UnreadLoader(ReadHandler):
         if segment is not None and (segment.unread == 0 or segment.offset != request.offset):
             # Consumers have reached this part meanwhile, or it has been dropped.
             pass
-        elif data is None or len(data) < request.length:
+        elif data is None or read_size(data) < request.length:
             self._has_failed = True
         elif segment is None:
             self._reader.piece_read(data)
@@ -234,7 +235,7 @@ class UnreadLoader(ReadHandler):
         line.ready.first_disk_index = line.backlog.next_index
         self._needed_bytes = reader.needed_bytes
         self._has_failed = segment.offset == offset and (
-            reader.stop_reason != "" or reader.needed_bytes <= len(data)
+            reader.stop_reason != "" or reader.needed_bytes <= read_size(data)
         )
 
     def _load(self, line: Line, segment: Segment, index: i64, message: Message) -> None:

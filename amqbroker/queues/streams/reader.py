@@ -25,6 +25,7 @@ from amqbroker.queues.streams.storage import Storage, offset_in
 from amqbroker.runtime import log
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from amqbroker.store.format.segment_file import SegmentReader
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
 from amqbroker.store.segments.segment import Segment
 
@@ -314,7 +315,7 @@ class Reader(ReadHandler):
                 self._is_searching_for_block,
                 has_other_source(request.line.queue),
             )
-            self._piece_bytes = len(data)
+            self._piece_bytes = read_size(data)
             context.memory.bytes += self._piece_bytes
-            context.memory.stream_buffers.hold(self, request.line, len(data))
+            context.memory.stream_buffers.hold(self, request.line, read_size(data))
         request.line.queue.wake()

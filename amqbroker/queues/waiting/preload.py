@@ -20,6 +20,7 @@ from amqbroker.queues.replication.horizon import DUE_STEP_MS
 from amqbroker.queues.sorted_entries import SortedEntries
 from amqbroker.runtime.scheduler import Budget, Job
 from amqbroker.store.format.segment_file import FLAG_REDELIVERED
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
@@ -157,7 +158,7 @@ class BlockRead(ReadHandler):
             return
         preloader.schedule()
         wanted = {int(each.index): each for each in self.entries if each in preloader.messages}
-        if not wanted or data is None or len(data) < request.length:
+        if not wanted or data is None or read_size(data) < request.length:
             return
         reader = segment.reader(data, request.offset, segment.offset, False, True)
         while reader.next_block():
@@ -174,6 +175,6 @@ class BlockRead(ReadHandler):
             return
         for entry in wanted.values():
             span = segment.offset_after(entry.index) - request.offset
-            is_block_cut = READ_BYTES <= len(data) < reader.needed_bytes <= span
+            is_block_cut = READ_BYTES <= read_size(data) < reader.needed_bytes <= span
             if is_block_cut or segment.offset_of(entry.index) > request.offset:
                 preloader.read(entry, segment, max(reader.needed_bytes, READ_BYTES))

@@ -14,6 +14,7 @@ import ctypes
 import gc
 import logging
 import os
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, final
@@ -48,6 +49,7 @@ QUEUE_MEMORY_BYTES_MIN: Final = 1024 * 1024
 
 STATM: Final = Path("/proc/self/statm")
 STATM_BYTES_MAX: Final = 256
+MEMINFO: Final = Path("/proc/meminfo")
 CGROUP: Final = Path("/proc/self/cgroup")
 CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 # An empty broker takes about this much memory.
@@ -87,21 +89,21 @@ def _resident_bytes_without_proc() -> int | None:
 def machine_memory_bytes(cgroup: Path = CGROUP, root: Path = CGROUP_ROOT) -> int:
     """Return the physical memory or the process's lowest cgroup limit, whichever is smaller."""
     machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([machine, *cgroup_limits(cgroup, root)])
+    return min([machine, *cgroup_limits(cgroup, root, "memory.max", "memory.limit_in_bytes")])
 
 
-def cgroup_limits(cgroup: Path, root: Path) -> Iterator[int]:
-    """Yield the memory limits of all cgroups (v1 and v2) that contain the process."""
+def cgroup_limits(cgroup: Path, root: Path, v2_name: str = "", v1_name: str = "") -> Iterator[int]:
+    """Yield the limits in the named files of all memory cgroups that contain the process."""
     try:
         lines = cgroup.read_text(encoding="utf-8").splitlines()
     except OSError:
         return
     for line in lines:
         _, controllers, path = [*line.split(":", 2), "", ""][:3]
-        if not controllers:
-            yield from _limits_up_to_root(root, path, "memory.max")
-        elif "memory" in controllers.split(","):
-            yield from _limits_up_to_root(root / "memory", path, "memory.limit_in_bytes")
+        if v2_name and not controllers:
+            yield from _limits_up_to_root(root, path, v2_name)
+        elif v1_name and "memory" in controllers.split(","):
+            yield from _limits_up_to_root(root / "memory", path, v1_name)
 
 
 def _limits_up_to_root(root: Path, path: str, name: str) -> Iterator[int]:
@@ -160,13 +162,24 @@ class ResourceLimits:
             )
 
 
-def with_swap_bytes(machine_bytes: int, meminfo: Path = Path("/proc/meminfo")) -> int:
-    """Return the sum of the machine's memory and its swap space."""
+def with_swap_bytes(
+    machine_bytes: int, meminfo: Path = MEMINFO, cgroup: Path = CGROUP, root: Path = CGROUP_ROOT
+) -> int:
+    """Return the sum of the machine's memory and the swap space that this process may use.
+
+    /proc/meminfo shows the host's swap space even in a container.
+    """
     try:
         swap_bytes = 1024 * int(meminfo.read_bytes().split(b"SwapTotal:")[1].split()[0])
     except (OSError, IndexError, ValueError):
-        swap_bytes = machine_bytes
-    return machine_bytes + swap_bytes
+        # macOS has no such file, and adds swap space as needed.
+        swap_bytes = machine_bytes if sys.platform == "darwin" else 0
+    swap_bytes = min([swap_bytes, *cgroup_limits(cgroup, root, v2_name="memory.swap.max")])
+    if 0 in cgroup_limits(cgroup, root, v1_name="memory.swappiness"):
+        swap_bytes = 0
+    # Version 1 limits the sum.
+    totals = cgroup_limits(cgroup, root, v1_name="memory.memsw.limit_in_bytes")
+    return min([machine_bytes + swap_bytes, *totals])
 
 
 def set_limits(node: Node, config: Config) -> None:
@@ -232,6 +245,11 @@ async def read_within_memory(
         return await directory.read_at(name, offset, length)
     finally:
         broker.memory.huge_read_count -= 1
+
+
+def free_memory_bytes(node: Node) -> int:
+    """Return the memory of the machine or container that this process does not use."""
+    return max(node.broker.alarms.memory_total_bytes - (resident_bytes() or 0), 0)
 
 
 def apply_limits(runner: Runner, config: Config) -> None:

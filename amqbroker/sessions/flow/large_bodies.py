@@ -44,7 +44,8 @@ CHECK_INTERVAL_S: Final = 1.0
 STALLED_CHECKS: Final = 10
 # Credit exceeds the reservation by this factor, because other channels may interleave messages.
 CREDIT_FACTOR: Final = 2
-# The copies of a body that exist while it is joined or read from disk, or while it is encrypted.
+# The copies of a body that exist while it is joined or recovered from the journal, or while it is
+# encrypted. A read from a segment needs one less, which leaves room for later queues.
 COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
 # Reservations and reads from disk leave this fraction of the machine's memory free.
@@ -59,10 +60,20 @@ IDLE_MEASUREMENTS_MAX: Final = 3
 class Upload:
     """The partly received bodies of one connection. They are in the pool if `reserved` is 0."""
 
-    __slots__ = ("checked_size", "is_waiting", "reserved", "resumed_size", "size", "slow_checks")
+    __slots__ = (
+        "checked_size",
+        "is_waiting",
+        "reserved",
+        "resumed_size",
+        "size",
+        "size_max",
+        "slow_checks",
+    )
 
-    def __init__(self) -> None:
+    def __init__(self, size_max: int) -> None:
         self.size = 0
+        # The limit for one body when the upload began. It may have fallen since.
+        self.size_max = size_max
         self.reserved = 0
         self.is_waiting = False
         # The size at the last check that found progress, and the number of checks since.
@@ -80,6 +91,9 @@ class LargeBodies(TimerTarget):
         self.received_bytes = 0
         # The size of the bodies that the machine's memory can hold, with their copies.
         self.capacity_bytes: int = 1 << 60
+        # The memory beside an empty node, and the part that its queues and connections now take.
+        self._free_bytes: int = COPIES << 60
+        self._object_bytes: int = 0
         self._copies = COPIES
         # The size of all messages at the last measurement, and of the last body completed since.
         self._measured_bytes = self._completed_bytes = 0
@@ -92,9 +106,27 @@ class LargeBodies(TimerTarget):
         self._timer: Timer | None = None
 
     def limit_to(self, free_bytes: int, is_encrypted: bool) -> None:
-        """Derive the capacity from the memory that a node without messages has left."""
+        """Derive the capacity from the memory that an empty node has left."""
         self._copies = ENCRYPTED_COPIES if is_encrypted else COPIES
-        self.capacity_bytes = free_bytes // self._copies
+        self._free_bytes = free_bytes
+        self.exclude(self._object_bytes)
+
+    def exclude(self, object_bytes: int) -> None:
+        """Deduct the memory that paging cannot free from the capacity.
+
+        At most half is deducted. Beyond that, the memory alarm makes publishers wait.
+        """
+        self._object_bytes = object_bytes
+        left = max(self._free_bytes - object_bytes, self._free_bytes // 2)
+        self.capacity_bytes = left // self._copies
+
+    def limit_size(self, client: Client) -> None:
+        """Have a connection refuse the messages that could not be read back.
+
+        Its limit never rises, because the parser may have discarded a body that exceeded it.
+        """
+        if client.message_size_max > self.capacity_bytes:
+            client.message_size_max = client.parser.message_size_max = self.capacity_bytes
 
     def update(self, client: Client) -> ConnectionException | None:
         """Account for input that was just parsed. Return an error if the connection must close."""
@@ -112,7 +144,8 @@ class LargeBodies(TimerTarget):
         if client.vhost is None:
             # Only a client that has logged in may use the pool, or make others wait.
             return ConnectionException(RESOURCE_ERROR, "a large message precedes connection.open")
-        upload = client.upload = client.upload or Upload()
+        upload = client.upload = client.upload or Upload(client.message_size_max)
+        self.limit_size(client)
         growth, upload.size = size - upload.size, size
         self.received_bytes += growth
         # Backpressure must begin before the message is complete and takes all of its memory.
@@ -128,7 +161,7 @@ class LargeBodies(TimerTarget):
                 upload.is_waiting = True
                 self._waiting[client] = upload
                 self._admit()
-        if size > client.message_size_max and self.received_bytes > watermark:
+        if size > upload.size_max and self.received_bytes > watermark:
             # A reservation cannot bound a sender that keeps starting messages on more channels.
             return ConnectionException(
                 RESOURCE_ERROR, f"no memory for {size} bytes of interleaved message bodies"

@@ -9,6 +9,7 @@ beyond it belong to a write that was never confirmed.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, final
 
 from librt.strings import (
@@ -36,6 +37,7 @@ from amqbroker.store.format.records import (
     header_crc,
     total_size,
 )
+from amqbroker.store.format.split_block import SPLIT_BYTES_MIN, detached_body, split
 
 SEGMENT_MAGIC: Final = b"AMQBSEGM"
 SEGMENT_MARKER: Final = b"segb"
@@ -75,6 +77,32 @@ def segment_header(queue_id: int, seed: bytes) -> bytes:
 def segment_crc(queue_id: int, seed: bytes) -> int:
     """Return the initial value of the CRCs in a segment's block headers."""
     return header_crc(segment_header(queue_id, seed))
+
+
+def find_body_in_block(head: bytes, size: int) -> int:
+    """Like `find_last_body`, if the `size` bytes are exactly one plain block, or else 0."""
+    if len(head) < SEGMENT_BLOCK_HEADER_BYTES or not head.startswith(SEGMENT_MARKER):
+        return 0
+    if SEGMENT_BLOCK_HEADER_BYTES + i64(read_i32_be(head, 4)) != size:
+        return 0
+    return find_last_body(head, size, SEGMENT_BLOCK_HEADER_BYTES)
+
+
+def find_last_body(head: bytes, size: int, start: int = 0) -> int:
+    """Return the offset of the last body in records that end at `size`, or 0 if it does not begin
+    within `head`. The records may be damaged.
+    """
+    at: i64 = start
+    while at + RECORD_FIXED_BYTES <= len(head):
+        rest = read_i64_be(head, at + 16)
+        at += SHORT_RECORD_FIXED_BYTES
+        if rest >> FLAGS_SHIFT & FLAG_SAME_HEADER == 0:
+            lengths = i64(read_i16_be(head, at)) + i64(read_i32_be(head, at + 2))
+            at += RECORD_LENGTHS_BYTES + max(lengths, 0)
+        if at + (rest & BODY_MASK) == size and at <= len(head):
+            return at
+        at += rest & BODY_MASK
+    return 0
 
 
 @final
@@ -215,7 +243,7 @@ class SegmentReader:
 
     `data` was read at file offset `base`, and the segment is valid up to `end`. When `next_block`
     returns False, the next read must start at `offset` and cover at least `needed_bytes`. `offset`
-    equals `end` if nothing remains.
+    equals `end` if nothing remains. `data` may be a split block (split_block.py).
 
     Damaged regions are skipped and listed in `problems` as (offset, description). `searching` is
     set if the search for an intact block must continue in the next read.
@@ -239,6 +267,9 @@ class SegmentReader:
         self._stops_at_damage = stops_at_damage
         self._cipher = cipher
         self._plaintext = data  # the buffer that contains the current block's records
+        # The continuation of `_plaintext`, if the current block is split.
+        self._detached_body = detached_body(data)
+        self._size: i64 = len(data) + len(self._detached_body)
         self.stop_reason = ""
         self._base_offset: i64 = base
         self._end_offset: i64 = end
@@ -269,14 +300,14 @@ class SegmentReader:
     def next_block(self) -> bool:
         """Advance to the next intact block. Return False if `data` contains no more."""
         data = self._data
-        size: i64 = len(data)
+        size = self._size
         while True:
             at = self._next_block_offset
             self.offset = self._base_offset + at
             if self.offset >= self._end_offset:
                 self.offset = self._end_offset
                 return False
-            if at + SEGMENT_BLOCK_HEADER_BYTES > size:
+            if at + SEGMENT_BLOCK_HEADER_BYTES > len(data):
                 return self._request_more_data(SEGMENT_BLOCK_HEADER_BYTES)
             if not self._header_is_valid(at):
                 if self._stops_at_damage and not self.is_searching_for_block:
@@ -289,7 +320,10 @@ class SegmentReader:
             end = start + i64(read_i32_be(data, at + 4))
             if end > size:
                 return self._request_more_data(end - at)
-            is_intact = read_i32_be(data, at + 28) == as_i32(crc32(self._view[start:end]))
+            crc = crc32(self._view[start:end])
+            if end > len(data):
+                crc = crc32(self._detached_body, crc)
+            is_intact = read_i32_be(data, at + 28) == as_i32(crc)
             if is_intact and not self._open_block(start, end):
                 return self._stop(TAMPERED_BLOCK)
             if not is_intact and self._stops_at_damage:
@@ -315,12 +349,18 @@ class SegmentReader:
             self._block_end = end
             return True
         header = self._data[start - SEGMENT_BLOCK_HEADER_BYTES : start - BLOCK_CRCS_BYTES]
-        records = self._cipher.decrypt(header, self._view[start:end])
+        if end - start < SPLIT_BYTES_MIN:
+            records = self._cipher.decrypt(header, self._view[start:end])
+            self._detached_body = b""
+        else:
+            decrypt = partial(self._cipher.decrypt, header, self._view[start:end])
+            records = split(decrypt, find_last_body) or None
+            self._detached_body = detached_body(records or b"")
         if records is None:
             return False
         self._plaintext = records
         self._next_record_offset = 0
-        self._block_end = len(records)
+        self._block_end = len(records) + len(self._detached_body)
         return True
 
     def findings(self) -> list[tuple[int, str]]:
@@ -331,11 +371,13 @@ class SegmentReader:
 
     def remaining_records(self) -> bytes:
         """Return the current block's records that `next_record` has not decoded yet."""
-        return self._plaintext[self._next_record_offset : self._block_end]
+        records = self._plaintext[self._next_record_offset : self._block_end]
+        return records + self._detached_body if records else records
 
     def block_contains(self, text: bytes) -> bool:
         """Return whether `text` occurs in the current block's records, without decoding them."""
-        return self._plaintext.find(text, self._next_record_offset, self._block_end) >= 0
+        at = self._plaintext.find(text, self._next_record_offset, self._block_end)
+        return at >= 0 or self._detached_body.find(text) >= 0
 
     def headers(self) -> list[bytes]:
         """Return the content headers of the current block without consecutive repetitions, which is
@@ -378,7 +420,7 @@ class SegmentReader:
             self._previous_address,
             0,
             self._previous_header,
-            data[body_at:end],
+            data[body_at:end] if end <= len(data) else self._detached_body,
             flags & FLAG_PERSISTENT != 0,
         )
 

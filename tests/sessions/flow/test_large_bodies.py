@@ -255,11 +255,39 @@ def test_a_body_that_can_never_fit_is_refused_without_being_kept(node):
     sender.ch.expect_channel_close(406)
 
 
-@pytest.mark.parametrize("swap_kib", [0, 100_000])
-def test_swap_space_counts_as_memory(tmp_path, swap_kib):
-    (tmp_path / "meminfo").write_text(f"SwapCached: 0 kB\nSwapTotal: {swap_kib} kB\n")
-    total_bytes = with_swap_bytes(256 << 20, tmp_path / "meminfo")
-    assert total_bytes == (256 << 20) + 1024 * swap_kib
+def test_a_body_that_could_not_be_read_back_beside_the_queues_is_refused(node):
+    node.node.large_bodies.limit_to(2 * SIZE + 50_000, False)
+    node.node.memory_measured(0, node.now)
+    sender = Sender(node, PIECES)
+    assert sender.ch.get_bodies("q") == [bytes(SIZE)]
+    # The limit falls in the middle of the next message.
+    sender = Sender(node, 20, sender.ch)
+    for number in range(100):
+        node.channel().declare_queue(f"q{number}")
+    node.node.memory_measured(0, node.now)
+    assert sender.send()
+    sender.ch.expect_channel_close(406)
+
+
+@pytest.mark.parametrize(
+    ("files", "swap_mib"),
+    [
+        ({}, 100),
+        ({"pod/memory.swap.max": "max", "memory/memory.swappiness": 60}, 100),
+        ({"pod/memory.swap.max": 0}, 0),
+        ({"memory.swap.max": 10 << 20, "pod/memory.swap.max": 1 << 30}, 10),
+        ({"memory/memory.memsw.limit_in_bytes": 256 << 20}, 0),
+        ({"memory/memory.memsw.limit_in_bytes": 300 << 20}, 44),
+        ({"memory/memory.swappiness": 0}, 0),
+    ],
+)
+def test_swap_space_counts_as_far_as_the_cgroup_may_use_it(tmp_path, files, swap_mib):
+    host = {"meminfo": "SwapCached: 0 kB\nSwapTotal: 102400 kB", "cgroup": "4:memory:/\n0::/pod"}
+    for name, content in {**host, **files}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(f"{content}\n")
+    total_bytes = with_swap_bytes(256 << 20, tmp_path / "meminfo", tmp_path / "cgroup", tmp_path)
+    assert total_bytes == (256 + swap_mib) << 20
 
 
 def test_an_upload_waits_for_another_if_the_memory_in_use_leaves_room_for_only_one(node):
