@@ -335,8 +335,8 @@ cluster:
   # Whether the data directory may be blank after a reboot. The node then rejoins and copies its replicas, although it was set
   # up by `amqbroker cluster install`. It never creates a new cluster.
   ephemeral_disk: false
-  # Number of replicas of a durable classic queue, unless a policy sets ha-mode. Quorum queues have three by default.
-  copies: 1
+  # Number of replicas of a durable classic queue, unless a policy sets ha-mode. A smaller cluster keeps one on each node.
+  copies: 3
   # Maximum rate at which this node copies replicas that move to other nodes. Replicas that a queue lacks are copied at full speed.
   # A reload applies it at once.
   rebalance_bytes_per_second: 33554432
@@ -345,7 +345,7 @@ cluster:
   absence_timeout_s: 30
   # After an outage of three or more nodes, how long a node waits for a second one that was in sync before it continues with its
   # own data, which a faulty disk may have left out of date. 0 waits without limit, until `amqbroker ctl take_over`.
-  witness_timeout_s: 60
+  witness_timeout_s: 0
   # Whether confirms stop waiting for a node that is much slower than the others. Set it to false on all nodes to keep a
   # distant node in sync.
   demote_lagging_nodes: true

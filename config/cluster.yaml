@@ -9,10 +9,6 @@ listeners: ["127.0.0.1:5672"]
 cluster:
   name: east
   node: a
-  # Replicate durable classic queues, such as Celery's. The default is 1, which means no replication.
-  copies: 3
-  # After a total outage, wait for two nodes however long it takes, so that one faulty disk cannot lose confirmed messages.
-  witness_timeout_s: 0
   # Anyone who knows the secret can join the cluster. Generate your own with: openssl rand -hex 32
   secret: "change me: whoever knows this is a node"
   zookeeper:

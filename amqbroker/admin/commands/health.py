@@ -103,12 +103,15 @@ class HealthCommands:
         broker = self._node.broker
         if self._has_caught_up or not isinstance(broker.cluster, ClusterGateway):
             return ""
-        behind = lagging_queues(broker, broker.cluster.nodes)
+        # A replica that waits for disk space was never needed, and may wait for good.
+        unfit = broker.cluster.mirrored_queues.disk_budget.waiting_queues
+        nodes = broker.cluster.nodes
+        behind = [queue for queue in lagging_queues(broker, nodes) if queue.id not in unfit]
         if behind:
             # Omit the queue names, because health probes are unauthenticated.
             return f"the node is catching up: {len(behind):,} of its replicas are not in sync"
         if self._started_empty:
-            nodes, queues = broker.cluster.nodes, broker.queues_by_id.values()
+            queues = [queue for queue in broker.queues_by_id.values() if queue.id not in unfit]
             if count := sum(awaits_replica(broker, nodes, queue) for queue in queues):
                 return f"the node is new, and {count:,} of the cluster's queues lack a replica"
         self._has_caught_up = True

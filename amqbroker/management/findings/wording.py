@@ -116,7 +116,7 @@ TEMPLATES: Final = {
     "name_beyond_end": "{Queue} has a consumer name that skips all new messages: {reason} | Stop "
     "its consumers, then set or delete its offset",
     "unreplicated": "{Queue} is not replicated, so it is unavailable whenever its node is down | "
-    "Set cluster.copies or an ha-mode policy",
+    "Raise cluster.copies, or the number of replicas in its policy",
     "too_few_replicas": "{Queue} refuses publishes, because {reason} | Start the missing nodes, or "
     "lower min-in-sync in its policy",
     "eroded": "{Queue} lacks {n:replica}: {reason} | Update ha-params",

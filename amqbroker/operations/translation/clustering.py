@@ -71,6 +71,4 @@ def _set_cluster(
     translation.set("cluster.address", host, comment="Or set AMQBROKER_CLUSTER_ADDRESS.")
     translation.set("cluster.bind", f"0.0.0.0:{DEFAULT_NODE_PORT}")
     translation.set("cluster.secret", secrets.token_hex(32), comment="Generated at random.")
-    comment = "As with RabbitMQ's quorum queues, one node does not continue alone after an outage."
-    translation.set("cluster.witness_timeout_s", 0, comment=comment)
     translation.set("cluster.zookeeper.hosts", list(zookeeper), comment="From --zookeeper.")

@@ -42,6 +42,8 @@ class Processes:
             "node": name,
             "bind": f"127.0.0.1:{port}",
             "secret": SECRET,
+            # As in memory, a classic queue has mirrors only if the test asks for them.
+            "copies": 1,
             "zookeeper": {"hosts": self.hosts},
         }
         place = self.folder / (folder or name)

@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from amqbroker.config.model import Cluster
 from tests.support.cluster.memory import ClusterNode
 
 # The lowest rate that can be configured for moving replicas.
@@ -15,8 +14,9 @@ class ZonedNode(ClusterNode):
 
     def _config(self):
         zone = self.cluster.zones.get(self.name, "")
-        section = Cluster(zone=zone, rebalance_bytes_per_second=BYTES_PER_SECOND)
-        return replace(super()._config(), cluster=section)
+        config = super()._config()
+        section = replace(config.cluster, zone=zone, rebalance_bytes_per_second=BYTES_PER_SECOND)
+        return replace(config, cluster=section)
 
 
 def start_rebalance(gateway):

@@ -37,7 +37,7 @@ const COLUMNS = [
 function hintFor(queue) {
   if (queue.members) return null;
   if (queue.in_sync) return "Mirrors of a classic queue are listed only while their nodes are running.";
-  return "This queue is not replicated. To replicate it in a cluster, use a quorum queue or an ha-mode policy.";
+  return "This queue is not replicated. A cluster replicates durable queues by default.";
 }
 
 export function replicasTab(queue) {

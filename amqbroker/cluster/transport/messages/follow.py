@@ -28,26 +28,34 @@ _ROUND_PREFIX: Final = -1
 
 @final
 class FollowRequest:
-    """FOLLOW, which asks a mirror which messages it has. `version` is the placement to await."""
+    """FOLLOW, which asks a mirror which messages it has. `version` is the placement to await.
 
-    __slots__ = ("leader", "queue_id", "received_at", "round", "term", "version")
+    `added_bytes` is the disk space that the mirror must have (replication/disk_budget.py). Release
+    0.10 omits it.
+    """
+
+    __slots__ = ("added_bytes", "leader", "queue_id", "received_at", "round", "term", "version")
 
     def __init__(self, queue_id: int, term: int, follow_round: int, version: int) -> None:
         self.queue_id = queue_id
         self.term = term
         self.round = follow_round
         self.version = version
+        self.added_bytes = 0
         # Not transmitted: the mirror's record of the request's arrival.
         self.leader = ""
         self.received_at = 0.0
 
     def pack(self) -> bytes:
-        return pack_integers(self.queue_id, self.term, self.round, self.version)
+        return pack_integers(self.queue_id, self.term, self.round, self.version, self.added_bytes)
 
     @staticmethod
     def read(unpacker: Unpacker) -> FollowRequest:
         queue_id, term, follow_round = unpacker.number(), unpacker.number(), unpacker.number()
-        return FollowRequest(queue_id, term, follow_round, unpacker.number())
+        request = FollowRequest(queue_id, term, follow_round, unpacker.number())
+        if unpacker.has_more():
+            request.added_bytes = unpacker.number()
+        return request
 
     def is_ahead_of(self, placement: Placement) -> bool:
         """Return whether the reply must wait for a newer placement."""

@@ -137,10 +137,6 @@ cluster:
   name: {dumps(plan.name)}
   node: {dumps(node.name)}{founder}
   zone: {dumps(node.zone)}
-  # The number of replicas of a durable classic queue.
-  copies: 3
-  # After a total outage, always wait for a second node, so that one faulty disk loses nothing.
-  witness_timeout_s: 0
   bind: {_listener(node, layout, node.ports.peers)}
   address: {dumps(node.address(node.ports.peers))}
   secret: {dumps(plan.secret)}

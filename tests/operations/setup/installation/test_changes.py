@@ -83,7 +83,7 @@ def test_a_conflicting_edit_is_reported_and_copied():
 def test_an_invalid_edit_is_reported_with_its_place():
     run("init east a b c")
     install()
-    edit("copies: 3", "copies: many")
+    edit("\ncluster:\n", "\ncluster:\n  copies: many\n")
     with pytest.raises(SetupError, match=r"amqbroker\.yaml.*copies"):
         changes()
 
@@ -99,7 +99,7 @@ def test_an_interrupted_installation_can_be_repeated(name):
             install()
         obstacle.rmdir()
         install()
-        edit("copies: 3", "copies: 3 # edited")
+        edit("\ncluster:\n", "\n# edited\ncluster:\n")
     assert changes().config.cluster.address == "z:25672"
 
 
@@ -169,7 +169,7 @@ def test_overwriting_an_edit_keeps_the_users_and_the_other_edits():
     run("init east a b c")
     install()
     edit("\nusers:\n", "\nlog: {level: debug}\nusers:\n  - {name: shop, password: shop}\n")
-    edit("copies: 3", "copies: 1")
+    edit("\ncluster:\n", "\ncluster:\n  copies: 1\n")
     before = changes().config
     Path("east/settings.yaml").write_text("cluster: {copies: 2}")
     Path("east/admin-password").write_text("another")

@@ -1,0 +1,127 @@
+"""With the default settings, a cluster of any size keeps every confirmed message that it can."""
+
+import pytest
+
+from amqbroker import __version__
+from amqbroker.cluster.replication.critical_queues import awaits_replica, lagging_queues
+from amqbroker.config.model import Cluster
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.defaults import DefaultCluster
+from tests.support.cluster.disk_faults import confirmed, power_cut, revert, snapshot, start_in_turn
+from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
+from tests.support.messages import PERSISTENT
+
+LIMIT = 1_000_000
+
+
+def declare(cluster, node="a", name="q"):
+    channel(cluster, node).declare_queue(name, durable=True)
+    cluster.advance(1.0)
+
+
+def in_sync(cluster, name="q"):
+    placement = queue(cluster, "a", name).placement
+    return "a" if placement is None else "".join(sorted(placement.in_sync))
+
+
+def lacks_replicas(cluster, node):
+    own = broker(cluster, node)
+    nodes = own.cluster.nodes
+    return bool(lagging_queues(own, nodes)) or awaits_replica(own, nodes, queue(cluster, node))
+
+
+def measure(cluster, node, spare_bytes):
+    broker(cluster, node).alarms.disk_free_limit = LIMIT
+    cluster.nodes[node].node.disk_measured(LIMIT + spare_bytes, cluster.now)
+
+
+@pytest.mark.parametrize("names", ["ab", "abc"])
+def test_a_durable_classic_queue_outlives_its_node(names):
+    cluster = DefaultCluster(names)
+    declare(cluster)
+    confirmed(cluster, "b", range(3))
+    cluster.nodes["a"].stop()
+    cluster.advance(5.0)
+    confirmed(cluster, "b", range(3, 6))
+    assert len(channel(cluster, "b").get_bodies("q")) == 6
+
+
+@pytest.mark.parametrize("names", ["a", "ab"])
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_a_small_cluster_lacks_no_replica_and_its_last_node_restarts_alone(names, is_clean):
+    cluster = DefaultCluster(names)
+    declare(cluster)
+    confirmed(cluster, "a", range(3))
+    assert in_sync(cluster) == names
+    assert not any(lacks_replicas(cluster, node) for node in names)
+    if is_clean:
+        for node in reversed(names):
+            cluster.stop_cleanly(node)
+            cluster.advance(5.0)
+    power_cut(cluster)
+    start_in_turn(cluster, "a")
+    confirmed(cluster, "a", range(3, 6))
+    assert len(channel(cluster, "a").get_bodies("q")) == 6
+
+
+@pytest.mark.long
+def test_a_node_with_a_reverted_disk_never_continues_alone():
+    cluster = DefaultCluster()
+    declare(cluster)
+    files = snapshot(cluster, "a")
+    confirmed(cluster, "a", range(3))
+    power_cut(cluster)
+    revert(cluster, "a", files)
+    start_in_turn(cluster, "a")
+    cluster.advance(600.0)
+    start_in_turn(cluster, "bc")
+    assert len(channel(cluster, "b").get_bodies("q")) == 3
+
+
+def test_existing_queues_get_their_mirrors_when_the_last_node_is_upgraded():
+    cluster = DefaultCluster(copies=1)
+    declare(cluster)
+    run_version(cluster, "c", PREVIOUS_VERSION)
+    cluster.settings = Cluster()
+    for node in "ba":
+        run_version(cluster, node, __version__)
+    cluster.advance(5.0)
+    declare(cluster, name="new")
+    assert (in_sync(cluster), lacks_replicas(cluster, "b")) == ("a", False)
+    run_version(cluster, "c", __version__)
+    cluster.advance(5.0)
+    assert (in_sync(cluster), in_sync(cluster, "new")) == ("abc", "abc")
+
+
+def test_a_queue_keeps_and_gets_mirrors_beside_an_older_node():
+    cluster = DefaultCluster()
+    declare(cluster)
+    run_version(cluster, "c", PREVIOUS_VERSION)
+    declare(cluster, name="new")
+    cluster.advance(5.0)
+    assert (in_sync(cluster), in_sync(cluster, "new")) == ("abc", "abc")
+
+
+@pytest.mark.long
+def test_added_replicas_wait_for_disk_space_and_leave_half_of_it():
+    cluster = DefaultCluster(copies=1)
+    for name in ("q", "r", "small"):
+        declare(cluster, name=name)
+        ch = channel(cluster, "a")
+        for _ in range(1 if name == "small" else 10):
+            ch.publish(bytes(100_000), key=name, properties=PERSISTENT)
+    cluster.settings = Cluster()
+    run_version(cluster, "c", PREVIOUS_VERSION)
+    for node in "ab":
+        run_version(cluster, node, __version__)
+    measure(cluster, "b", 3_000_000)
+    run_version(cluster, "c", __version__)
+    cluster.advance(5.0)
+    assert sorted(in_sync(cluster, name) for name in "qr") == ["abc", "ac"]
+    assert in_sync(cluster, "small") == "abc"
+    for name in "qr":
+        confirmed(cluster, "b", range(3), name)
+    measure(cluster, "b", 10_000_000)
+    cluster.advance(5.0)
+    assert [in_sync(cluster, name) for name in "qr"] == ["abc", "abc"]
+    assert not broker(cluster, "b").cluster.mirrored_queues.disk_budget.waiting_queues
