@@ -9,19 +9,15 @@ from itertools import accumulate
 from librt.strings import read_i64_be
 from pamqp.commands import Basic, Confirm
 
-from amqbroker.queue_options import DEFAULT_CACHE_TTL_MS
-from amqbroker.queues.deduplication.message_ids import digest_of, read_id
 from amqbroker.queues.deduplication.records import DIGEST_OFFSET, split_records
-from amqbroker.queues.rules.effective import DEDUPLICATION_HEADER
-from amqbroker.wire.properties import encode_header
 from tests.sim.parts import drain_bodies
 from tests.sim.transactions import Caller, Part
 from tests.support.cluster.access import queue
 from tests.support.peer import Peer
 
 ONCE = {"x-message-deduplication": True}
-# Each replica stamps an id when it receives the message, which a stall can delay.
-SKEW_MS = 4000
+# The difference between the clocks by which two nodes estimate the cluster's time.
+SKEW_MS = 100
 
 
 class Publisher(Caller):
@@ -49,7 +45,7 @@ class Publisher(Caller):
                     if isinstance(item, Basic.Nack):
                         self.left.append(body)
                     else:
-                        self.part.record_confirm(self.queue, body)
+                        self.part.confirmed[self.queue].append(body)
 
     def act(self, channel):
         if self.random.random() > 0.15:
@@ -73,8 +69,6 @@ class Republishing(Part):
 
     def declare(self, channel):
         self.confirmed = {name: [] for name in self.queues}
-        # The wall-clock time of each id's confirm, by digest.
-        self.confirmed_at_ms = {}
         for name, kind in zip(self.queues, ("quorum", "classic"), strict=True):
             arguments = {"x-queue-type": kind, **ONCE}
             node = self.random.choice(list(self.cluster.nodes.values()))
@@ -89,20 +83,8 @@ class Republishing(Part):
     def clients(self):
         return self.publishers
 
-    def record_confirm(self, name, body):
-        self.confirmed[name].append(body)
-        header = encode_header(0, {"headers": {DEDUPLICATION_HEADER: body.decode()}})
-        digest = digest_of(read_id(header, [DEDUPLICATION_HEADER]))
-        self.confirmed_at_ms[digest] = max(
-            node.node.broker.wall_ms() for node in self.cluster.nodes.values() if node.is_up
-        )
-
     def _check_deadlines(self):
-        """All replicas must forget each id at about the same time, and evict the oldest first.
-
-        A slow in-sync mirror may start the TTL as late as the confirm, which waits for it. An id
-        that was never confirmed therefore has no such bound.
-        """
+        """All replicas must forget each id at the same time, and evict the oldest first."""
         tables = []
         for node in self.cluster.up():
             cache = queue(self.cluster, node.name, "once").deduplication
@@ -111,10 +93,9 @@ class Republishing(Part):
             for latest, own in zip(accumulate(table.values(), max), table.values(), strict=True):
                 assert latest - own <= SKEW_MS, f"{node.name} would evict newer ids first"
             tables.append(table)
-        for digest in {digest for table in tables for digest in table} & set(self.confirmed_at_ms):
+        for digest in {digest for table in tables for digest in table}:
             deadlines = [table[digest] for table in tables if digest in table]
-            due = max(min(deadlines), self.confirmed_at_ms[digest] + DEFAULT_CACHE_TTL_MS)
-            assert max(deadlines) - due <= SKEW_MS, "a replica has extended a TTL"
+            assert max(deadlines) - min(deadlines) <= SKEW_MS, "a replica has extended a TTL"
 
     def check(self, channel):
         if any(part.loses for part in self.run.parts):

@@ -9,6 +9,9 @@ and the same metadata, and is sent as one APPEND_RUN:
         unless OMITTED: the address (unless SAME_ADDRESS), the header (unless SAME_HEADER) and the
         body, each with a 4-byte length
 
+A run of a deduplicating queue is preceded by ACCEPTED_AT, so that a mirror that receives it late
+does not extend the window of its ids.
+
 The settlements follow the runs, in the same packet. A message that is settled while it is buffered
 is OMITTED, because the mirror would drop it before writing it.
 """
@@ -22,7 +25,7 @@ from mypy_extensions import i64
 
 from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.packets import PacketWriter
-from amqbroker.cluster.transport.packing import PacketError, pack_ranges
+from amqbroker.cluster.transport.packing import PacketError, pack_integers, pack_ranges
 from amqbroker.message import Entry, Message
 from amqbroker.store.ranges import Ranges
 
@@ -40,6 +43,7 @@ class Run:
     """Messages of one line with consecutive indexes. An omitted message is None."""
 
     __slots__ = (
+        "accepted_ms",
         "deliveries",
         "expires_at",
         "first_index",
@@ -58,11 +62,12 @@ class Run:
         self.source_id: i64 = source_id
         self.expires_at: i64 = 0
         self.deliveries: i64 = 0
+        self.accepted_ms: i64 = 0  # 0 unless the queue deduplicates.
         self.last_publish_number: i64 = 0
         self.may_omit = False
         self.messages: list[Message | None] = []
 
-    def is_continued_by(self, entry: Entry, source_id: i64) -> bool:
+    def is_continued_by(self, entry: Entry, source_id: i64, accepted_ms: i64) -> bool:
         """Return whether the entry can be the run's next message."""
         return (
             entry.queue_id == self.line_id
@@ -70,6 +75,7 @@ class Run:
             and source_id == self.source_id
             and entry.expires_at == self.expires_at
             and entry.deliveries == self.deliveries
+            and accepted_ms == self.accepted_ms
         )
 
     def omit(self, settled: Ranges) -> None:
@@ -100,16 +106,23 @@ class Changes:
         return len(self._settled) > 0
 
     def append(
-        self, queue_id: i64, entry: Entry, source_id: i64, publish_number: i64, may_omit: bool
+        self,
+        queue_id: i64,
+        entry: Entry,
+        source_id: i64,
+        publish_number: i64,
+        may_omit: bool,
+        accepted_ms: i64 = 0,
     ) -> None:
         """Buffer a new message. Unless `may_omit` is set, it is sent even if it gets settled."""
         runs = self._runs
-        if not runs or not runs[-1].is_continued_by(entry, source_id):
+        if not runs or not runs[-1].is_continued_by(entry, source_id, accepted_ms):
             runs.append(Run(queue_id, entry.queue_id, entry.index, source_id))
         run = runs[-1]
         run.may_omit = may_omit and (run.may_omit or not run.messages)
         run.expires_at = entry.expires_at
         run.deliveries = entry.deliveries
+        run.accepted_ms = accepted_ms
         run.last_publish_number = publish_number
         run.messages.append(entry.message)
         self.message_bytes += entry.message.cost
@@ -137,6 +150,8 @@ class Changes:
 
 
 def _write_run(writer: PacketWriter, run: Run) -> None:
+    if run.accepted_ms != 0:
+        writer.add(protocol.ACCEPTED_AT, pack_integers(run.accepted_ms))
     out = writer.begin_unsized(protocol.APPEND_RUN)
     write_i64_be(out, run.queue_id)
     write_i64_be(out, run.line_id - run.queue_id)
