@@ -16,7 +16,11 @@ is a plain queue until a message has another priority. The other levels are thos
 where 31 to 5 are the urgent lines, which precede the base line. That phase is the last with levels,
 so a release that does not know this rule adds new messages behind all of them.
 
-Source: the number of levels and the default priority are those of RabbitMQ 4.3.
+Unless a queue asks for `strict-priorities`, the priorities 0 to 4 all have level 4, like a message
+without one: libraries differ in what they send when the application sets nothing.
+
+Source: the number of levels and the default priority are those of RabbitMQ 4.3, and the shared
+level is the normal priority of RabbitMQ 4.2.
 """
 
 from __future__ import annotations
@@ -60,7 +64,7 @@ def offset_for(queue: Queue, message: Message) -> i64:
         return 0
     position = (phase - 1) // 2 * SLOTS_PER_CYCLE + HIGHEST_PRIORITY
     if phase % 2 == 1:
-        position -= _level_of(queue, message)
+        position -= _level_of(queue, message, phase)
     else:
         position += 1
     return offset_of(SLOT_MAX - position)
@@ -68,21 +72,25 @@ def offset_for(queue: Queue, message: Message) -> i64:
 
 def belongs_in_base_line(queue: Queue, message: Message) -> bool:
     """Return whether the base line serves as the message's level."""
-    return queue.shares_base_line and _level_of(queue, message) == DEFAULT_PRIORITY
+    return queue.shares_base_line and _level_of(queue, message, SHARED_PHASE) == DEFAULT_PRIORITY
 
 
-def _level_of(queue: Queue, message: Message) -> i64:
-    """Return a message's level. Some libraries set priority 0 by themselves and others set none,
-    so the two keep their order unless the queue has asked for priorities.
+def _level_of(queue: Queue, message: Message, phase: i64) -> i64:
+    """Return a message's level in a phase.
+
+    Lower levels may have messages from the time when the queue had `strict-priorities`, or from
+    release 0.10. The shared level then follows them, so that it neither overtakes nor starves them.
     """
-    priority, lines = priority_of(message.header, -1), queue.priority_lines
-    if priority >= 0:
+    priority = priority_of(message.header, DEFAULT_PRIORITY)
+    if priority > DEFAULT_PRIORITY or queue.rules.has_strict_priorities:
         return min(priority, HIGHEST_PRIORITY)
-    if lines is not None and not queue.rules.has_strict_priorities:
-        for line in lines:
-            if _position_of(line) % SLOTS_PER_CYCLE == HIGHEST_PRIORITY and _is_used(line):
-                return 0
-    return DEFAULT_PRIORITY
+    level: i64 = DEFAULT_PRIORITY
+    if queue.priority_lines is not None:
+        for line in queue.priority_lines:
+            own_level = HIGHEST_PRIORITY - _position_of(line) % SLOTS_PER_CYCLE
+            if own_level < level and _phase_of(line) == phase and _is_used(line):
+                level = own_level
+    return level
 
 
 def _is_used(line: Line) -> bool:

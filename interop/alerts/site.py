@@ -78,7 +78,6 @@ class Site:
             settings["cluster"] = {
                 "name": self._folder.name,
                 "node": name,
-                "copies": 3,
                 "bind": "127.0.0.1:0",
                 "secret": "known to the nodes of this run",
                 "zookeeper": {"hosts": zookeeper.split(",")},

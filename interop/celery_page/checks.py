@@ -266,7 +266,7 @@ class Checks:
 
     @cached_property
     def _cluster(self) -> tuple[testing.Cluster, Project, Any]:
-        nodes = self._stack.enter_context(testing.cluster(3, cluster={"copies": 3}))
+        nodes = self._stack.enter_context(testing.cluster(3))
         urls = {
             f"amqp://app:secret@node-{name}:5672//": url
             for name, url in zip("abc", nodes.urls, strict=True)

@@ -175,7 +175,15 @@ class Broker:
             self._leave(source, message)
 
     def purge(self, queue):
-        """Drop the ready messages and the waiting dead letters, and return their number."""
+        """Drop the messages, except `at-least-once` dead letters, and return their number."""
+        if not queue.keeps:
+            return self._drop_all(queue)
+        ready = queue.ready()
+        for message in ready:
+            queue.remove(message, "purged")
+        return len(ready)
+
+    def _drop_all(self, queue):
         for target in self.queues.values():
             target.incoming = [each for each in target.incoming if each.source is not queue]
         count, queue.messages = len(queue.messages), []
@@ -188,7 +196,7 @@ class Broker:
         Unless the queue is `at-least-once`, dead letters that are waiting for a full target queue
         are still delivered.
         """
-        count = self.purge(queue) if queue.keeps else 0
+        count = self._drop_all(queue) if queue.keeps else 0
         del self.queues[queue.name]
         queue.deleted = True
         for exchange, bindings in self.bindings.items():

@@ -168,6 +168,7 @@ class Queue:
     was_switched: bool = False
     has_lost_backoff: bool = False  # the backoff was removed in this step
     arrivals: int = 0
+    inherited_arrivals: int = 0  # the number of those that an earlier leader has accepted
     freed: list = field(default_factory=list)  # groups with a slot freed during this step
     departed: list[Content] = field(default_factory=list)  # delivered or expired in this step
     blocked: list[Message] = field(default_factory=list)  # as the node reported before this step
@@ -444,8 +445,8 @@ class Queue:
         self.arrivals += 1
         phase = self._next_phase()
         # The odd phases have priorities.
-        holds_zero = any(each.place[0] % 2 and each.place[1] == 0 for each in self.messages)
-        priority = 0 if phase == LAST_PHASE else self.rules.priority_of(content, holds_zero)
+        lowest = min((-m.place[1] for m in self.messages if m.place[0] == phase), default=UNLIMITED)
+        priority = 0 if phase == LAST_PHASE else self.rules.priority_of(content, lowest)
         place = (phase, -priority, self.arrivals)
         expires_at = self.broker.now + min(content.ttl, self.rules.ttl)
         message = Message(content, place, expires_at, self.stores_transient() or content.persistent)
@@ -669,8 +670,25 @@ class Queue:
         waiting = [each for each in waiting if each not in ignored]
         while dropped < at_most and self.exceeds_limits([each.content for each in waiting]):
             dropped += 1
-            self.die(waiting.pop(0), "maxlen")
+            victim = self._first_to_drop(waiting)
+            waiting.remove(victim)
+            self.die(victim, "maxlen")
         return dropped
+
+    def _first_to_drop(self, waiting):
+        """Return the oldest message with default priorities, and otherwise the head.
+
+        The node has only approximate ages for messages from before a restart or a new leader.
+        """
+        if not self.rules.has_default_priorities():
+            return waiting[0]
+        heads = {each.place[:2]: each for each in reversed(waiting)}
+        oldest, *others = sorted(heads.values(), key=lambda each: each.place[2])
+        for other in others:
+            is_inherited = other.is_recovered or other.place[2] <= self.inherited_arrivals
+            if is_inherited and self.broker.order.deviates():
+                return other
+        return oldest
 
     def apply_rules(self):
         """Apply expiry and length limits, after consumers have taken what they can."""

@@ -222,12 +222,15 @@ class Rules:
         self.counts_returns = self.is_quorum or self.retries or self.delivery_limit < UNLIMITED
         self.records_attempts = self.retries or self.delivery_limit != UNLIMITED
 
-    def priority_of(self, content, holds_zero):
-        """Return the effective priority of a message, given whether the queue holds one with 0."""
+    def priority_of(self, content, lowest):
+        """Return the effective priority of a message, given the lowest that its phase holds."""
         highest, default = (31, 4) if self.strict_priorities else (self.max_priority, 0)
-        if holds_zero and not self.states_priorities:
-            default = 0
+        if self.has_default_priorities() and (content.priority or 0) <= default:
+            return min(lowest, default)
         return min(default if content.priority is None else content.priority, highest)
+
+    def has_default_priorities(self):
+        return self.strict_priorities and not self.states_priorities
 
     def has_priorities(self):
         return self.max_priority or self.strict_priorities

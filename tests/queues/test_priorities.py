@@ -31,11 +31,12 @@ def declare_without_priorities(node, ch):
 def test_higher_priorities_come_first_with_a_default_of_4_and_a_maximum_of_31(ch, arguments):
     ch.declare_queue("q", durable=True, arguments=arguments)
     publish(ch, "b3 c4 d e4 a0 f5 g30 h31 i255 j31")
-    assert take_all(ch) == "h31 i255 j31 g30 f5 c4 d e4 b3 a0"
+    normal = "c4 d e4 b3 a0" if arguments == STRICT else "b3 c4 d e4 a0"
+    assert take_all(ch) == f"h31 i255 j31 g30 f5 {normal}"
 
 
 @pytest.mark.parametrize("was_switched", [False, True])
-def test_no_priority_and_0_keep_their_order_by_default(node, ch, was_switched):
+def test_no_priority_and_0_to_4_keep_their_order_by_default(node, ch, was_switched):
     switch(node, not was_switched)
     ch.declare_queue("q", durable=True, arguments=QUORUM)
     clear_policy(node.broker, "/", "p")
@@ -44,9 +45,9 @@ def test_no_priority_and_0_keep_their_order_by_default(node, ch, was_switched):
     node.restart(clean=False)
     ch = node.channel()
     publish(ch, "d0 e f1")
-    assert take_all(ch) == "a f1 b0 c d0 e"
+    assert take_all(ch) == "a b0 c d0 e f1"
     publish(ch, "g1 h")
-    assert take_all(ch) == "h g1"
+    assert take_all(ch) == "g1 h"
 
 
 def test_no_priority_does_not_overtake_a_requeued_0(ch):
@@ -56,6 +57,20 @@ def test_no_priority_does_not_overtake_a_requeued_0(ch):
     publish(ch, "b")
     ch.nack(tag)
     assert take_all(ch) == "a0 b"
+
+
+@pytest.mark.parametrize("was_switched", [False, True])
+def test_the_shared_level_follows_the_low_levels_that_a_queue_still_holds(node, ch, was_switched):
+    """Release 0.10 has stored such levels without being asked."""
+    switch(node, not was_switched)
+    ch.declare_queue("q", durable=True, arguments=QUORUM)
+    switch(node, True)
+    publish(ch, "a1 b3 c")
+    clear_policy(node.broker, "/", "p")
+    node.restart(clean=True)
+    ch = node.channel()
+    publish(ch, "d3 e f1 g9")
+    assert take_all(ch) == "g9 c b3 a1 d3 e f1"
 
 
 def test_no_priority_overtakes_0_if_the_queue_asks_for_priorities(ch):
@@ -82,8 +97,8 @@ def test_a_queue_is_plain_until_it_sees_a_priority_which_overtakes_its_backlog(n
     ch = node.channel()
     publish(ch, "d1 e9 f")
     node.restart(clean=False)
-    assert bodies(look(node)) == b"e9 a b4 c f d1".split()
-    assert take_all(node.channel()) == "e9 a b4 c f d1"
+    assert bodies(look(node)) == b"e9 a b4 c d1 f".split()
+    assert take_all(node.channel()) == "e9 a b4 c d1 f"
 
 
 def test_a_waiting_consumer_gets_a_message_of_any_priority_at_once(node, ch):
@@ -123,7 +138,7 @@ def test_turning_the_default_off_keeps_the_order_within_each_priority(node, ch):
     publish(ch, "a1 b c9")
     switch(node, False)
     publish(ch, "d1 e f9")
-    assert take_all(ch) == "c9 b a1 d1 e f9"
+    assert take_all(ch) == "c9 a1 b d1 e f9"
 
 
 def test_a_maximum_priority_is_neither_stored_nor_compared(node, ch):
@@ -175,7 +190,7 @@ def test_a_requeued_message_keeps_its_priority_and_position(ch):
     assert take_all(ch) == "c9 a1 b1"
 
 
-def test_drop_head_drops_the_highest_priority(ch):
+def test_drop_head_drops_the_highest_priority_if_the_queue_asks_for_priorities(ch):
     ch.declare_queue("q", durable=True, arguments=STRICT | {"x-max-length": 2})
     publish(ch, "a1 b9 c5")
     assert take_all(ch) == "c5 a1"

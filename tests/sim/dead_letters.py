@@ -1,7 +1,8 @@
 """Workers reject messages while the dead-letter route comes and goes, and nodes fail too.
 
-The queue asks for `at-least-once`. Its exchange and bindings are often missing, and so is a target
-that is always full. Once the route is restored, every message must be in a queue.
+The queue asks for `at-least-once`, and its length limit causes dead letters too. Its exchange and
+bindings are often missing, and so is a target that is always full. Once the route is restored,
+every message must be in a queue.
 """
 
 from pamqp.commands import Basic, Channel, Exchange, Queue
@@ -75,7 +76,8 @@ class DeadLetters(Part):
     """A replicated `at-least-once` queue whose targets come and go."""
 
     def declare(self, channel):
-        channel.declare_queue(WORK, durable=True, arguments=QUORUM | AT_LEAST_ONCE)
+        limit = {"x-max-length": COUNT * 3 // 4}
+        channel.declare_queue(WORK, durable=True, arguments=QUORUM | AT_LEAST_ONCE | limit)
         channel.declare_queue(DEAD, durable=True, arguments=QUORUM)
         channel.confirm()
         for number in range(COUNT):

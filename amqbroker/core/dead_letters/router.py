@@ -20,8 +20,8 @@ many such messages (`Queue.is_suspended`) or too many that have not been routed 
 never fit their target wait apart until its rules change.
 
 A rejected dead letter is dropped in two cases: if the source queue's strategy is `at-most-once`,
-and if a length limit discarded it, since keeping it would exceed the limit. RabbitMQ drops all
-rejected dead letters except those from quorum queues with the `at-least-once` strategy.
+and if a length limit discarded it and the strategy is not `at-least-once`, since keeping it exceeds
+the limit. RabbitMQ drops all rejected dead letters except those of that strategy.
 
 A dead letter that reaches no queue is dropped too, unless that strategy is set explicitly
 (unroutable.py). The progress of waiting dead letters is saved in a checkpoint
@@ -153,13 +153,16 @@ class PendingDeadLetter:
             return reasons.MOVED
         return reasons.DEAD_LETTERED if self.served or self.served_earlier else self.drop_reason
 
+    def is_at_least_once(self) -> bool:
+        """Return whether it must never be dropped. A refused publish was never accepted."""
+        return self.queue.rules.keeps_dead_letters and not self.entry.is_refused()
+
     def must_be_kept(self) -> bool:
         """Return whether the entry must stay in its source queue, because no queue has a copy.
 
         A copy for another node does not count once its target is deleted: it may not have arrived.
         """
-        queue = self.queue
-        if not queue.rules.keeps_dead_letters or queue.deleted or self.reason == MAXLEN:
+        if not self.is_at_least_once() or self.queue.deleted:
             return False
         return not self.served_earlier and all(
             target.deleted and target.role != SOLE_REPLICA for target in self.served
@@ -387,7 +390,11 @@ class DeadLettering(TimerTarget):
         return count
 
     def purge(self, queue: Queue) -> int:
-        """Drop a queue's blocked and unroutable dead letters, and return their number."""
+        """Drop a queue's waiting dead letters, unless they are `at-least-once`. Return their
+        number.
+        """
+        if queue.rules.keeps_dead_letters:
+            return 0
         entries = self._take_waiting(queue)
         for entry in entries:
             entry.line.settle(entry, reasons.PURGED)
@@ -648,7 +655,7 @@ class DeadLettering(TimerTarget):
             names = [target.name for target in cyclic]
             self._keep(pending, FailedRoute(queue, reason, letter.keys, names))
             return 1
-        may_wait = reason != MAXLEN and not queue.rules.at_most_once
+        may_wait = pending.is_at_least_once() or (reason != MAXLEN and not queue.rules.at_most_once)
         return self._deliver_all(pending, letter, targets, may_wait)
 
     def _send_overflowed(self, refused: OutgoingLetter) -> i64:
@@ -705,7 +712,7 @@ class DeadLettering(TimerTarget):
     def _start_delivery(
         self, pending: PendingDeadLetter, message: Message, targets: list[Queue], may_wait: bool
     ) -> i64:
-        if pending.queue.rules.keeps_dead_letters and pending.reason != MAXLEN:
+        if pending.is_at_least_once():
             cluster = self._broker.cluster
             nodes = {each.leader for each in targets}
             pending.needs_receipt = len(nodes) == 1 or all(is_stranded(cluster, x) for x in targets)
@@ -898,8 +905,6 @@ class DeadLettering(TimerTarget):
         if pending.must_be_kept():
             pending.queue.ensure_dead_letters().route([pending.entry], pending.reason)
             return
-        if pending.reason == MAXLEN and not pending.served:
-            self._warnings.overflow_lost(pending.queue)
         line = pending.entry.line
         if line.traced is not None:
             line.traced.dead_letter_stored(pending.entry, pending.served)

@@ -200,6 +200,7 @@ class UnroutableLetters(TimerTarget):
             assert isinstance(vhost, VirtualHost), queue.name
             kept = self.by_queue[queue.id] = KeptLetters(queue, vhost)
             queue.context.holders.add(kept)
+            queue.ensure_dead_letters().unroutable = kept
             self._versions.setdefault(vhost, int(vhost.routing_version))
         kept.keep(entry, route)
 
@@ -227,6 +228,7 @@ class UnroutableLetters(TimerTarget):
         if kept is not None:
             self._active.pop(queue.id, None)
             queue.context.holders.remove(kept)
+            queue.ensure_dead_letters().unroutable = None
         return kept
 
     def request_sweep(self, queue: Queue) -> None:

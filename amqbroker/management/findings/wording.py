@@ -72,7 +72,7 @@ _BACKLOGS: Final = {
     "unacknowledged[: {reason}] | Acknowledge or reject every message, and restart the worker if "
     "it hangs",
     "held_dead_letters": "{Queue} keeps {n:dead letter} waiting: {reason} | Give them a target with"
-    " room, or purge the queue, which discards its other messages too",
+    " room",
 }
 CLIENT_NOUNS: Final = {
     "returned": "returned message",

@@ -33,7 +33,7 @@ _KEY_RULES: Final = (
     ),
     (
         UNSAFE,
-        "new virtual hosts would not mirror their queues: see cluster.copies",
+        "new virtual hosts would not get this policy: see cluster.copies",
         "default_policies.operator.*.classic_queues.ha_(mode|params)",
     ),
     (

@@ -4,11 +4,13 @@ Publishes, commits, dead letters, moves and links all depend on `verdict`, but m
 `may_refuse`. Requeued messages are never refused.
 
 With `reject-publish`, the length is checked before the message is enqueued, whether or not a
-consumer could take it. With `drop-head`, length_limits.py makes room afterwards. A moved
-message never makes room: it is refused in every overflow mode, and stays in its source.
+consumer could take it. With `drop-head`, length_limits.py makes room afterwards, unless the dead
+letters that this causes must be kept, and too many of them wait already. A moved message never
+makes room: it is refused in every overflow mode, and stays in its source.
 
-An `at-least-once` queue also counts its waiting dead letters against a publish, as RabbitMQ does.
-It does not count them against a dead letter, because two full queues could wait for each other.
+With `reject-publish`, an `at-least-once` queue also counts its waiting dead letters against a
+publish, as RabbitMQ does. It does not count them against a dead letter, because two full queues
+could wait for each other.
 
 Source: RabbitMQ's `rabbit_amqqueue_process` (`maybe_deliver_or_enqueue`, `will_overflow`).
 """
@@ -78,8 +80,9 @@ def verdict(queue: Queue, message: Message, ahead_count: i64, ahead_bytes: i64) 
     rules = queue.rules
     body_bytes: i64 = len(message.body)
     if rules.overflow == DROP_HEAD and not _would_displace(queue, message):
-        return FULL if queue.is_closed else FITS
-    if NO_LIMIT < rules.max_length_bytes < body_bytes:
+        if queue.drops_head():
+            return FULL if queue.is_closed else FITS
+    elif NO_LIMIT < rules.max_length_bytes < body_bytes:
         return NEVER
     if queue.is_closed or _room(queue, body_bytes, ahead_count, ahead_bytes) <= 0:
         return FULL
@@ -105,7 +108,7 @@ def room(queue: Queue, body_bytes: i64) -> i64:
     A byte limit allows one if the size is unknown (0). An empty queue also allows one that can
     never fit, so that it is refused instead of awaited.
     """
-    if queue.rules.overflow == DROP_HEAD:
+    if queue.drops_head():
         return UNLIMITED
     size: i64 = max(body_bytes, 1)
     if queue.rules.max_length_bytes != NO_LIMIT:
@@ -151,7 +154,7 @@ def all_fit(queue: Queue, messages: list[Message], are_published: bool) -> bool:
 
 
 def _kept_dead_letters(queue: Queue) -> tuple[i64, i64]:
-    if not queue.rules.keeps_dead_letters:
+    if not queue.rules.keeps_dead_letters or queue.rules.overflow == DROP_HEAD:
         return 0, 0
     return count_in(queue, DEAD_LETTERING), bytes_in(queue, DEAD_LETTERING)
 

@@ -3,6 +3,7 @@
 The limits apply to the number and total body size of ready messages, not to unacknowledged ones.
 A new message is enqueued and offered to consumers first. The excess that requeued messages cause is
 dropped before the next delivery. The other overflow modes refuse messages instead (admission.py).
+So does an `at-least-once` queue while too many of its dead letters wait (`Queue.drops_head`).
 
 After a restart, the size of a queue is an estimate until its partly settled segment has been read
 (store/segments/backlog.py). A paged-out head must be read before it can be dropped. Meanwhile the
@@ -23,8 +24,9 @@ from mypy_extensions import i64
 
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.limits.arrival_order import line_to_drop_from
 from amqbroker.queues.limits.ttl import drop_expired
-from amqbroker.queues.rules.effective import DROP_HEAD, NO_LIMIT
+from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.waiting.due_times import is_restoring
 
@@ -49,7 +51,7 @@ def _committed_bytes(queue: Queue) -> i64:
 def has_excess_on_disk(queue: Queue) -> bool:
     """Return whether the queue is over its limits, and may have to read a message to drop it."""
     rules = queue.rules
-    if rules.overflow != DROP_HEAD or not rules.has_length_limit() or queue.stream is not None:
+    if not queue.drops_head() or not rules.has_length_limit() or queue.stream is not None:
         return False
     excess = _excess(_committed_count(queue), rules.max_length)
     return excess + _excess(_committed_bytes(queue), rules.max_length_bytes) > 0 and any(
@@ -66,7 +68,7 @@ def drop_head(queue: Queue, drops_max: i64, one_by_one: bool) -> i64:
     disk first, and whether more drops are due.
     """
     rules = queue.rules
-    if rules.overflow != DROP_HEAD:
+    if not queue.drops_head():
         return 0
     return _drop_until_within_limits(
         queue, rules.max_length, rules.max_length_bytes, drops_max, one_by_one
@@ -95,7 +97,7 @@ def drop_surplus(queue: Queue, drops_max: i64) -> i64:
     rules = queue.rules
     pruner = queue.ensure_pruner()
     drops: i64 = 0
-    if rules.overflow == DROP_HEAD:
+    if queue.drops_head():
         count = _committed_count(queue)
         size = _committed_bytes(queue)
         keep = _clamp_to_limit(count - pruner.surplus_count, rules.max_length)
@@ -134,7 +136,7 @@ def _drop_until_within_limits(
                 queue.ensure_pruner().needs_head_read = True
                 break
             queue.schedule.due_tasks.recall_counted()
-        line = queue.first_line()
+        line = line_to_drop_from(queue)
         ready = line.ready
         before = ready.count
         if before == 0 or line.is_head_uncommitted():
@@ -206,6 +208,9 @@ def _drop_whole_segment(queue: Queue, line: Line, excess: i64, excess_bytes: i64
         return False
     if queue.schedule is not None:
         # Scheduled messages do not count towards the limits.
+        return False
+    if queue.has_default_priorities() and queue.ready_count() > line.ready.count:
+        # Another line may have older messages than the segment's last.
         return False
     if segment.evicted.total > 0:
         # Messages that were paged out again after a read must be settled individually.

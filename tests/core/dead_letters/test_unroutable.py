@@ -121,16 +121,19 @@ def test_held_dead_letters_are_dropped_when_at_least_once_is_turned_off(
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])
-def test_a_purge_removes_held_dead_letters(
+def test_a_purge_leaves_held_dead_letters(
     node: MemoryNode, ch: Channel, has_full_target: bool
 ) -> None:
     if has_full_target:
         add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments=AT_LEAST_ONCE)
     reject(ch, BODIES)
-    assert (ch.purge("q"), held(node), removed(node)) == (3, 0, {"purged": 3})
+    assert (ch.purge("q"), held(node), removed(node)) == (0, 3, {})
     add_target(ch)
-    assert ch.get_bodies("dead") == []
+    if has_full_target:
+        ch.delete_queue("full")
+    node.advance(1.0)
+    assert ch.get_bodies("dead") == BODIES
 
 
 @pytest.mark.parametrize("has_full_target", [False, True])

@@ -30,7 +30,7 @@ def test_a_full_dead_letter_target_is_logged_once(node, ch):
     reject(ch, BODIES)
     (line,) = warnings(node)
     assert "are held, because queue 'full' in vhost '/' is full" in line
-    assert ch.purge("q") == len(BODIES)
+    assert ch.delete_queue("q") == len(BODIES)
 
 
 def test_a_cycle_is_not_logged_as_a_drop_if_another_target_exists(node, ch):
@@ -41,12 +41,3 @@ def test_a_cycle_is_not_logged_as_a_drop_if_another_target_exists(node, ch):
     (line,) = warnings(node)
     assert "are not sent to queue 'q', because they would form a cycle" in line
     assert ch.get_bodies("dead") == BODIES
-
-
-def test_the_warning_about_a_lost_dead_letter_recommends_reject_publish(node, ch):
-    add_target(ch, "full", FULL)
-    ch.declare_queue("q", durable=True, arguments={**AT_LEAST_ONCE, "x-max-length": 1})
-    for body in BODIES:
-        ch.publish(body, key="q")
-    (line,) = warnings(node)
-    assert line.endswith("Set overflow to reject-publish")

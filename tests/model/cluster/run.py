@@ -56,7 +56,9 @@ class ClusterRun(Run):
 
     def _compare(self, view):
         for name, queue in self.model.queues.items():
-            queue.leader = self.node.network.queue(name).leader
+            leader = self.node.network.queue(name).leader
+            if leader != queue.leader:
+                queue.leader, queue.inherited_arrivals = leader, queue.arrivals
             view.check_figures(queue)
         self.shares.check(self.model)
         self._check_clients(view)

@@ -25,7 +25,7 @@ def check_priorities(ledger):
     """Check the order of the messages that no worker received and that remained until the end."""
     if ledger.has_moved_back:
         return
-    last_of_publisher, last_of_queue = {}, {}
+    last_of_publisher, last_of_level, last_of_queue = {}, {}, {}
     for record in sorted(ledger.records.values(), key=lambda each: each.delivered_as):
         queue = record.queue
         is_plain = record.is_confirmed and record.publishes == 1 and not record.delay_ms
@@ -38,5 +38,10 @@ def check_priorities(ledger):
         last_of_publisher[queue, record.connection, record.priority] = record
         if queue.has_fixed_priorities:
             before = last_of_queue.get(queue, record)
-            assert before.priority >= record.priority, f"{before} overtook the more urgent {record}"
+            level = queue.level_of(record.priority)
+            is_ordered = queue.level_of(before.priority) >= level
+            assert is_ordered, f"{before} overtook the more urgent {record}"
+            earlier = last_of_level.get((queue, record.connection, level), record)
+            assert earlier.number <= record.number, f"{earlier} overtook {record} of the same level"
+            last_of_level[queue, record.connection, level] = record
             last_of_queue[queue] = record

@@ -67,6 +67,10 @@ class DrawnQueue:
         has_priority = self.has_strict_priorities and number > PLAIN_MESSAGES
         return DEFAULT_PRIORITY + 3 * (choice - 1) * has_priority
 
+    def level_of(self, priority):
+        """Return the level of a priority, provided that no operator has switched priorities."""
+        return max(priority, DEFAULT_PRIORITY)
+
     def _set(self, random, settings):
         """Use either arguments or the policy for these settings."""
         if random.random() < 0.3:
