@@ -89,6 +89,8 @@ class Cluster:
         settings = {
             "name": "benchmark",
             "node": name,
+            # The scenarios compare unreplicated classic queues with replicated ones.
+            "copies": 1,
             "bind": "127.0.0.1:0",
             "secret": "known to all of the nodes",
             "zookeeper": {"hosts": self.zookeeper.hosts.split(",")},

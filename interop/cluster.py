@@ -126,12 +126,12 @@ def _is_ready(front: BrokerProcess) -> bool:
     return draining == {_FRONT: True} | dict.fromkeys(_OTHERS, False)
 
 
-def cluster_section(node: str, hosts: str, copies: int) -> str:
-    """Return the `cluster` section of a node's configuration file."""
+def cluster_section(node: str, hosts: str, copies: int | None = None) -> str:
+    """Return the `cluster` section of a node's file. Without `copies`, the default applies."""
     cluster = {
         "name": "interop",
         "node": node,
-        "copies": copies,
+        **({} if copies is None else {"copies": copies}),
         "bind": "127.0.0.1:0",
         "secret": "known to the nodes of this run",
         "zookeeper": {"hosts": hosts.split(",")},

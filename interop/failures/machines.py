@@ -97,6 +97,8 @@ class Machines:
             "cluster": {
                 "name": "failures",
                 "node": name,
+                # The faults must also reach unreplicated queues. The others have a policy.
+                "copies": 1,
                 "bind": f"{here}:{PEER_PORT}",
                 "address": f"{self.network.hosts[name]}:{PEER_PORT}",
                 "secret": "known to the nodes of this run",

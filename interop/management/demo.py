@@ -109,8 +109,6 @@ class Shop:
 
 def _declare(api: Api) -> None:
     api.put("cluster-name", {"name": "shop-production"})
-    policy = {"pattern": ".*", "apply-to": "classic_queues", "definition": {"ha-mode": "all"}}
-    api.put("policies/%2F/ha", policy)
     api.put("exchanges/%2F/shop", {"type": "topic", "durable": True})
     for name, (arguments, _, _) in QUEUES.items():
         api.put(f"queues/%2F/{name}", {"durable": True, "arguments": arguments})

@@ -86,7 +86,7 @@ def deployed(build, layout, directory):
                 },
             }
             if zookeeper:
-                settings |= yaml.safe_load(cluster_section(name, zookeeper.hosts, copies=1))
+                settings |= yaml.safe_load(cluster_section(name, zookeeper.hosts))
             else:
                 settings |= {"tls": authority.tls(), "tls_listeners": [f"127.0.0.1:{free_port()}"]}
             file = directory / f"{name}.yaml"

@@ -58,7 +58,7 @@ def celery_control(tenant):
 @only_on(CLUSTER)
 def held_countdowns(tenant):
     """A worker runs each task that it holds once, although its unreplicated queue was paused."""
-    tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
+    tenant.set_policy({"ha-mode": "exactly", "ha-params": 1})
     with open_channel(tenant, PAUSED) as channel:
         channel.queue_declare(celery_project.QUEUE, durable=True)
     app = tenant.resources.enter_context(celery_project.create_app(tenant.uri()))
@@ -83,7 +83,7 @@ def held_countdowns(tenant):
 @only_on(CLUSTER)
 def shared_connection(tenant):
     """A healthy queue's publisher and worker continue beside requests to a paused node's queue."""
-    tenant.deployment.api("DELETE", f"policies/{tenant.vhost}/all")
+    tenant.set_policy({"ha-mode": "exactly", "ha-params": 1})
     fill(tenant, "healthy")
     fill(tenant, "away", node=PAUSED)
     node, done = tenant.deployment.node(PAUSED), []
