@@ -88,8 +88,8 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> None:
         given = dict(ctx.params)
         call = Call(given)
-        if self.banner and not call.is_quiet and call.output_format not in MACHINE_FORMATS:
-            template = self.banner if isinstance(self.banner, str) else self.banner(**given)
+        template = self.banner if isinstance(self.banner, str) else self.banner(**given)
+        if template and not call.is_quiet and call.output_format not in MACHINE_FORMATS:
             click.echo(_format_banner(template, call, given))
         _print_output(self._run(call, **given), call)
 
