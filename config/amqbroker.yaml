@@ -431,7 +431,7 @@ links:
   # The networks to which links may connect if a policymaker created them, each with an optional port: "10.1.0.0/16:5671",
   # "[fd00::/8]:5671" or "10.2.0.7". Host names in URIs are resolved before the check. Administrators may name any host.
   allowed: []
-  # Pause all shovels and upstreams at startup, until `amqbroker ctl resume_link`. Use this to try a backup. Not for cluster nodes.
+  # Pause all shovels and upstreams at startup, until `amqbroker ctl resume_link`. Use this to try a disk snapshot. Not for cluster nodes.
   pause_at_start: false
 
 # OpenTelemetry spans for messages that have a sampled traceparent header (docs/TRACING.md). Needs the extra "tracing".
