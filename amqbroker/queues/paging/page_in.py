@@ -26,6 +26,7 @@ from amqbroker.runtime.timers import TimerTarget
 from amqbroker.store.disk import SECTOR_BYTES
 from amqbroker.store.encryption.keyring import SKIP_ADVICE, TAMPERED_BLOCK
 from amqbroker.store.format.segment_file import FLAG_DURABLE, FLAG_REDELIVERED, SegmentReader
+from amqbroker.store.format.split_block import read_size
 from amqbroker.store.segments.backlog import SegmentSlice
 
 if TYPE_CHECKING:
@@ -146,7 +147,9 @@ def _awaits_repair(
             context.damage.count_segment(segment)
         return False
     if data is not None:
-        report_damaged_segment(queue, segment, request.offset + len(data), "the file ends early")
+        report_damaged_segment(
+            queue, segment, request.offset + read_size(data), "the file ends early"
+        )
     elif request.attempts >= REPAIRABLE_RETRIES_MAX and not reason.endswith(RESOURCE_ERRORS):
         report_damaged_segment(queue, segment, request.offset, reason)
     _retry_later(context, request)
@@ -174,7 +177,7 @@ def messages_read(
     error.
     """
     reader = request.reader
-    is_incomplete = data is None or len(data) < request.length
+    is_incomplete = data is None or read_size(data) < request.length
     if reader is not None:
         may_retry = is_incomplete and reader.should_retry(request)
         if may_retry and _awaits_repair(context, request, data, reason):
@@ -277,7 +280,7 @@ def _load(context: QueueContext, request: ReadRequest, data: bytes) -> None:
     if retry_if_stopped(context, request, segment, reader):
         return
     line.memory.bytes += size + len(entries) * ENTRY_OVERHEAD_BYTES
-    lost = backlog.end_read(reader, len(data), len(entries), durable_count, body_bytes)
+    lost = backlog.end_read(reader, read_size(data), len(entries), durable_count, body_bytes)
     line.ready.load(entries, size, body_bytes, lost, backlog.next_index)
     if passed and queue.groups is not None:
         queue.groups.cache_successors(entries, passed)
