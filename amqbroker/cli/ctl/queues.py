@@ -22,7 +22,7 @@ def purge_queue(vhost: str, name: str) -> None:
     """Delete a queue's waiting messages.
 
     Deletes ready, blocked and delayed messages, and dead letters that wait for their target.
-    Unacknowledged messages are kept.
+    Unacknowledged messages and at-least-once dead letters are kept.
     """
     result = request("purge_queue", vhost=vhost, name=name)
     print_info(f"{_format_message_count(result.get('messages'))} dropped")

@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.names import queue_resource
-from amqbroker.queues.rules.effective import DROP_HEAD
 from amqbroker.queues.statistics.drops import LineBudget
 from amqbroker.runtime import log
 
@@ -55,20 +54,7 @@ class DeadLetterWarnings:
                 log.WARNING,
                 f"dead letters of {_resource(queue)} are held, because exchange "
                 f"'{queue.rules.dead_letter_exchange}' routes them to no queue (routing key: "
-                f"'{', '.join(keys)}'). Declare and bind their target, or purge the queue, which "
-                "discards its other messages too",
-            )
-
-    def overflow_lost(self, queue: Queue) -> None:
-        """Warn if a queue that asks for `at-least-once` has lost a message to its length limit."""
-        rules = queue.rules
-        is_surprising = rules.keeps_dead_letters and rules.overflow == DROP_HEAD
-        if is_surprising and self._is_due(queue, "overflow"):
-            queue.context.log(
-                log.WARNING,
-                f"dead letters of {_resource(queue)} are dropped despite at-least-once, because "
-                "messages over a length limit cannot wait for their target. Set overflow to "
-                "reject-publish",
+                f"'{', '.join(keys)}'). Declare and bind their target",
             )
 
     def cycle(self, queue: Queue, letter: DeadLetter, target: Queue) -> None:
