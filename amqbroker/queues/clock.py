@@ -11,6 +11,13 @@ least as old as the step, whose age is measured with the monotonic clock:
 
 The history is stored in a node-local record. The time for which the node was stopped does not count
 towards the age of the step, because only the wall clock could measure it.
+
+A single broker follows a jump forward, which may be a correction. It may also be a mistake, so the
+skipped time does not count towards the age at which a message is deleted:
+
+    10:00                                   a message with a TTL of one hour arrives
+    10:05   the clock jumps to 15:05        its stored deadline, 11:00, has passed
+    16:00                                   the message expires
 """
 
 from __future__ import annotations
@@ -36,11 +43,15 @@ CLOCK_STEP_S: Final = 0.1
 TOLERANCE_MS: Final = 60_000
 SAVE_INTERVAL_S: Final = 60.0
 RECORD_NAME: Final = "clock"
+# The number of jumps forward that are remembered.
+JUMPS_MAX: Final = 16
+# A message that an unexamined jump has made due is examined again after this time.
+RECHECK_MS: Final = 1000
 
 
 @final
 class ClockHistory:
-    """The latest step back of a node's wall clock.
+    """The latest step back of a node's wall clock, and its recent jumps forward.
 
     The methods take the time as `wall_ms`, in Unix milliseconds, and as the monotonic `now`.
     """
@@ -55,12 +66,18 @@ class ClockHistory:
         self._set_back_at = 0.0
         # By log id, the latest deadline that an earlier, longer TTL of that queue can explain.
         self._trusted_until: dict[int, int] = {}
+        # The end and the length of each interval that the clock has skipped, oldest first.
+        self.jumps: list[tuple[int, int]] = []
         self._saved_latest_ms: i64 = 0
         self._saved_at = 0.0
         self._has_unsaved_change = False
 
     def observe(self, wall_ms: i64, now: float) -> bool:
         """Look for a step back, and return whether there was a new one."""
+        while self.jumps and self.jumps[-1][0] > wall_ms + TOLERANCE_MS:
+            # The jump has been undone.
+            self.jumps.pop()
+            self._has_unsaved_change = True
         if self.latest_ms > wall_ms + TOLERANCE_MS:
             # The margin covers the stamps that were made after the record was last saved.
             self.set_back_from_ms = max(self.set_back_from_ms, self.latest_ms + TOLERANCE_MS)
@@ -89,6 +106,11 @@ class ClockHistory:
         if stamp_ms > self.set_back_from_ms:
             return stored_ms
         return self.arrival_ms(stamp_ms, wall_ms, now) + ttl_ms
+
+    def add_jump(self, end_ms: int, length_ms: int) -> None:
+        """Record that the clock has skipped an interval."""
+        self.jumps = [*self.jumps, (end_ms, length_ms)][-JUMPS_MAX:]
+        self._has_unsaved_change = True
 
     # A deadline from an earlier, longer TTL looks as if it had been stamped in the future.
 
@@ -130,6 +152,9 @@ class ClockHistory:
         self.set_back_from_ms = as_int(table["set_back_from"])
         self._set_back_at = now - as_int(table["step_age"]) / 1000
         self._saved_at = now
+        jumps = table.get("jumps", {})
+        assert isinstance(jumps, dict), jumps
+        self.jumps = sorted([(int(end), as_int(length)) for end, length in jumps.items()])
         self.observe(wall_ms, now)
         trusted = table["trusted"]
         assert isinstance(trusted, dict), trusted
@@ -153,6 +178,7 @@ class ClockHistory:
             "set_back_from": int(self.set_back_from_ms),
             "step_age": int((now - self._set_back_at) * 1000) if is_set_back else 0,
             "trusted": trusted,
+            "jumps": {str(end): length for end, length in self.jumps},
         }
         write_local_record(journal, RECORD_NAME, encode_table(table))
         self._saved_latest_ms, self._saved_at = self.latest_ms, now
@@ -197,6 +223,26 @@ class WallClock:
             self.offset -= step
             return 0.0
         return step
+
+    def has_jumped(self, now: float) -> bool:
+        """Return whether any jump forward can affect deadlines."""
+        return len(self.history.jumps) > 0 or self._has_new_jump(now)
+
+    def _has_new_jump(self, now: float) -> bool:
+        source = self.source
+        return source is not None and (source() - now - self._source_lead) * 1000 > TOLERANCE_MS
+
+    def postponed_ms(self, deadline_ms: i64, ttl_ms: i64, now: float) -> i64:
+        """Return when a deadline is due, if the time that jumps have skipped does not count."""
+        for end_ms, length_ms in self.history.jumps:
+            # A jump is noticed late, so the stamps of its last moments already follow it.
+            if deadline_ms - ttl_ms < end_ms - TOLERANCE_MS // 2:
+                # If the TTL is known, it bounds the effect of a stamp that only seems that old.
+                latest_ms: i64 = end_ms + (ttl_ms or length_ms)
+                deadline_ms = min(deadline_ms + length_ms, latest_ms)
+        if self._has_new_jump(now):
+            return max(deadline_ms, self.read_ms(now) + RECHECK_MS)
+        return deadline_ms
 
     def read_ms(self, now: float) -> i64:
         """Return the time in Unix milliseconds.

@@ -29,7 +29,7 @@ async def pass_time(thread: BrokerThread, seconds: float) -> None:
         idle = [each for each in targets if isinstance(each, IdleTimeout) and not each.is_in_use()]
         step_s = min([seconds, *(max(each.deadline() - runner.now, STEP_MIN_S) for each in idle)])
         thread.environment.clock_offset_s += step_s
-        runner.node.check_clock(runner.now)
+        runner.node.check_clock(runner.now, suspended_s=step_s)
         for target in targets:
             if step_s > 0 and isinstance(target, AckWatch | Lease):
                 target.advance_clock(step_s)

@@ -235,6 +235,43 @@ def test_a_wrong_clock_does_not_shorten_earlier_deadlines(
     assert b"duplicate" not in bodies
 
 
+@pytest.mark.parametrize("then", ["nothing", "restart", "correction"])
+@pytest.mark.parametrize("jump_s", [70, YEAR_S])
+@pytest.mark.parametrize(("expiration", "is_paged_out"), [(None, True), ("100000", False)])
+def test_a_jump_forward_does_not_count_towards_a_ttl(
+    node, ch, expiration, is_paged_out, jump_s, then
+):
+    ch.declare_queue("q", durable=True, arguments={} if expiration else {"x-message-ttl": 100_000})
+    if is_paged_out:
+        node.broker.memory.bytes_max = 1
+    for _ in range(10):
+        send(node, bytes(SIZE), expiration=expiration)
+    node.advance(50)
+    node.clock_set_s = jump_s
+    # The queue sees the new time before the periodic check does.
+    assert ch.declare_queue("q", passive=True).message_count == 10
+    set_clock(node, jump_s)
+    if then == "restart":
+        restart(node)
+    elif then == "correction":
+        set_clock(node, 0)
+    send(node, b"later", expiration=expiration)
+    for seconds, count in ((45, 11), (10, 1), (50, 0)):
+        node.advance(seconds)
+        assert node.queue("q").ready_count() == count
+
+
+def test_a_jump_forward_does_not_count_towards_retention(node, count):
+    ch = declare(node.channel(), {"x-max-age": "100s"})
+    publish(ch, range(count), SIZE)
+    node.advance(50)
+    set_clock(node, YEAR_S)
+    publish(ch, range(count, 2 * count), SIZE)
+    for seconds, first in ((45, 0), (60, None)):
+        node.advance(seconds)
+        assert node.queue("s").stream.first_offset() == first
+
+
 @pytest.mark.long
 def test_a_cluster_that_started_with_a_wrong_clock_recovers_after_a_restart():
     cluster = MemoryCluster()

@@ -25,7 +25,7 @@ from mypy_extensions import i64
 from amqbroker.queues.dead_letters.discard import EXPIRED, MAXLEN
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.limits.arrival_order import line_to_drop_from
-from amqbroker.queues.limits.ttl import drop_expired
+from amqbroker.queues.limits.ttl import drop_expired, due_ms
 from amqbroker.queues.rules.effective import NO_LIMIT
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.waiting.due_times import is_restoring
@@ -164,7 +164,7 @@ def _drop_until_within_limits(
                 break
         else:
             entry = ready.take()
-            has_expired = one_by_one and drops > 0 and 0 < entry.expires_at <= wall_ms
+            has_expired = one_by_one and drops > 0 and 0 < due_ms(queue, entry) <= wall_ms
             if has_expired != (reason == EXPIRED):
                 _discard_displaced(queue, dropped, reason)
                 dropped = []

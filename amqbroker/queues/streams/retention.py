@@ -66,9 +66,12 @@ def remove_oldest(storage: Storage, checkpoint: Checkpoint, end: i64, sizes: Siz
             # The clock is back where it was before the step, so the step was probably a mistake,
             # and the stamps since then are too old.
             time_ms = max(time_ms, checkpoint.set_back_from_ms)
+        ends_ms = time_ms + lifetime_ms
+        if ends_ms <= now_ms:
+            ends_ms = queue.context.wall_clock.postponed_ms(ends_ms, lifetime_ms, queue.context.now)
         is_excess = excess > 0 and size <= excess
-        if offset >= end or not (is_excess or time_ms + lifetime_ms <= now_ms):
-            due_ms = NEVER if rules.max_age_ms == NO_LIMIT else time_ms + lifetime_ms
+        if offset >= end or not (is_excess or ends_ms <= now_ms):
+            due_ms = NEVER if rules.max_age_ms == NO_LIMIT else ends_ms
             break
         if follows_step and not is_excess:
             # The step is older than the age limit, so it no longer protects any message.
