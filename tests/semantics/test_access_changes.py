@@ -171,16 +171,6 @@ def test_revocation_applies_to_the_next_method(memory_bench: Bench) -> None:
     ch.wait_ready("q", 21)
 
 
-def test_revocation_spares_existing_consumers(memory_bench: Bench) -> None:
-    """As in RabbitMQ 3.13, the read permission is checked only by basic.consume."""
-    ch = _ann(memory_bench)
-    ch.declare_queue("q")
-    ch.consume("q", no_ack=True)
-    users.clear_permissions(_broker(memory_bench), "/", "ann")
-    memory_bench.channel().publish(b"m", key="q")
-    assert ch.expect_delivery().body == b"m"
-
-
 TOPIC_TEXT = (
     "ACCESS_REFUSED - {} access to topic '{}' in exchange 'amq.topic' in vhost '/' refused for "
     "user 'ann'"

@@ -11,6 +11,7 @@ from amqbroker.core.definitions.apply_config import apply_config
 from amqbroker.core.recovery.restore import restore
 from amqbroker.core.vhost import VirtualHost
 from amqbroker.exchanges.base import Table
+from amqbroker.management.session import administrator
 from amqbroker.message import Message
 from amqbroker.queues.context import QueueContext
 from amqbroker.queues.entry import QueueEntry
@@ -63,6 +64,7 @@ def make_channel(broker: Broker | None = None, number: int = 1) -> CoreChannel:
     """Return a channel of a client that has no socket."""
     broker = broker or make_broker()
     client = Client(broker, 1, "a -> b", "127.0.0.1", 0.0)
+    client.user, client.vhost_name = administrator("/"), "/"
     return CoreChannel(client, number, VirtualHost("/", None))
 
 

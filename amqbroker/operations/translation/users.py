@@ -24,7 +24,9 @@ _DEFAULT_USER_KEYS: Final = (
 
 
 def translate_users(translation: Translation, has_internal_logins: bool) -> None:
-    """Translate the default user, the definitions and the users who are limited to localhost."""
+    """Translate the default user, the definitions, and the restrictions on users."""
+    if plugin := (translation.plugins or {}).get("rabbitmq_event_exchange"):
+        translation.set("auth.event_readers", "permitted", plugin)
     loopback_users = _translate_loopback_users(translation)
     # In RabbitMQ's place, the users are known to be RabbitMQ's, and the broker warns about guest.
     checks_logins = has_internal_logins and not translation.replaces_rabbitmq

@@ -9,12 +9,16 @@ from typing import TYPE_CHECKING, Final
 
 from amqbroker.auth.permissions import CONFIGURE, EXCHANGE, QUEUE, READ, WRITE
 from amqbroker.auth.tokens import OAUTH
+from amqbroker.auth.users import ADMINISTRATOR, INTERNAL, LINK_USER
 from amqbroker.core.cluster_api import Redirect, is_stranded
-from amqbroker.core.names import queue_resource
-from amqbroker.errors import AmqpError, resource_locked
-from amqbroker.exchanges.base import Exchange
+from amqbroker.core.names import exchange_resource, queue_resource
+from amqbroker.errors import AmqpError, access_refused, resource_locked
+from amqbroker.exchanges.base import QUEUE as QUEUE_DESTINATION
+from amqbroker.exchanges.base import Destination, Exchange
+from amqbroker.exchanges.registry import EVENT_EXCHANGE
 
 if TYPE_CHECKING:
+    from amqbroker.core.vhost import VirtualHost
     from amqbroker.queues.queue import Queue
     from amqbroker.sessions.client import Client
 
@@ -27,10 +31,13 @@ __all__ = [
     "READ",
     "WRITE",
     "check",
+    "check_new_binding",
+    "check_own_bindings",
     "check_owner",
     "check_topic",
     "has_lost_access",
     "locked_error",
+    "may_still_consume",
 ]
 
 
@@ -49,15 +56,54 @@ def check_topic(client: Client, permission: str, exchange: Exchange | None, key:
         client.user.check_topic(permission, exchange.name, key, client.vhost_name)
 
 
-def has_lost_access(client: Client, queue: Queue) -> bool:
-    """Return whether a consumer must end because its client's renewed token lacks the queue.
+def check_new_binding(client: Client, source: Exchange) -> None:
+    """Raise 403 if the source is the event exchange, and the user may not see all of its events.
 
-    As in RabbitMQ, the consumers of other users survive a change of permissions.
+    They describe every user and virtual host. Only an administrator sees those through the API.
     """
+    if source.name != EVENT_EXCHANGE or client.broker.config.auth.event_readers == "permitted":
+        return
+    user = client.user
+    if ADMINISTRATOR not in user.tags and user.source != LINK_USER:
+        resource = exchange_resource(source.name, client.vhost_name)
+        raise access_refused(
+            f"binding to {resource} refused for user '{user.name}', who is not an administrator"
+        )
+
+
+def has_lost_access(client: Client, queue: Queue) -> bool:
+    """Return whether a consumer must end because its client's renewed token lacks the queue."""
     user = client.user
     return user.source == OAUTH and not user.has_permission(
         READ, QUEUE, queue.name, client.vhost_name
     )
+
+
+def may_still_consume(client: Client, vhost: VirtualHost, queue: Queue) -> bool:
+    """Return False if a permission change has taken a queue from an internal user."""
+    if client.user.source != INTERNAL:
+        return True
+    try:
+        check(client, READ, QUEUE, queue.name)
+        check_own_bindings(client, vhost, queue)
+    except AmqpError:
+        return False
+    return True
+
+
+def check_own_bindings(client: Client, vhost: VirtualHost, queue: Queue) -> None:
+    """Raise 403 if an internal user's exclusive queue has a binding that is no longer allowed.
+
+    Only the owner can bind such a queue. The bindings of other queues belong to no user.
+    """
+    if queue.owner == 0 or client.user.source != INTERNAL:
+        return
+    for source in vhost.sources_of(queue):
+        check(client, READ, EXCHANGE, source.name)
+        if client.user.has_topic_restrictions():
+            for binding in source.bindings_to(Destination(QUEUE_DESTINATION, queue.name)):
+                client.broker.budget.charge(1)
+                check_topic(client, READ, source, binding.key)
 
 
 def check_owner(client: Client, queue: Queue, vhost: str) -> None:

@@ -102,11 +102,5 @@ def _cancel_forbidden_consumers(channel: Channel) -> None:
     """
     client = channel.client
     for tag, consumer in list(channel.consumers.items()):
-        queue = consumer.queue
-        if tag in channel.consumers and has_lost_access(client, queue):
-            del channel.consumers[tag]
-            channel.stalled_queues.pop(queue.id, None)
-            consumer.leave()
-            queue.wake()
-            client.cancel_notifier.notify(channel, tag)
-            client.broker.on_consumer_removed(channel.vhost, queue)
+        if tag in channel.consumers and has_lost_access(client, consumer.queue):
+            consumer.cancel_as_forbidden()

@@ -2,7 +2,8 @@
 
 Copies go to the exchange `amq.rabbitmq.trace` with the routing key `publish.<exchange>` or
 `deliver.<queue>`. A copy has the original body, and headers that describe the message and its
-publisher or recipient. Messages published to the trace exchange itself are not traced.
+publisher or recipient. Messages published to the trace exchange itself are not traced. Nor are
+broker events, while only administrators may read them.
 
 Source: RabbitMQ's `rabbit_trace`.
 """
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Final, cast
 from amqbroker.core.definitions.encoding import encode_short_string
 from amqbroker.errors import AmqpError
 from amqbroker.exchanges.base import Table
-from amqbroker.exchanges.registry import TRACE_EXCHANGE
+from amqbroker.exchanges.registry import EVENT_EXCHANGE, TRACE_EXCHANGE
 from amqbroker.message import Message
 from amqbroker.queues.hidden_headers import without_hidden_headers
 from amqbroker.wire.addresses import split_address
@@ -78,6 +79,8 @@ def _publish_copy(
     exchange, routing_key = split_address(message.address)
     trace = vhost.exchanges.get(TRACE_EXCHANGE)
     if trace is None or exchange == TRACE_EXCHANGE or not trace.has_bindings():
+        return
+    if exchange == EVENT_EXCHANGE and broker.config.auth.event_readers != "permitted":
         return
     if _is_nested_too_deep(message.header):
         return

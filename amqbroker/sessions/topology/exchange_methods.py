@@ -199,6 +199,8 @@ def bind(channel: Channel, frame: Frame) -> None:
     target = channel.vhost.exchange(destination)
     require_controller(channel.client.broker.cluster)
     is_new = exchange.find(binding.destination, binding.key, binding.arguments) is None
+    if is_new:
+        permissions.check_new_binding(channel.client, exchange)
     position = channel.vhost.bind(exchange, binding)
     if is_new:
         events.exchange_changed(

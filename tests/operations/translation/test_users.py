@@ -6,6 +6,11 @@ from amqbroker.config import FirstStart, Permission
 from amqbroker.config.model import Definitions
 
 
+def test_the_event_plugin_keeps_rabbitmqs_rule(translate):
+    assert translate(plugins=["shovel"]).config.auth.event_readers == "administrators"
+    assert translate(plugins=["event_exchange"]).config.auth.event_readers == "permitted"
+
+
 @pytest.mark.parametrize(
     ("lines", "names"),
     [
