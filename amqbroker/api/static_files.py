@@ -47,8 +47,9 @@ def static_file(path: str) -> Response:
             )
     if "." in parts[-1]:
         raise ApiError(404, "Object Not Found", "Not Found")
-    # The UI uses relative links, so its URL must end with a slash.
-    return Response(status=302, headers={"Location": f"{parts[-1]}/"}, body=b"")
+    # The UI uses relative links, so its URL must end with a slash. Without `./`, a name with a
+    # colon would be a scheme.
+    return Response(status=302, headers={"Location": f"./{parts[-1]}/"}, body=b"")
 
 
 @cache

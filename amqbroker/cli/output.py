@@ -12,7 +12,7 @@ import io
 import json
 import sys
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, TextIO, TypeVar, final
 
 import click
 
@@ -128,7 +128,8 @@ def print_rows(columns: list[str], rows: list[Row]) -> None:
     meta = click.get_current_context().meta
     text = format_rows(columns, rows, meta.get(_FORMAT_KEY, "table"), wants_headers())
     if text:
-        click.echo(text)
+        # Otherwise click would remove colour sequences from the values in a pipe.
+        click.echo(text, color=True)
 
 
 def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: bool = True) -> str:
@@ -140,21 +141,25 @@ def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: boo
         objects = [dict(zip(columns, row, strict=True)) for row in rows]
         text = printable(json.dumps(objects, ensure_ascii=False, indent=1))
         return _for_terminal(text, _JSON_ESCAPES)
-    cells = [[format_cell(value) for value in row] for row in rows]
     if form == "table":
-        return _format_table(columns, cells, has_headers)
+        return _format_table(columns, [list(map(format_cell, row)) for row in rows], has_headers)
     headers = [columns] if has_headers else []
+    cells = headers + [
+        [without_formula(value, format_cell(value)) for value in row] for row in rows
+    ]
     if form == "csv":
-        guarded = [list(map(_without_formula, row)) for row in rows]
-        return _for_terminal("\n".join(map(_csv_line, headers + guarded)), _CSV_ESCAPES)
-    lines = [[cell.replace("\t", " ").replace("\n", " ") for cell in row] for row in cells]
-    return _for_terminal("\n".join("\t".join(row) for row in headers + lines), _TSV_ESCAPES)
+        return _for_terminal("\n".join(map(_csv_line, cells)), _CSV_ESCAPES)
+    lines = ("\t".join(cell.translate(_TSV_SEPARATORS) for cell in row) for row in cells)
+    return _for_terminal("\n".join(lines), _TSV_ESCAPES)
 
 
-def _without_formula(value: object) -> str:
-    """Format a CSV cell, with an apostrophe before text that a spreadsheet would evaluate."""
-    cell = format_cell(value)
-    return f"'{cell}" if isinstance(value, str) and cell.startswith(FORMULA_STARTS) else cell
+def without_formula(value: object, cell: str) -> str:
+    """Return a value's cell, with an apostrophe before text that a spreadsheet would evaluate.
+
+    A spreadsheet may first remove quotes and spaces.
+    """
+    is_formula = isinstance(value, str) and cell.lstrip('" ').startswith(FORMULA_STARTS)
+    return f"'{cell}" if is_formula else cell
 
 
 def _csv_line(cells: list[str]) -> str:
@@ -172,12 +177,39 @@ _BIDI_ESCAPES: Final = {
     code: f"\\u{code:04x}" for code in (*range(0x202A, 0x202F), *range(0x2066, 0x206A))
 }
 _TSV_ESCAPES: Final = _CONTROL_ESCAPES | _BIDI_ESCAPES | str.maketrans({"\t": "\t", "\n": "\n"})
+_TSV_SEPARATORS: Final = str.maketrans("\t\n\r", "   ")
 _CSV_ESCAPES: Final = _TSV_ESCAPES | {ord("\r"): "\r"}
 _JSON_ESCAPES: Final = {code: f"\\u{code:04x}" for code in _TSV_ESCAPES if code >= 127}
 
 
 def _for_terminal(text: str, escapes: dict[int, str]) -> str:
     return text.translate(escapes) if sys.stdout and sys.stdout.isatty() else text
+
+
+@final
+class _Terminal(io.TextIOWrapper):
+    """A text stream that escapes control characters other than tabs and line feeds."""
+
+    def __init__(self, original: io.TextIOWrapper) -> None:
+        super().__init__(original.buffer, original.encoding, original.errors, line_buffering=True)
+        self.original = original
+
+    def write(self, text: str) -> int:
+        super().write(str.translate(text, _TSV_ESCAPES))
+        return len(text)
+
+
+def guard_terminal() -> None:
+    """Keep all control sequences in a command's output from the terminal, whatever prints them."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if type(stream) is io.TextIOWrapper and stream.isatty():
+            setattr(sys, name, _Terminal(stream))
+
+
+def progress_stream() -> TextIO:
+    """Return standard error without that guard, for a display that moves the cursor."""
+    return sys.stderr.original if isinstance(sys.stderr, _Terminal) else sys.stderr
 
 
 def escape_controls(text: str) -> str:

@@ -20,14 +20,18 @@ import configparser
 import http.client
 import json
 import os
+import re
 import ssl
+import stat
 import sys
 from collections.abc import Iterable, Sequence
 from inspect import signature
 from itertools import pairwise
-from typing import Any
+from typing import Any, TextIO
 from urllib.parse import quote, urlsplit
 
+# Control characters, and those that reorder the text around them.
+CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 Arguments = dict[str, Any]
 
 # As in server/tls/clients.py, which a downloaded script cannot import. The default flags of Python
@@ -321,11 +325,12 @@ class Commands:
         if form in ("raw_json", "pretty_json"):
             echo(json.dumps(rows, indent=2 if form == "pretty_json" else None))
             return
-        cells = [[_format_cell(_lookup(row, column)) for column in columns] for row in rows]
+        cells = [[_shown_cell(_lookup(row, column)) for column in columns] for row in rows]
         if form == "bash":
             echo(" ".join(row[0] for row in cells))
         elif form == "tsv":
-            echo("\n".join("\t".join(line) for line in [columns, *cells]))
+            values = [[_lookup(row, column) for column in columns] for row in rows]
+            echo("\n".join("\t".join(map(_tsv_cell, line)) for line in [columns, *values]))
         elif form == "kvp":
             for row in cells:
                 echo(" ".join(f'{name}="{cell}"' for name, cell in zip(columns, row, strict=True)))
@@ -416,8 +421,7 @@ class Commands:
         if file and found:
             body = found[0]["payload"]
             is_text = found[0]["payload_encoding"] == "string"
-            with open(file, "wb") as output:
-                output.write(body.encode() if is_text else base64.b64decode(body))
+            write_private(file, body.encode() if is_text else base64.b64decode(body))
             self.info(f"Written to '{file}'")
             return
         columns = "routing_key exchange message_count payload payload_bytes payload_encoding"
@@ -430,8 +434,7 @@ class Commands:
     def export(self, file: str) -> None:
         """Write definitions to a file."""
         found = self.broker.request("GET", self._definitions_path())
-        with open(file, "w", encoding="utf-8") as output:
-            json.dump(found, output, indent=2)
+        write_private(file, json.dumps(found, indent=2).encode())
         self.info(f'Exported definitions for {self.options.hostname} to "{file}"')
 
     def import_(self, file: str) -> None:
@@ -443,7 +446,23 @@ class Commands:
 
 
 def echo(text: str) -> None:
-    sys.stdout.write(f"{text}\n")
+    sys.stdout.write(_for_terminal(text, sys.stdout) + "\n")
+
+
+def _for_terminal(text: str, stream: TextIO, kept: str = "\t\n") -> str:
+    """Escape the control characters in text for a terminal, because clients choose names."""
+    if not stream.isatty():
+        return text
+    return CONTROLS.sub(lambda match: match[0] if match[0] in kept else ascii(match[0])[1:-1], text)
+
+
+def write_private(path: str, content: bytes) -> None:
+    """Write a file that only its owner can read, even if it has existed before. Raises OSError."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+        if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+            os.chmod(path, 0o600)
+            file.truncate()
+        file.write(content)
 
 
 def _lookup(row: object, column: str) -> object:
@@ -458,6 +477,17 @@ def _format_cell(value: object) -> str:
     if isinstance(value, list) and all(isinstance(each, str) for each in value):
         return " ".join(value)
     return json.dumps(value)
+
+
+def _shown_cell(value: object) -> str:
+    return _for_terminal(_format_cell(value), sys.stdout, kept="")
+
+
+def _tsv_cell(value: object) -> str:
+    """Format a cell without separators, and so that a spreadsheet does not evaluate it."""
+    cell = re.sub(r"[\t\n\r]", " ", _format_cell(value))
+    is_formula = not isinstance(value, int | float) and re.match(r'[" ]*[-=+@]', cell)
+    return f"'{cell}" if is_formula else cell
 
 
 def _print_table(columns: Sequence[str], cells: Sequence[Sequence[str]]) -> None:
@@ -486,7 +516,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             raise CommandError(f"usage: {name} {usage}") from None
         command(*words)
     except (CommandError, OSError, ValueError) as error:
-        sys.stderr.write(f"*** {error}\n")
+        sys.stderr.write(_for_terminal(f"*** {error}\n", sys.stderr))
         return 1
     return 0
 

@@ -15,6 +15,8 @@ _CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 # An eavesdropper on a node handshake can brute-force a short secret offline.
 SECRET_SIZE_MIN: Final = 16
+# The prefix of the placeholder secrets in config/cluster.yaml and the manual.
+EXAMPLE_SECRET_PREFIX: Final = "change me"
 
 
 def cluster_problems(config: Config) -> Iterator[tuple[str, str]]:
@@ -33,9 +35,23 @@ def cluster_problems(config: Config) -> Iterator[tuple[str, str]]:
     for key, secret in (("secret", cluster.secret), ("previous_secret", cluster.previous_secret)):
         if 0 < len(secret) < SECRET_SIZE_MIN:
             yield key, f"must be at least {SECRET_SIZE_MIN} characters long"
+        elif secret.startswith(EXAMPLE_SECRET_PREFIX) and not _is_only_local(cluster):
+            yield (
+                key,
+                "this is the published example, with which anyone could join the cluster: "
+                "generate a secret with `openssl rand -hex 32`",
+            )
     yield from _address_problems(config)
     yield from _tls_problems("tls", cluster.tls)
     yield from _zookeeper_problems(cluster)
+
+
+def _is_only_local(cluster: Cluster) -> bool:
+    """Return whether only this machine can reach the port for other nodes."""
+    try:
+        return ip_address(cluster.bind.host).is_loopback
+    except ValueError:
+        return cluster.bind.host == "localhost"
 
 
 def advertised_address(cluster: Cluster, port: int) -> str:

@@ -15,6 +15,7 @@ from typing import Final, TextIO, final
 from amqbroker.runtime.log import LogLine
 from amqbroker.server.log_text import format_field, format_line, timestamp
 from amqbroker.server.systemd import level_prefixes
+from amqbroker.text.redaction import without_url_credentials
 
 ROOT_LOGGER: Final = "amqbroker"
 
@@ -82,8 +83,8 @@ class TextHandler(logging.StreamHandler[TextIO]):
         )
         if record.exc_info:
             traceback = logging.Formatter().formatException(record.exc_info)
-            return f"{text} {format_field('error', traceback)}"
-        return text
+            text = f"{text} {format_field('error', traceback)}"
+        return without_url_credentials(text)
 
     def write_line(self, line: LogLine) -> None:
         """Write a line from the core. As in `emit`, a broken stream does not stop the broker."""
@@ -108,7 +109,9 @@ def _json_handler(stream: TextIO) -> logging.Handler:
         """Formats an event as a JSON object with time, level, logger, message and extra fields."""
 
         def format(self, record: logging.LogRecord) -> str:
-            return prefixes.get(record.levelno, "") + super().format(record)
+            return prefixes.get(record.levelno, "") + without_url_credentials(
+                super().format(record)
+            )
 
         def formatTime(self, record: logging.LogRecord, datefmt: str | None = None) -> str:
             return timestamp(record.created)

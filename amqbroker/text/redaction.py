@@ -17,6 +17,12 @@ _NAMED_SECRET: Final = re.compile(
     r"(?:(?<!\.)|(?!(?:password(?:_hash)?|(?:previous_)?secret): ))"
     r"""((?:password(?:_hash)?|\b(?:previous_)?secret)["']?\s*[:=]\s*["']?)[^\s"'&,}]+"""
 )
+# Matches the query of an HTTP URL, and a user without a password. Either may be a token. An error
+# of urllib3 names only the path and the query, after `url: `.
+_URL_QUERY: Final = re.compile(
+    r"""((?:https?://|url: /)[^\s?"']{0,2048}\?)[^\s"'\\]*[^\s"'\\:,.)]"""
+)
+_URL_USER: Final = re.compile(r"""(https?://)[^\s:@/"']+@""")
 # These match the same two passwords in a string that is a single AMQP URI. The end of the URI is
 # known, so the passwords may contain quotes and spaces.
 _AMQP_LOGIN_PASSWORD: Final = re.compile(r"(?s)(^amqps?://[^:/]*:).*(?=@)")
@@ -53,12 +59,18 @@ def without_secrets(value: object) -> object:
 
 def text_without_secrets(text: str) -> str:
     """Redact the secrets in a string that may contain URLs or JSON."""
-    return _NAMED_SECRET.sub(rf"\1{HIDDEN}", _URL_LOGIN.sub(_hide_url_password, text))
+    return _NAMED_SECRET.sub(rf"\1{HIDDEN}", without_url_credentials(text))
 
 
 def without_url_passwords(text: str) -> str:
     """Redact only URLs, and so leave a name such as `reset-password:mail` intact."""
-    return _QUOTED_AMQP_URL.sub(rf"\1{HIDDEN}", _URL_LOGIN.sub(_hide_url_password, text))
+    return _QUOTED_AMQP_URL.sub(rf"\1{HIDDEN}", without_url_credentials(text))
+
+
+def without_url_credentials(text: str) -> str:
+    """Redact the passwords in URLs, and the parts of HTTP URLs that may be tokens."""
+    text = _URL_USER.sub(rf"\1{HIDDEN}@", _URL_LOGIN.sub(_hide_url_password, text))
+    return _URL_QUERY.sub(rf"\1{HIDDEN}", text)
 
 
 def _hide_url_password(match: re.Match[str]) -> str:

@@ -68,7 +68,8 @@ def test_any_reverse_proxy_path_prefix_is_accepted(api):
     assert api.open("GET", "/rabbit/api/whoami").status == 200
     assert api.open("GET", "/rabbit/").headers["Content-Type"].startswith("text/html")
     assert api.open("GET", "/rabbit/app.js").headers["Content-Type"].startswith("text/javascript")
-    assert api.open("GET", "/rabbit").headers["Location"] == "rabbit/"
+    assert api.open("GET", "/rabbit").headers["Location"] == "./rabbit/"
+    assert api.open("GET", "/x/http:1").headers["Location"] == "./http:1/"
     assert api.open("GET", "/rabbit/none.js").status == 404
 
 

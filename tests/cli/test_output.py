@@ -66,7 +66,7 @@ def test_csv_text_cannot_become_a_formula() -> None:
     ("form", "piped", "shown"),
     [
         ("csv", '"\x08\r\x9b\u202e",b', '"\\x08\r\\x9b\\u202e",b'),
-        ("tsv", "\x08\r\x9b\u202e\tb", "\\x08\\x0d\\x9b\\u202e\tb"),
+        ("tsv", "\x08 \x9b\u202e\tb", "\\x08 \\x9b\\u202e\tb"),
         ("json", '"\\b\\r\x9b\u202e"', '"\\b\\r\\u009b\\u202e"'),
         ("table", "\\x08\\x0d\\x9b\u202e  b", "\\x08\\x0d\\x9b\\u202e  b"),
     ],

@@ -124,3 +124,14 @@ def test_changing_the_node_name_needs_a_restart_but_the_zookeeper_hosts_do_not()
     after = load(options={"cluster": GOOD | {"node": "b", "zookeeper": {"hosts": ["b"]}}})
     assert changed_settings(before, after) == ["cluster.node", "cluster.zookeeper.hosts"]
     assert changed_settings(reloaded_config(before, after), after) == ["cluster.node"]
+
+
+@pytest.mark.parametrize("key", ["secret", "previous_secret"])
+def test_the_published_example_secret_works_only_on_loopback(key) -> None:
+    cluster = GOOD | {key: "change me: whoever knows this is a node"}
+    for bind in ("127.0.0.1:25672", "[::1]:25672"):
+        load(json.dumps({"cluster": cluster | {"bind": bind}}), environ={})
+    for bind in ("0.0.0.0:25672", "10.0.0.1:25672"):
+        reachable = cluster | {"bind": bind, "address": "10.0.0.1"}
+        with pytest.raises(ConfigError, match=f"cluster.{key}: this is the published example"):
+            load(json.dumps({"cluster": reachable}), environ={})

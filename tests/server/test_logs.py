@@ -138,3 +138,19 @@ def test_reconfiguring_logging_replaces_the_output_stream() -> None:
     logger.info("event")
     assert first.getvalue() == ""
     assert second.getvalue() != ""
+
+
+@pytest.mark.parametrize("log_format", ["text", "json"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "traces are sent to https://collector/v1/traces?api-key=s3cret",
+        "cannot fetch https://s3cret@provider/keys: refused",
+        "Max retries exceeded with url: /v1/traces?a=b&token=s3cret (Caused by a timeout)",
+    ],
+)
+def test_no_line_shows_the_token_of_a_url(log_format: str, text: str) -> None:
+    stream, logger = configured(log_format)
+    logger.warning("%s", text, exc_info=OSError(text))
+    assert "s3cret" not in stream.getvalue()
+    assert "***" in stream.getvalue()

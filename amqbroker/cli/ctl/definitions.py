@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -21,6 +20,7 @@ from amqbroker.cli.common import fail, standard_input
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_vhost
 from amqbroker.cli.output import print_info, print_warnings, printable, wants_json
+from amqbroker.cli.rabbitmqadmin import write_private
 
 if TYPE_CHECKING:
     from amqbroker.management.definitions.rollback import Version
@@ -67,7 +67,7 @@ def export_definitions(version: Version | None, file: str) -> None:
     """Export definitions as RabbitMQ-compatible JSON.
 
     Writes users, virtual hosts, permissions, policies, queues, exchanges and bindings to FILE, or
-    to standard output if FILE is - or omitted. The file contains password hashes, so it is created
+    to standard output if FILE is - or omitted. The file contains password hashes, so it is made
     readable only by its owner.
 
     Settings that RabbitMQ would reject are reported on standard error.
@@ -82,9 +82,7 @@ def export_definitions(version: Version | None, file: str) -> None:
         click.echo(text, nl=False)
         return
     try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-        with open(descriptor, "w", encoding="utf-8") as out:
-            out.write(text)
+        write_private(file, text.encode())
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
     counts = {name: len(items) for name, items in document.items() if isinstance(items, list)}

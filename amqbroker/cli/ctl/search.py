@@ -16,7 +16,7 @@ from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.message_view import print_messages
 from amqbroker.cli.ctl.messages import Filter, body_limit, read_filter
-from amqbroker.cli.output import print_info, print_rows
+from amqbroker.cli.output import print_info, print_rows, progress_stream
 
 # How long one request searches, and so how often the progress is updated.
 REQUEST_MS: Final = 500
@@ -136,7 +136,7 @@ def _pages(command: str, arguments: dict[str, Any], problems: list[str]) -> Iter
 
 def _show_progress(text: str) -> None:
     if sys.stderr.isatty():
-        click.echo(f"\r\x1b[K{text}", err=True, nl=False)
+        click.echo(f"\r\x1b[K{text}", progress_stream(), nl=False)
 
 
 def _mention_other_vhosts(vhost: str, named_object: str) -> None:

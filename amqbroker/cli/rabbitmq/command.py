@@ -125,7 +125,8 @@ def _print_output(output: Output, call: Call) -> None:
     if isinstance(output, Rows):
         text = rows_text(output, call.output_format, call.has_headers)
         if text is not None:
-            click.echo(text)
+            # Otherwise click would remove colour sequences from the names in a pipe.
+            click.echo(text, color=True)
     elif call.output_format == JSON:
         document: object = {"node": call.node, "result": "ok"}
         if output is not None:

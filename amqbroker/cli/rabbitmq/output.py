@@ -5,10 +5,11 @@ from __future__ import annotations
 import csv
 import io
 import json
+import sys
 from collections.abc import Sequence
 from typing import Final, final
 
-from amqbroker.cli.output import format_rows, printable
+from amqbroker.cli.output import escape_controls, format_rows, printable, without_formula
 from amqbroker.exchanges.terms import field_type
 from amqbroker.management.erlang import json_term
 
@@ -74,6 +75,11 @@ def rows_text(table: Rows, form: str, has_headers: bool) -> str | None:
     ]
     if form == PRETTY_TABLE:
         return format_rows(list(columns), [list(row) for row in cells], TABLE, has_headers)
+    if form == CSV:
+        cells = [list(map(without_formula, *pair)) for pair in zip(rows, cells, strict=True)]
+    if sys.stdout.isatty():
+        # A tab or a line break in a name would forge a column or a row.
+        cells = [list(map(escape_controls, row)) for row in cells]
     if has_headers and table.has_headers:
         cells.insert(0, list(columns))
     if form == CSV:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import replace
@@ -12,7 +11,13 @@ from urllib.parse import SplitResult
 
 from amqbroker.cli.client import EXIT_DATA, EXIT_USAGE, BrokerError
 from amqbroker.cli.common import fail, format_count
-from amqbroker.cli.output import escape_controls, is_quiet, print_rows, print_warnings
+from amqbroker.cli.output import (
+    escape_controls,
+    is_quiet,
+    print_rows,
+    print_warnings,
+    progress_stream,
+)
 from amqbroker.operations.migration.brokers.exclusion import claim
 from amqbroker.operations.migration.brokers.rabbitmq import RabbitMQ
 from amqbroker.operations.migration.brokers.record import (
@@ -77,7 +82,7 @@ class Migration:
         self._shovels = Shovels(self._direction.amqp_url, options.rollback, options.vhost)
         mover_options = MoverOptions(options.parallel, options.follow, options.force)
         self._mover = Mover(self._shovels, self._record, mover_options)
-        self._display = ProgressDisplay(sys.stderr, is_quiet())
+        self._display = ProgressDisplay(progress_stream(), is_quiet())
         self._list_queues_at = 0.0
         self._report = Report()
         addresses = rabbitmq.own_addresses(self._direction.amqp_url)
