@@ -110,3 +110,8 @@ def test_environment_prints_the_effective_configuration(running: Broker) -> None
 def test_an_infinite_or_huge_timeout_is_accepted(running: Broker, seconds: str) -> None:
     result = invoke("ctl", "--data-dir", running.config.data_dir, "ping", "--timeout", seconds)
     assert (result.exit_code, result.stderr) == (0, "")
+
+
+def test_rabbitmqctl_exports_nothing_but_json_to_standard_output(running: Broker) -> None:
+    result = invoke("rabbitmqctl", "--data-dir", running.config.data_dir, "export_definitions", "-")
+    assert "queues" in json.loads(result.stdout)

@@ -87,3 +87,16 @@ def test_a_current_member_is_never_replaced():
     nodes = broker(cluster, "a").cluster.nodes
     nodes.election.neighbours["c"].former_ids = ["b"]
     assert Replacements(nodes).by_lost_node == {}
+
+
+def test_each_restore_of_a_backup_gets_other_stream_offsets():
+    cluster = MemoryCluster()
+    channel(cluster, "a").declare_queue("q", durable=True)
+    saved, firsts = Placement(4, 2, "lost", 5, ["lost"], ["lost", "b"]), []
+    for _ in range(2):
+        cluster.advance(1)
+        nodes = broker(cluster, "a").cluster.nodes
+        nodes.election.neighbours["c"].former_ids = ["lost"]
+        restored = Replacements(nodes).updated_placement(queue(cluster, "a"), saved)
+        firsts.append(restored.offsets.first)
+    assert saved.offsets.limit <= firsts[0] < firsts[1] - 900_000
