@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,7 +25,7 @@ from amqbroker.cli.common import (
     format_size,
     load_config,
 )
-from amqbroker.cli.output import printable
+from amqbroker.cli.output import printable, progress_stream
 
 if TYPE_CHECKING:
     from amqbroker.config import Config
@@ -222,7 +221,7 @@ def _form(keyring: Keyring | None) -> str:
 @contextmanager
 def _progress_bar(conversion: Conversion) -> Iterator[Callable[[int], None]]:
     size = conversion.total_bytes
-    with click.progressbar(length=size, label="Converting", file=sys.stderr) as bar:
+    with click.progressbar(length=size, label="Converting", file=progress_stream()) as bar:
         yield bar.update
 
 

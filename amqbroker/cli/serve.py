@@ -33,7 +33,7 @@ from amqbroker.cli.common import (
     read_config,
 )
 from amqbroker.cli.help import SectionedGroup
-from amqbroker.cli.output import printable
+from amqbroker.cli.output import guard_terminal, printable
 
 if TYPE_CHECKING:
     from amqbroker.config import Config
@@ -87,6 +87,7 @@ class _MainGroup(SectionedGroup):
         """
         if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
             sys.stdout.reconfigure(errors="replace")
+        guard_terminal()
         try:
             return super().invoke(ctx)
         except OSError as error:
