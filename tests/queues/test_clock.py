@@ -296,3 +296,14 @@ def test_a_cluster_that_started_with_a_wrong_clock_recovers_after_a_restart():
     assert ch.declare_queue("q", passive=True).message_count == 1
     cluster.advance(31)
     assert ch.declare_queue("q", passive=True).message_count == 0
+
+
+def test_a_jump_forward_does_not_expire_a_message_that_waits_for_a_retry(node, ch):
+    retries = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 50_000}
+    ch.declare_queue("q", durable=True, arguments=retries | {"x-message-ttl": 100_000})
+    send(node, b"first")
+    ch.nack(ch.get("q").tag)
+    assert node.queue("q").retrying_count() == 1
+    set_clock(node, YEAR_S)
+    node.advance(60)
+    assert ch.get_bodies("q") == [b"first"]

@@ -15,6 +15,7 @@ import gc
 import logging
 import os
 import sys
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, final
@@ -287,6 +288,7 @@ class ResourceMonitor:
         self._disk_error = ""
         self._malloc_trim = find_malloc_trim()
         self._trim_policy = TrimPolicy()
+        self._suspended_s = _suspended_s()
 
     async def run(self) -> None:
         """Measure once per second, and also measure the disk whenever the node requests it."""
@@ -394,7 +396,8 @@ class ResourceMonitor:
             resident = self._rule_out_garbage(resident, usage.used_bytes())
             runner.node.memory_measured(resident, runner.now, usage)
             await self._trim_heap(resident)
-        runner.node.check_clock(runner.now)
+        earlier_s, self._suspended_s = self._suspended_s, _suspended_s()
+        runner.node.check_clock(runner.now, self._suspended_s - earlier_s)
         await self.measure_disk()
         await self._damage_watch.poll()
         runner.end_turn()
@@ -417,6 +420,13 @@ class ResourceMonitor:
         else:
             self._disk_error = ""
             self._runner.node.disk_measured(free, self._runner.now)
+
+
+def _suspended_s() -> float:
+    """Return the time for which this machine has been suspended, or 0 if the system hides it."""
+    if not hasattr(time, "CLOCK_BOOTTIME"):
+        return 0.0
+    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
 def find_malloc_trim() -> Callable[[int], int] | None:
