@@ -61,7 +61,7 @@ def is_down(row: Mapping[str, Any]) -> bool:
 
 
 def _common_fields(row: Mapping[str, Any]) -> dict[str, Any]:
-    copied = ("vhost", "node", "reason", "forwarded", "dropped", "pending", "backlog", "waiting_s")
+    copied = ("vhost", "node", "reason", "forwarded", "pending", "backlog", "waiting_s")
     since = datetime.fromtimestamp(row["since_ms"] // 1000, UTC)
     return {
         **{name: row[name] for name in copied},

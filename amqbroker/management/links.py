@@ -34,7 +34,7 @@ STATES: Final = (STARTING, RUNNING, BLOCKED, TERMINATED, PAUSED)
 # The fields of `LinkStatus` that are columns under the same name.
 _STATUS_COLUMNS: Final = (
     *("state", "reason", "since_ms", "source_uri", "destination_uri"),
-    *("forwarded", "dropped", "pending", "remaining", "backlog", "waiting_s", "offset"),
+    *("forwarded", "pending", "remaining", "backlog", "waiting_s", "offset"),
 )
 COLUMNS: Final = (
     *("kind", "vhost", "name", "id", "node", *_STATUS_COLUMNS),
@@ -140,6 +140,7 @@ def _row(status: LinkStatus, node: str) -> Row:
         "details": {
             **spec.details,
             **({"offset_checksum": status.offset_checksum} if status.offset_checksum else {}),
+            **({"dropped": status.dropped} if status.dropped else {}),
             **({"yielding": True} if status.is_yielding else {}),
             **({"refused": True} if status.is_refused else {}),
         },

@@ -109,5 +109,4 @@ class LinkCommands:
 
 
 def _table(rows: Iterable[links.Row], columns: Sequence[str] = links.COLUMNS) -> Rows:
-    # A node of the previous release does not report every column.
-    return Rows(list(columns), ([row.get(column) for column in columns] for row in rows))
+    return Rows(list(columns), ([row[column] for column in columns] for row in rows))

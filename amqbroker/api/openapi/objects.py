@@ -417,7 +417,6 @@ _LINK_STATUS: Final = {
     **alike("vhost node", text()),
     "reason": text("Why the link has failed or is blocked."),
     "forwarded": integer("The messages that the destination has accepted."),
-    "dropped": nullable(integer("The messages that a shovel's exchange did not route.")),
     "pending": integer("The messages in flight."),
     "backlog": nullable(integer("The ready messages at the source.")),
     "waiting_s": nullable(number("How long no pending message has been confirmed.")),
@@ -436,7 +435,7 @@ LINK: Final = named(
     offset=nullable(integer("The position in a source stream.")),
     **alike("component parameter", text("Identify the parameter that defines the link.")),
     connection=text("The name of its connection."),
-    details=table("Its queues and exchanges."),
+    details=table("Its queues and exchanges, and the number of unroutable messages, `dropped`."),
 )
 SHOVEL: Final = named(
     "Shovel",
@@ -444,6 +443,7 @@ SHOVEL: Final = named(
     state=choice(LINK_STATES),
     name=text(),
     **_LINK_STATUS,
+    dropped=integer("The messages that the destination exchange did not route, if there are any."),
     timestamp=_STATE_SINCE,
     **alike("src_uri dest_uri", text("Without credentials.")),
     **alike(

@@ -18,7 +18,7 @@ from amqbroker.management.link_fields import (
     shovel_fields,
 )
 
-_PROGRESS_COLUMNS: Final = ("forwarded", "dropped", "pending", "backlog", "node", "reason")
+_PROGRESS_COLUMNS: Final = ("forwarded", "pending", "backlog", "node", "reason")
 
 _any_vhost_option = click.option("-p", "--vhost", default="", help="Only this virtual host.")
 _component_argument = click.argument(
@@ -50,7 +50,7 @@ def shovel_status(vhost: str) -> None:
     With --json, prints all fields of the HTTP API, including the URIs.
     """
     shovels = [shovel_fields(row) for row in fetch_links(SHOVEL, vhost)]
-    _print_links(shovels, "vhost", "name", "state", *_PROGRESS_COLUMNS)
+    _print_links(shovels, "vhost", "name", "state", *_PROGRESS_COLUMNS, "dropped")
 
 
 @ctl_command()

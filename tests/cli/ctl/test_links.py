@@ -5,6 +5,8 @@ The remaining link commands are run by tests/test_links_page.py.
 
 import json
 
+import pika
+
 from tests.support.admin.ctl import invoke
 from tests.support.polling import wait_until
 
@@ -29,3 +31,19 @@ def test_an_unknown_link_or_vhost_exits_with_69(linked):
     ):
         result = invoke(linked, *command)
         assert (result.exit_code, text in result.stderr) == (69, True), result.output
+
+
+def test_a_shovels_status_counts_unrouted_messages_as_dropped(running):
+    value = {"src-uri": "amqp://", "src-queue": "unrouted", "dest-uri": "amqp://"}
+    value["dest-exchange"] = "amq.direct"
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        channel = connection.channel()
+        channel.queue_declare("unrouted", durable=True)
+        channel.basic_publish("", "unrouted", b"m")
+    invoke(running, "set_parameter", "shovel", "s", json.dumps(value))
+
+    def status():
+        return json.loads(invoke(running, "shovel_status", "--json").stdout)[0]
+
+    wait_until(lambda: status().get("dropped") == 1, "the message counts as dropped")
+    assert status()["forwarded"] == 0

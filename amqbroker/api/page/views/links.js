@@ -71,7 +71,7 @@ const PROGRESS_COLUMNS = [
     cell: (row) => [
       optional(row.rate, rate),
       h("small", {}, `${number(row.forwarded)} total`),
-      row.dropped > 0 && h("small", {}, `${number(row.dropped)} dropped`),
+      row.details.dropped > 0 && h("small", {}, `${number(row.details.dropped)} dropped`),
     ],
   },
   {
