@@ -30,8 +30,8 @@ _ROUND_PREFIX: Final = -1
 class FollowRequest:
     """FOLLOW, which asks a mirror which messages it has. `version` is the placement to await.
 
-    `added_bytes` is the disk space that the mirror must have (replication/disk_budget.py). Release
-    0.10 omits it.
+    `added_bytes` is the disk space that the mirror must have (replication/disk_budget.py). It is
+    omitted if it is 0.
     """
 
     __slots__ = ("added_bytes", "leader", "queue_id", "received_at", "round", "term", "version")
@@ -47,7 +47,8 @@ class FollowRequest:
         self.received_at = 0.0
 
     def pack(self) -> bytes:
-        return pack_integers(self.queue_id, self.term, self.round, self.version, self.added_bytes)
+        body = pack_integers(self.queue_id, self.term, self.round, self.version)
+        return body + pack_integers(self.added_bytes) if self.added_bytes else body
 
     @staticmethod
     def read(unpacker: Unpacker) -> FollowRequest:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import secrets
 import time
+from functools import reduce
 from pathlib import Path
-from typing import Final, final
+from typing import Final, cast, final
 
 import msgspec
 from msgspec import Struct
@@ -150,6 +151,10 @@ class Changes:
     def _merge_config(self, path: Path, old: str, new: str, current: str) -> str:
         generated, wanted, present = map(read_settings, (old, new, current))
         edits, changes = differences(generated, present), differences(generated, wanted)
+        for key in edits.keys() & changes.keys():
+            if key not in wanted and generated[key] == str(_default_of(key)):
+                # The bundle has only stopped repeating a default, so the edit stays.
+                del changes[key]
         forced: Settings = {("users",): present.get(("users",))}
         if self.has_new_keys:
             forced |= {key: wanted.get(key) for key in _SECRETS}
@@ -176,6 +181,10 @@ class Changes:
                 + ("restore it" if self.record else "delete the section")
             )
         return config
+
+
+def _default_of(key: tuple[str, ...]) -> object:
+    return reduce(lambda section, name: getattr(section, name, None), key, cast("object", Config()))
 
 
 def read_record(path: Path, remedy: str = "delete it, and install again") -> Record | None:

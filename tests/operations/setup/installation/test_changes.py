@@ -165,6 +165,18 @@ def test_a_backup_of_the_directory_must_repeat_a_revocation():
 
 
 @pytest.mark.long
+def test_an_edit_stays_if_the_bundle_stops_repeating_the_default():
+    run("init east a b c")
+    Path("east/settings.yaml").write_text("cluster: {copies: 3}")
+    run("update east")
+    install()
+    edit("copies: 3", "copies: 1")
+    Path("east/settings.yaml").write_text("log: {level: info}")
+    run("update east")
+    assert (changes().conflicts, changes().config.cluster.copies) == ([], 1)
+
+
+@pytest.mark.long
 def test_overwriting_an_edit_keeps_the_users_and_the_other_edits():
     run("init east a b c")
     install()
