@@ -17,6 +17,7 @@ from amqbroker.queues.replication.consumer_order import key_of, was_active
 from amqbroker.queues.replication.marks import Marks
 from amqbroker.queues.replication.replica import attach
 from amqbroker.queues.stored_state import load_state, save_state, state_names
+from amqbroker.queues.streams.subscription import name_of
 from amqbroker.queues.waiting.due_times import PAGE_INDEXES, waiting_indexes
 from amqbroker.store.ranges import difference
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from amqbroker.queues.queue import Queue
 
 PREFIX: Final = "consumer."
+# A stream records only the active consumer of each name.
+STREAM_PREFIX: Final = "reader."
 # The most messages of a line that a new leader reserves for the consumers of a silent node.
 ESTIMATE_MAX: Final = 32_768
 # The margin for the acks of a consumer in flight, and the most delayed messages that are skipped.
@@ -42,6 +45,8 @@ class ConsumerRecord(NamedTuple):
     link_name: str
     # The most messages that the consumer can hold.
     capacity: int
+    # The consumer's name in a stream. Only the records of streams store this field.
+    stream_name: str = ""
 
     def name(self) -> str:
         return f"{self.client_id}.{self.channel_number}.{self.tag}"
@@ -49,19 +54,27 @@ class ConsumerRecord(NamedTuple):
 
 def save_record(consumer: Consumer, *, has_left: bool = False) -> None:
     """Store or delete the record of a consumer that has joined, returned or left."""
-    queue = consumer.queue
-    if queue.replicator is not None and queue.stream is None and not queue.deleted:
-        record = None if has_left else consumer.record()
-        # A link moves to the next leader, instead of returning.
-        is_needed = record is not None and record.client_id < FIRST_LINK_CLIENT_ID
-        data = json.dumps(record).encode() if is_needed else b""
-        save_state(queue, PREFIX + key_of(consumer.cluster_wide_name()).hex(), data)
+    queue, progress = consumer.queue, consumer.progress
+    if queue.replicator is None or queue.deleted:
+        return
+    record, data = None if has_left else consumer.record(), b""
+    # A link moves to the next leader, instead of returning.
+    if record is not None and record.client_id < FIRST_LINK_CLIENT_ID:
+        if queue.stream is None:
+            data = json.dumps(record[:-1]).encode()
+        elif progress is not None and progress.is_active:
+            data = json.dumps([*record[:-1], name_of(consumer.arguments)]).encode()
+    save_state(queue, _prefix_of(queue) + key_of(consumer.cluster_wide_name()).hex(), data)
+
+
+def _prefix_of(queue: Queue) -> str:
+    return PREFIX if queue.stream is None else STREAM_PREFIX
 
 
 def take_records(queue: Queue) -> list[ConsumerRecord]:
     """Delete and return the records of earlier leaders."""
     records: list[ConsumerRecord] = []
-    for name in state_names(queue, PREFIX):
+    for name in state_names(queue, _prefix_of(queue)):
         record = ConsumerRecord(*json.loads(load_state(queue, name)))
         is_standby = queue.consumers.is_single_active and not was_active(queue, record.name())
         records.append(record._replace(capacity=0) if is_standby else record)
@@ -78,7 +91,12 @@ def estimate_deliveries(
 ) -> list[tuple[int, int]]:
     """Return each line's oldest unclaimed messages that the leader before `term` may have delivered
     to these consumers.
+
+    Return none if the queue has groups: a message that is reserved by mistake would stop its
+    group, and one whose key is on disk would be overtaken.
     """
+    if queue.rules.group_header or queue.stream is not None:
+        return []
     count = min(sum([e.capacity + min(e.capacity, ACKS_MAX) for e in records]), ESTIMATE_MAX)
     scan_max = count + len(claimed) + DELAYED_MAX
     found: list[tuple[int, int]] = []

@@ -20,6 +20,7 @@ from mypy_extensions import i64
 from amqbroker.message import IN_STREAM, RELEASED_MESSAGE, Message
 from amqbroker.queues.consumers import Consumer
 from amqbroker.queues.entry import QueueEntry
+from amqbroker.queues.replication.consumer_records import save_record
 from amqbroker.queues.streams.checkpoint import Bookmark, Checkpoint
 from amqbroker.queues.streams.progress import Progress
 from amqbroker.queues.streams.reader import Reader
@@ -382,6 +383,7 @@ class Cursors:
                 self._must_activate = True
             else:
                 cursor.activate(bookmarks[name])
+                save_record(cursor.consumer)
 
 
 def _held_count(consumer: Consumer) -> i64:
