@@ -160,10 +160,8 @@ def entries(document: Document) -> Iterator[tuple[str, dict[str, Any]]]:
         for entry in document[section]:
             names = {key: entry[key] for key in NAMES if key in entry and key not in compared}
             values = {key: plain(entry.get(key)) for key in compared}
-            if section == "users" and entry.get("amqbroker_password_hash") is None:
+            if section == "users":
                 values["password_hash"] = entry["password_hash"]
-            elif section == "users":
-                values["password_hash"] = ""
             yield f"{section} {names}", values
 
 

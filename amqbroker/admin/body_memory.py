@@ -1,4 +1,4 @@
-"""Refuses a `get` or `peek` whose response would exceed the memory of the machine or container.
+"""Refuses a `get`, `peek` or lease whose response would exceed the memory of the machine.
 
 The check precedes the request, because even a requeue changes a message. A request that is not
 evidently small therefore reads its messages twice.
@@ -86,7 +86,12 @@ class BodyMemory:
             return Claim(0)
         first = _Sizes(count, size_of)
         await run_search(self._runner, Search(self._runner.node.broker, queue, selection, first))
-        sizes = [first.by_position[each.position] for each in first.matches]
+        return await self.claim_sizes(
+            queue, [first.by_position[each.position] for each in first.matches]
+        )
+
+    async def claim_sizes(self, queue: Queue, sizes: list[int]) -> Claim:
+        """Claim the memory for rows of these sizes, or raise ManagementError."""
         if _count_within(sizes, self._free_bytes()) < len(sizes) and (trim := find_malloc_trim()):
             await anyio.to_thread.run_sync(trim, 0)
         free = self._free_bytes()

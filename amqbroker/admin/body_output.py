@@ -20,8 +20,10 @@ if TYPE_CHECKING:
     from amqbroker.server.loop.runner import Runner
 
 BODY_COMMANDS: Final = ("get", "peek", "lease_messages")
-# The default length at which returned message bodies are truncated.
-DEFAULT_BODY_BYTES_MAX: Final = 1024 * 1024
+# The default `body_bytes_max`, which no body reaches.
+WHOLE_BODY: Final = 2**40
+# The assumed size of a body on another node.
+REMOTE_BODY_BYTES: Final = 1024 * 1024
 # A body exists as bytes, as text and as JSON.
 COPIES: Final = 3
 # A reservation ends after this time. The request may be a long poll, or wait for a leader whose own
@@ -89,7 +91,7 @@ def _expected_bytes(broker: Broker, arguments: Mapping[str, object]) -> int:
     """Estimate the size of the requested bodies. The command reports invalid arguments."""
     vhost = broker.vhosts.get(str(arguments.get("vhost")))
     queue = None if vhost is None else vhost.queues.get(str(arguments.get("name")))
-    count, size = arguments.get("count", 1), arguments.get("body_bytes_max", DEFAULT_BODY_BYTES_MAX)
+    count, size = arguments.get("count", 1), arguments.get("body_bytes_max", WHOLE_BODY)
     if queue is None or not isinstance(count, int) or not isinstance(size, int):
         return 0
     if queue.role != REMOTE_LEADER:
@@ -99,4 +101,6 @@ def _expected_bytes(broker: Broker, arguments: Mapping[str, object]) -> int:
     elif arguments.get("wait_s"):
         # A long poll would reserve memory although the queue is probably empty.
         return 0
+    else:
+        size = min(size, REMOTE_BODY_BYTES)
     return max(count * size, 0)

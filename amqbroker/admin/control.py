@@ -30,7 +30,6 @@ import json
 import logging
 import os
 import pwd
-import re
 import socket
 import ssl
 import struct
@@ -48,7 +47,7 @@ from amqbroker.admin.address import CONTROL_VERSION, socket_address
 from amqbroker.admin.audit import ACTOR
 from amqbroker.admin.body_output import BODY_COMMANDS, PendingResponse, reserved_output
 from amqbroker.admin.coverage import recording_omissions
-from amqbroker.admin.large_json import parse_json
+from amqbroker.admin.large_json import LoneSurrogateError, parse_json
 from amqbroker.admin.registry import Commands, Result, Rows, next_rows
 from amqbroker.core.events.audit import Actor
 from amqbroker.management.errors import REFUSED, ManagementError
@@ -72,10 +71,6 @@ Send = Callable[[bytes], Awaitable[None]]
 
 logger = logging.getLogger("amqbroker")
 
-# Matches JSON that may contain surrogates. A request with a lone surrogate is rejected, unless the
-# surrogate is a "surrogateescape" code for a byte of a non-UTF-8 name.
-_POSSIBLE_SURROGATE: Final = re.compile(rb"\\u[dD][89a-fA-F]|\xed[\xa0-\xbf]")
-
 
 @final
 class Request:
@@ -94,9 +89,7 @@ async def read_request(line: bytes) -> Request:
     """Parse a request line. Raises ManagementError if it is malformed."""
     try:
         request = await parse_json(line)
-        if _POSSIBLE_SURROGATE.search(line):
-            json.dumps(request, ensure_ascii=False).encode("utf-8", "surrogateescape")
-    except UnicodeEncodeError:
+    except LoneSurrogateError:
         raise ManagementError(BAD_REQUEST, "a request must not contain lone surrogates") from None
     except (ValueError, RecursionError):
         raise ManagementError(BAD_REQUEST, "a request must be a JSON object on one line") from None

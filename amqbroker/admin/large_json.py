@@ -18,23 +18,46 @@ from amqbroker.server.loop.time_slices import collect
 # A shorter document is parsed at once, in a few milliseconds.
 LARGE_BYTES_MIN: Final = 256 * 1024
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
+# Matches JSON that may have a lone surrogate, but not the pair that stands for an emoji.
+_UNPAIRED_SURROGATE: Final = re.compile(
+    rb"\\u[dD](?:[89abAB]..(?!\\u[dD][c-fC-F])|[c-fC-F](?<!\\u[dD][89abAB]..\\u..))"
+    rb"|\xed[\xa0-\xbf]"
+)
 _DECODER: Final = json.JSONDecoder()
 
 # A parser that yields where it may be interrupted, and returns a value and the position after it.
 Steps = Generator[None, None, tuple[object, int]]
 
 
+class LoneSurrogateError(ValueError):
+    """A string is not text. The surrogates that escape the bytes of a name do count as text."""
+
+
+def parse_small_json(data: bytes) -> object:
+    """Like `parse_json`, but without a pause."""
+    return _encodable(json.loads(data), data)
+
+
+def _encodable(value: object, data: bytes) -> object:
+    if _UNPAIRED_SURROGATE.search(data):
+        try:
+            json.dumps(value, ensure_ascii=False).encode("utf-8", "surrogateescape")
+        except UnicodeEncodeError:
+            raise LoneSurrogateError("a string contains a lone surrogate") from None
+    return value
+
+
 async def parse_json(data: bytes) -> object:
     """Return the result of `json.loads`. Raises ValueError or RecursionError, as that does."""
     if len(data) < LARGE_BYTES_MIN:
-        return json.loads(data)
+        return parse_small_json(data)
     text = data.decode(json.detect_encoding(data), "surrogatepass")
     await anyio.lowlevel.checkpoint()
     [(value, end)] = await collect(_document(text))
     end = _skip_whitespace(text, end)
     if end < len(text):
         raise json.JSONDecodeError("Extra data", text, end)
-    return value
+    return _encodable(value, data)
 
 
 def _document(text: str) -> Iterator[tuple[object, int] | None]:

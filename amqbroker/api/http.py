@@ -12,7 +12,7 @@ from typing import Any, Final, final
 
 import msgspec
 
-from amqbroker.admin.large_json import LARGE_BYTES_MIN, parse_json
+from amqbroker.admin.large_json import LARGE_BYTES_MIN, parse_json, parse_small_json
 from amqbroker.auth.users import User
 
 # A JSON object.
@@ -139,6 +139,19 @@ class Request:
         """Return whether a query parameter is `true`."""
         return self.query.get(name) == "true"
 
+    def conditions(self, *names: str) -> list[bool]:
+        """Return the conditions of a deletion, such as `if-empty`.
+
+        Raise 400 for a misspelt name or value, which would make the deletion unconditional.
+        """
+        for name, value in self.query.items():
+            if name in names and value.lower() not in ("true", "false"):
+                raise bad_request(f"{name} must be true or false, not '{value[:40]}'")
+            if name not in names and name.lower().startswith("if"):
+                known = f"use {' or '.join(names)}" if names else "this request takes none"
+                raise bad_request(f"unknown condition '{name[:40]}': {known}")
+        return [self.query.get(name, "").lower() == "true" for name in names]
+
     def number(self, name: str, default: int, largest: int) -> int:
         """Return a query parameter as an integer from 1 to `largest`, or raise 400."""
         text = self.query.get(name, "")
@@ -153,7 +166,7 @@ class Request:
         if self.body.strip() in (b"", b"null"):
             return JsonFields({})
         with _as_bad_json():
-            return _fields_of(json.loads(self.body))
+            return _fields_of(parse_small_json(self.body))
 
     async def large_document(self) -> JsonFields:
         """Return `document()`, but parse a large body in time slices."""

@@ -105,6 +105,7 @@ ROUTES: Final[list[Route]] = [
     Route("nodes/{name}/memory", MONITORING, GET=nodes.node_memory),
     Route("extensions", MANAGEMENT, GET=nodes.extensions),
     Route("auth", MANAGEMENT, GET=nodes.auth),
+    Route("auth/hash_password/{password}", ADMINISTRATOR, GET=administration.hash_password),
     Route("whoami", MANAGEMENT, GET=administration.whoami),
     Route("feature-flags", MANAGEMENT, GET=nodes.feature_flags),
     Route("feature-flags/{name}/enable", ADMINISTRATOR, PUT=nodes.enable_feature_flag),

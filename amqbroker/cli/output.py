@@ -139,8 +139,7 @@ def format_rows(columns: list[str], rows: list[Row], form: str, has_headers: boo
     """
     if form == "json":
         objects = [dict(zip(columns, row, strict=True)) for row in rows]
-        text = printable(json.dumps(objects, ensure_ascii=False, indent=1))
-        return _for_terminal(text, _JSON_ESCAPES)
+        return _for_terminal(json_document(objects), _JSON_ESCAPES)
     if form == "table":
         return _format_table(columns, [list(map(format_cell, row)) for row in rows], has_headers)
     headers = [columns] if has_headers else []
@@ -236,6 +235,12 @@ def format_cell(value: object) -> str:
     if value is None:
         return ""
     return printable(json.dumps(value, ensure_ascii=False))
+
+
+def json_document(value: object) -> str:
+    """Format JSON, with escapes for the bytes of names that are not UTF-8, as the HTTP API does."""
+    text = json.dumps(value, ensure_ascii=False, indent=1)
+    return text.encode(errors="backslashreplace").decode()
 
 
 def printable(text: str) -> str:

@@ -27,6 +27,7 @@ import sys
 from collections.abc import Iterable, Sequence
 from inspect import signature
 from itertools import pairwise
+from pathlib import Path
 from typing import Any, TextIO
 from urllib.parse import quote, urlsplit
 
@@ -77,7 +78,22 @@ COMMANDS = {
 # Arguments whose values are parsed as JSON.
 JSON = ("arguments", "definition", "value", "properties", "priority")
 # Arguments whose values are parsed as booleans.
-FLAGS = ("auto_delete", "durable", "internal", "tracing")
+FLAGS = ("auto_delete", "durable", "internal", "tracing", "if_empty", "if_unused")
+# The arguments of each command, besides `vhost`. For `declare`, also those in the resource's path
+# and its required ones.
+KNOWN_ARGUMENTS = {
+    "exchange": "durable auto_delete internal arguments",
+    "queue": "durable auto_delete arguments node queue_type",
+    "vhost": "tracing description tags default_queue_type",
+    "user": "password password_hash hashing_algorithm",
+    "policy": "priority apply-to",
+    "operator_policy": "priority apply-to",
+    "binding": "source destination destination_type routing_key arguments properties_key",
+    "publish": "routing_key exchange payload payload_encoding properties",
+    "get": "queue count ackmode encoding payload_file truncate",
+}
+# The conditions with which each resource can be deleted.
+CONDITIONS = {"queue": "if_empty if_unused", "exchange": "if_unused"}
 FORMATS = ("table", "tsv", "long", "kvp", "bash", "raw_json", "pretty_json")
 # The options with which rabbitmqadmin 2 gives a command its arguments.
 ARGUMENTS_2 = (
@@ -115,11 +131,9 @@ def convert_version_2(argv: Sequence[str]) -> Sequence[str]:
     if not given or any(word[:1] != "-" and "=" in word for word in rest):
         return argv
     if "file" in given:
+        if any(word.startswith(("-V", "--vhost")) for word in (*before, *rest)):
+            raise CommandError(f"this form covers all virtual hosts: use `-V NAME {verb} FILE`")
         return [*before, *rest, "--vhost=", verb, given["file"]]  # for all virtual hosts
-    if kind == "binding" and verb == "delete":
-        if json.loads(given.get("arguments", "{}")):
-            raise CommandError("use `delete binding` with properties_key= from `list bindings`")
-        given["properties_key"] = quote(given.get("routing_key", ""), safe="") or "~"
     defaults = {"exchange": {"type": "direct"}, "user": {"tags": ""}}.get(kind, {})
     names = {"username": "user", "apply_to": "apply-to"}
     names |= {"type": "queue_type"} if kind == "queue" else {}
@@ -168,7 +182,7 @@ def read_options(argv: Sequence[str]) -> argparse.Namespace:
     add("words", nargs="*", metavar="command", help="list, show, declare, delete, purge, ...")
     file = configparser.ConfigParser()
     known, _ = parser.parse_known_args(argv)
-    file.read(known.config)
+    file.read(known.config, "utf-8-sig")
     if file.has_section(known.node):
         section = file[known.node]
         flags = {name for name in section if isinstance(getattr(known, name, None), bool)}
@@ -228,6 +242,8 @@ class Broker:
             raise CommandError(f"Could not connect to {address}: {error}") from None
         finally:
             connection.close()
+        for line in json.loads(response.headers.get("X-Import-Warnings", "[]")):
+            sys.stderr.write(_for_terminal(f"warning: {line}\n", sys.stderr))
         if response.status == 404 and method == "DELETE" and options.idempotently:
             return None
         if response.status >= 400:
@@ -242,14 +258,18 @@ def _error_reason(data: str) -> str:
         return data
 
 
-def read_arguments(words: Iterable[str]) -> Arguments:
-    """Parse a command's `name=value` arguments."""
+def read_arguments(words: Iterable[str], known: str) -> Arguments:
+    """Parse a command's `name=value` arguments, whose names must be among the `known` words."""
     found: Arguments = {}
     for word in words:
         name, equals, text = word.partition("=")
         if not equals:
             raise CommandError(f"'{word}' is not of the form name=value")
+        if name not in (names := sorted(set(known.split()))):
+            raise CommandError(f"unknown argument '{name}'; choose from {', '.join(names)}")
         if name in FLAGS:
+            if text.lower() not in ("true", "false"):
+                raise CommandError(f"{name} must be true or false, not '{text}'")
             found[name] = text.lower() == "true"
         elif name in JSON:
             try:
@@ -269,7 +289,7 @@ def fill_path(pattern: str, arguments: Arguments) -> str:
             name = part[1:-1]
             if name not in arguments:
                 raise CommandError(f"the argument {name}= is missing")
-            part = quote(str(arguments.pop(name)), safe="")
+            part = quote(str(arguments.pop(name)), safe="", errors="surrogateescape")
         parts.append(part)
     return "/".join(parts)
 
@@ -286,9 +306,9 @@ class Commands:
         if not self.options.quiet:
             echo(text)
 
-    def with_vhost(self, words: Iterable[str]) -> Arguments:
+    def with_vhost(self, words: Iterable[str], known: str) -> Arguments:
         """Parse the arguments and add the default virtual host."""
-        return {"vhost": self.options.vhost or "/", **read_arguments(words)}
+        return {"vhost": self.options.vhost or "/", **read_arguments(words, f"vhost {known}")}
 
     def list(self, kind: str, *columns: str) -> None:
         """List the resources of one type."""
@@ -346,7 +366,7 @@ class Commands:
 
     def declare(self, kind: str, *words: str) -> None:
         """Create a resource."""
-        arguments = self.with_vhost(words)
+        arguments = self.with_vhost(words, _arguments_of(kind))
         if kind == "binding":
             arguments["kind"] = arguments.pop("destination_type", "queue")[0]
             self.broker.request("POST", fill_path(BINDING, arguments), arguments)
@@ -370,10 +390,15 @@ class Commands:
 
     def delete(self, kind: str, *words: str) -> None:
         """Delete a resource."""
-        arguments = self.with_vhost(words)
+        conditions = CONDITIONS.get(kind, "")
+        arguments = self.with_vhost(words, f"{_arguments_of(kind)} {conditions}")
         if kind == "binding":
             arguments["kind"] = arguments.pop("destination_type", "queue")[0]
-            arguments.setdefault("properties_key", "~")
+            if "properties_key" not in arguments:
+                if arguments.get("arguments"):
+                    raise CommandError("give the properties_key= that `list bindings` shows")
+                key = quote(arguments.get("routing_key", ""), safe="").replace("~", "%7E")
+                arguments["properties_key"] = key or "~"
             path = fill_path(BINDING, arguments)
             # The key is already percent-encoded, as printed by `list bindings`.
             path += f"/{quote(arguments['properties_key'], safe='%')}"
@@ -383,27 +408,33 @@ class Commands:
             raise CommandError(
                 f"cannot delete '{kind}'; choose from {', '.join([*RESOURCES, 'binding'])}"
             )
-        self.broker.request("DELETE", path)
+        query = [f"{x.replace('_', '-')}=true" for x in conditions.split() if arguments.get(x)]
+        self.broker.request("DELETE", f"{path}?{'&'.join(query)}")
         self.info(f"{kind} deleted")
 
-    def close(self, _create_connection: str, *words: str) -> None:
+    def close(self, kind: str, *words: str) -> None:
         """Close a connection."""
-        self.broker.request("DELETE", fill_path("connections/{name}", read_arguments(words)))
+        if kind != "connection":
+            raise CommandError("only a connection can be closed")
+        arguments = read_arguments(words, "name")
+        self.broker.request("DELETE", fill_path("connections/{name}", arguments))
         self.info("connection closed")
 
-    def purge(self, _queue: str, *words: str) -> None:
+    def purge(self, kind: str, *words: str) -> None:
         """Delete a queue's ready messages."""
-        self.broker.request(
-            "DELETE", fill_path("queues/{vhost}/{name}/contents", self.with_vhost(words))
-        )
+        if kind != "queue":
+            raise CommandError("only a queue can be purged")
+        arguments = self.with_vhost(words, "name")
+        self.broker.request("DELETE", fill_path("queues/{vhost}/{name}/contents", arguments))
         self.info("queue purged")
 
     def publish(self, *words: str) -> None:
         """Publish a message. The payload defaults to standard input."""
-        arguments = {"exchange": "amq.default", "properties": {}, **self.with_vhost(words)}
+        arguments: Arguments = {"exchange": "amq.default", "properties": {}}
+        arguments |= self.with_vhost(words, KNOWN_ARGUMENTS["publish"])
         arguments.setdefault("payload_encoding", "string")
         if "payload" not in arguments:
-            arguments["payload"] = sys.stdin.read()
+            arguments["payload"] = sys.stdin.buffer.read().decode(errors="surrogateescape")
         path = fill_path("exchanges/{vhost}/{exchange}/publish", arguments)
         if self.broker.request("POST", path, arguments)["routed"]:
             self.info("Message published")
@@ -412,20 +443,42 @@ class Commands:
 
     def get(self, *words: str) -> None:
         """Fetch messages from a queue."""
-        arguments = {"count": "1", "ackmode": "ack_requeue_true", **self.with_vhost(words)}
-        arguments.setdefault("encoding", "auto")
-        file = arguments.pop("payload_file", None)
-        found = self.broker.request(
-            "POST", fill_path("queues/{vhost}/{queue}/get", arguments), arguments
-        )
+        arguments = {"count": "1", "ackmode": "ack_requeue_true", "encoding": "auto"}
+        arguments |= self.with_vhost(words, KNOWN_ARGUMENTS["get"])
+        file, is_removed = arguments.pop("payload_file", ""), arguments["ackmode"].endswith("false")
+        path = fill_path("queues/{vhost}/{queue}/get", arguments)
+        # The output may be the only copy of the messages, so check first that it can hold them.
+        if file and arguments["count"] != "1":
+            raise CommandError("payload_file holds one message: omit count")
+        if file and file != "-":
+            os.close(os.open(file, os.O_WRONLY | os.O_CREAT, 0o600))
+        if is_removed and not file and self.options.format == "bash":
+            raise CommandError("the format bash omits the bodies: choose another")
+        found = self.broker.request("POST", path, arguments)
         if file and found:
             body = found[0]["payload"]
             is_text = found[0]["payload_encoding"] == "string"
-            write_private(file, body.encode() if is_text else base64.b64decode(body))
-            self.info(f"Written to '{file}'")
+            self._write(
+                file, body.encode() if is_text else base64.b64decode(body), f"Written to '{file}'"
+            )
             return
+        for each in found if is_removed and self.options.format == "tsv" else ():
+            if (
+                each["payload_encoding"] == "string"
+                and _tsv_cell(each["payload"]) != each["payload"]
+            ):
+                each["payload"] = base64.b64encode(each["payload"].encode()).decode()
+                each["payload_encoding"] = "base64"
         columns = "routing_key exchange message_count payload payload_bytes payload_encoding"
-        self.show_rows(found, [*columns.split(), "redelivered"])
+        self.show_rows(found, [*columns.split(), "redelivered", "properties"])
+
+    def _write(self, file: str, content: bytes, success: str) -> None:
+        """Write to a file, or to standard output for `-`."""
+        if file == "-":
+            sys.stdout.buffer.write(content)
+        else:
+            write_private(file, content)
+            self.info(success)
 
     def _definitions_path(self) -> str:
         vhost = self.options.vhost
@@ -434,15 +487,20 @@ class Commands:
     def export(self, file: str) -> None:
         """Write definitions to a file."""
         found = self.broker.request("GET", self._definitions_path())
-        write_private(file, json.dumps(found, indent=2).encode())
-        self.info(f'Exported definitions for {self.options.hostname} to "{file}"')
+        success = f'Exported definitions for {self.options.hostname} to "{file}"'
+        self._write(file, json.dumps(found, indent=2).encode(), success)
 
     def import_(self, file: str) -> None:
         """Read definitions from a file."""
-        with open(file, encoding="utf-8") as source:
-            found = json.load(source)
+        found = json.loads(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
         self.broker.request("POST", self._definitions_path(), found)
         self.info(f'Uploaded definitions from "{file}" to {self.options.hostname}')
+
+
+def _arguments_of(kind: str) -> str:
+    """Return the arguments with which a resource is declared."""
+    path, required = RESOURCES.get(kind, ("{name}", ""))
+    return " ".join([*re.findall(r"{(\w+)}", path), required, KNOWN_ARGUMENTS.get(kind, "")])
 
 
 def echo(text: str) -> None:

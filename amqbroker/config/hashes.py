@@ -7,13 +7,17 @@ Two formats are accepted:
 
 RabbitMQ's digest is SHA-256, SHA-512 or MD5, identified by its length. auth/passwords.py creates
 hashes and verifies passwords.
+
+The HTTP API and exports show an argon2id hash as base64 too. RabbitMQ imports that as a hash that
+matches no password, and a client that knows only RabbitMQ's fields can write it back.
 """
 
 from __future__ import annotations
 
 import binascii
 import re
-from base64 import b64decode
+from base64 import b64decode, b64encode
+from contextlib import suppress
 from typing import Final
 
 ARGON2_PREFIX: Final = "$argon2id$"
@@ -61,6 +65,19 @@ def check_hash(stored: str) -> None:
 def is_argon2(stored: str) -> bool:
     """Return whether this is an argon2id hash. RabbitMQ's hashes are base64 and contain no `$`."""
     return stored.startswith(ARGON2_PREFIX)
+
+
+def shown_hash(stored: str) -> str:
+    """Return a stored hash as the base64 text that RabbitMQ's formats require."""
+    return b64encode(stored.encode()).decode() if is_argon2(stored) else stored
+
+
+def stored_hash(given: str) -> str:
+    """Reverse `shown_hash`. Any other text is returned as it is."""
+    with suppress(ValueError):
+        if is_argon2(decoded := b64decode(given, validate=True).decode("ascii")):
+            return decoded
+    return given
 
 
 def _check_rabbitmq_hash(stored: str) -> None:

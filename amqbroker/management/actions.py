@@ -27,7 +27,7 @@ from amqbroker.management.errors import (
     refused_error,
 )
 from amqbroker.management.listings.listing import connection_pid
-from amqbroker.management.lookup import find_vhost
+from amqbroker.management.lookup import check_short_string, find_vhost
 from amqbroker.management.values import field_value_error, table_to_json
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.hidden_headers import without_hidden_headers
@@ -35,7 +35,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.states import is_empty
 from amqbroker.sessions.client import Client
-from amqbroker.wire.properties import PERSISTENT, SHORT_STRING_MAX, decode_properties, encode_header
+from amqbroker.wire.properties import PERSISTENT, decode_properties, encode_header
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
@@ -174,9 +174,8 @@ def make_message(
 
 
 def _encode_short_string(label: str, text: str) -> bytes:
+    check_short_string(label, text)
     raw = text.encode("utf-8", "surrogateescape")
-    if len(raw) > SHORT_STRING_MAX:
-        raise ManagementError(BAD_ARGUMENT, f"the {label} is longer than {SHORT_STRING_MAX} bytes")
     return bytes([len(raw)]) + raw
 
 

@@ -34,6 +34,15 @@ def check_name(kind: str, name: str) -> None:
         )
 
 
+def check_short_string(label: str, text: str) -> None:
+    """Reject a name or a key that AMQP cannot carry."""
+    size = len(text.encode("utf-8", "surrogateescape"))
+    if size > SHORT_STRING_MAX:
+        raise ManagementError(
+            BAD_ARGUMENT, f"the {label} has {size} bytes, but the limit is {SHORT_STRING_MAX}"
+        )
+
+
 def check_tags(tags: Sequence[str]) -> None:
     """Reject tags that are not valid names."""
     for tag in tags:

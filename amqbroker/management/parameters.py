@@ -60,7 +60,7 @@ def set_parameter(
     _check_identity(component, name)
     text = encode_value(value)
     old = found.parameters.get((component, name))
-    if old is not None and old.is_legacy and not author and json.loads(old.text) == value:
+    if old is not None and _is_written_back(old, value, author):
         return found.last_change_position(encoding.parameter_key(vhost, component, name))
     check_link(broker, vhost, component, name, value, author)
     is_paused = old is not None and old.is_paused and not old.is_legacy
@@ -118,6 +118,14 @@ def set_paused(
         check_link(broker, vhost, component, name, value, author)
     new = Parameter(old.text, author if old.is_legacy else old.author, paused)
     return _store(broker, found, component, name, new)
+
+
+def _is_written_back(old: Parameter, value: object, author: str) -> bool:
+    """Return whether a value is the stored one as it was listed, and must not replace it."""
+    stored = json.loads(old.text)
+    if value == stored:
+        return old.is_legacy and not author
+    return value == without_secrets(stored)
 
 
 def check_link(

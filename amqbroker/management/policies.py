@@ -20,6 +20,7 @@ from amqbroker.management.erlang import json_term
 from amqbroker.management.errors import BAD_ARGUMENT, NOT_FOUND, REFUSED, ManagementError, Reason
 from amqbroker.management.lookup import check_name, find_vhost, is_text
 from amqbroker.management.policy_settings import INTEGER_MAX, definition_error
+from amqbroker.queue_options import OPERATOR_POLICY_KEYS, POLICY_KEYS
 from amqbroker.queues.rules.policies import ALL, APPLY_TO, Policies, Policy, effective_definition
 
 VALIDATION_FAILED: Final = "Validation failed\n\n"
@@ -85,6 +86,16 @@ def policy_of_exchange(vhost: VirtualHost, exchange: Exchange) -> dict[str, obje
     )
 
 
+def _error_beside_imported_keys(
+    definition: Table, stored: Policy | None, operator: bool
+) -> Reason | None:
+    """Validate a definition, which may keep the unknown keys that an import has stored."""
+    known = OPERATOR_POLICY_KEYS if operator else POLICY_KEYS
+    kept = () if stored is None else stored.definition
+    rest = {key: value for key, value in definition.items() if key in known or key not in kept}
+    return definition_error(rest, operator) if rest or not definition else None
+
+
 def _validate_and_set(
     broker: Broker,
     vhost: str,
@@ -101,7 +112,8 @@ def _validate_and_set(
     checked: Table = {}
     if isinstance(definition, Mapping):
         checked = dict(definition)
-        error = definition_error(checked, operator)
+        stored = (found.operator_policies if operator else found.policies).by_name.get(name)
+        error = _error_beside_imported_keys(checked, stored, operator)
         if error is not None:
             errors.append(error)
     else:

@@ -14,6 +14,7 @@ from typing import Final
 from amqbroker.management.erlang import json_term, pairs_term
 from amqbroker.management.errors import Reason
 from amqbroker.management.lookup import is_text
+from amqbroker.management.values import overlong_name
 from amqbroker.queue_options import (
     ALWAYS,
     BOOLEAN,
@@ -26,6 +27,7 @@ from amqbroker.queue_options import (
 from amqbroker.queues.rules.arguments import NO_RETRY, RATE_OF_BURST, unused_cache_limit
 from amqbroker.text.patterns import Pattern, PatternError
 from amqbroker.text.spelling import did_you_mean
+from amqbroker.wire.properties import SHORT_STRING_MAX
 
 INTEGER_MAX: Final = 2**63 - 1
 # The policy keys of RabbitMQ 3's mirrored queues, which `_mirroring_error` validates as a group.
@@ -58,6 +60,9 @@ def definition_error(definition: Mapping[str, object], operator: bool) -> Reason
             return _invalid_value_reason(
                 f"{json_term(value)} is not a valid {option.policy_noun}", key, value
             )
+    if key := overlong_name(given):
+        text = f"{key} is longer than {SHORT_STRING_MAX} bytes"
+        return Reason(text, text)
     error = _retry_error(given) or _burst_error(given)
     error = error or _federation_error(given) or _mirroring_error(given)
     if error is not None:

@@ -21,7 +21,7 @@ from amqbroker.management.errors import (
     invalid_request_error,
 )
 from amqbroker.management.session import administrator
-from amqbroker.management.values import field_value_error
+from amqbroker.management.values import arguments_error
 from amqbroker.queue_options import ARGUMENTS, OPTIONS
 from amqbroker.queues.priorities import uses_added_lines
 from amqbroker.queues.queue import Queue
@@ -141,9 +141,8 @@ def _apply_changes(resource: str, before: Table, changes: Mapping[str, object]) 
         if key not in ARGUMENTS:
             text = f"unknown argument '{key}'{did_you_mean(key, ARGUMENTS)}"
             raise ManagementError(BAD_ARGUMENT, text)
-        problem = field_value_error(value, key)
-        if problem is not None:
-            raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
+        if problem := arguments_error({key: value}, "arguments"):
+            raise ManagementError(BAD_ARGUMENT, problem)
         arguments.pop(key, None)
         if value is not None:
             arguments[key] = value

@@ -1,7 +1,7 @@
 """Converts AMQP field values to JSON for listings, definitions and displayed messages.
 
-JSON has fewer types than AMQP. As in RabbitMQ's definitions and HTTP API, invalid UTF-8 in byte
-strings is replaced, a timestamp becomes a number of seconds, and a decimal becomes a float. Values
+JSON has fewer types than AMQP. As in RabbitMQ's HTTP API, a byte string that is not UTF-8 becomes
+labelled base64, a timestamp becomes a number of seconds, and a decimal becomes a float. Values
 that come from JSON get the types that a client library would choose.
 
 Source: RabbitMQ's `rabbit_misc:amqp_table`, `rabbit_mgmt_format:amqp_table`.
@@ -10,6 +10,8 @@ Source: RabbitMQ's `rabbit_misc:amqp_table`, `rabbit_mgmt_format:amqp_table`.
 from __future__ import annotations
 
 import math
+from base64 import b64encode
+from collections.abc import Mapping
 from datetime import datetime
 from decimal import Decimal
 from typing import Final
@@ -22,6 +24,8 @@ INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
 # The maximum nesting depth of a value, the same as for field tables that clients send.
 DEPTH_MAX: Final = 64
+# The arguments and policy keys whose values are used as names or routing keys.
+NAME_KEYS: Final = ("alternate-exchange", "dead-letter-exchange", "dead-letter-routing-key")
 
 
 def to_json(value: object) -> object:
@@ -31,7 +35,10 @@ def to_json(value: object) -> object:
     if isinstance(value, list | tuple):
         return [to_json(item) for item in value]
     if isinstance(value, bytes | bytearray):
-        return bytes(value).decode(errors="replace")
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            return f"Not UTF-8, base64 is: {b64encode(value).decode()}"
     if isinstance(value, datetime):
         return int(value.timestamp())
     if isinstance(value, LateTimestamp):
@@ -55,6 +62,23 @@ def is_too_deep(value: object, depth: int = 0) -> bool:
     if not isinstance(value, list):
         return False
     return depth >= DEPTH_MAX or any(is_too_deep(item, depth + 1) for item in value)
+
+
+def arguments_error(table: dict[str, object], path: str) -> str:
+    """Return why a JSON object is no valid table of arguments, or "" if it is one."""
+    if problem := field_value_error(table, path):
+        return f"{problem[0]}: {problem[1]}"
+    key = overlong_name(table)
+    return key and f"{path}.{key}: longer than {SHORT_STRING_MAX} bytes"
+
+
+def overlong_name(table: Mapping[str, object]) -> str:
+    """Return the first key whose value is too long for the name that it stands for, or ""."""
+    for key, value in table.items():
+        is_name = key.removeprefix("x-") in NAME_KEYS and isinstance(value, str)
+        if is_name and len(str(value).encode("utf-8", "surrogateescape")) > SHORT_STRING_MAX:
+            return key
+    return ""
 
 
 def field_value_error(value: object, path: str, depth: int = 0) -> tuple[str, str] | None:

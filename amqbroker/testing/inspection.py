@@ -30,7 +30,6 @@ from amqbroker.testing.broker_thread import BrokerThread
 from amqbroker.testing.quiescence import wait_for_input
 from amqbroker.text.redaction import without_url_passwords
 
-BODY_BYTES_MAX: Final = 1 << 40
 REPORTED_QUEUES_MAX: Final = 20
 QUEUE_LINE: Final = (
     "queue '{name}' in vhost '{vhost}': messages {messages}, "
@@ -116,8 +115,9 @@ class Inspection:
         """
         if state is not None and state not in STATES:
             raise ValueError(f"state must be one of {', '.join(STATES)}, not {state!r}")
-        limits = {"count": MESSAGES_MAX, "body_bytes_max": BODY_BYTES_MAX}
-        rows = self._query("peek", vhost, name=queue, state=state or "", offset=offset, **limits)
+        rows = self._query(
+            "peek", vhost, name=queue, state=state or "", offset=offset, count=MESSAGES_MAX
+        )
         return [_message_from_row(row) for row in rows]
 
     def states(self, queue: str, vhost: str = "/") -> dict[str, Totals]:

@@ -43,6 +43,8 @@ LEASE_BYTES_MAX: Final = 16 * 1024 * 1024
 ACCESS_CHECK_INTERVAL_S: Final = 0.5
 # The state record in which a clean stop keeps the leases of an unreplicated queue.
 RECORD: Final = "leases"
+# An outcome besides those of transactions/buffer.py: the messages were never handed out.
+UNSEEN: Final = -1
 
 
 @final
@@ -376,7 +378,7 @@ class Lease(TimerTarget):
 
     def start_expiry(self, seconds: float) -> list[LeasedMessage]:
         """Stop collecting, start the expiry timer, and return the unsettled messages."""
-        self._stop_consuming()
+        self.stop_collecting()
         if self.entries:
             broker = self._leases.broker
             self._timer = broker.timers.set(broker.now + seconds, self, 0)
@@ -407,13 +409,17 @@ class Lease(TimerTarget):
     def end(self, outcome: int) -> None:
         """Stop collecting and settle all remaining messages with `outcome`."""
         was_waiting = self.is_waiting
-        self._stop_consuming()
+        self.stop_collecting()
         entries = list(self.entries.values())
         self.entries = {}
         self._apply_outcome(entries, outcome)
         self._close()
         if was_waiting:
             self._on_ready()
+
+    def give_back(self) -> None:
+        """End a lease whose messages have reached nobody, and leave them as they were."""
+        self.end(UNSEEN)
 
     def abort(self) -> list[QueueEntry]:
         """Abort the lease after a leader change, and return its unsettled entries."""
@@ -436,10 +442,10 @@ class Lease(TimerTarget):
 
     def queue_deleted(self) -> None:
         """Stop collecting and wake the caller, because the queue was deleted."""
-        self._stop_consuming()
+        self.stop_collecting()
         self._on_ready()
 
-    def _stop_consuming(self) -> None:
+    def stop_collecting(self) -> None:
         """Remove the lease's consumer from the queue."""
         if not self.is_waiting:
             return
@@ -467,6 +473,8 @@ class Lease(TimerTarget):
                 entry.line.settle(entry, reasons.ACKNOWLEDGED)
         elif outcome == REJECT:
             queue.discard(entries, REJECTED)
+        elif outcome == UNSEEN and not queue.deleted:
+            queue.make_ready(entries)
         elif entries:
             queue.requeue(entries, outcome == FAIL)
 

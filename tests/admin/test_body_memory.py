@@ -53,8 +53,8 @@ def test_a_request_is_judged_by_its_encoded_size(ask, command, shorter):
     assert [row[5] for row in ask(command, count=1000, **shorter)[0]] == [SIZE] * COUNT
 
 
-def test_a_get_needs_more_memory_for_messages_that_it_requeues(ask):
-    rows, response = ask("get", count=1000, base64=True, ack=False)
+def test_a_get_needs_more_memory_for_messages_that_it_rejects(ask):
+    rows, response = ask("get", count=1000, base64=True, reject=True)
     assert (rows, "Nothing was removed" in response) == ([], True)
 
 

@@ -120,7 +120,7 @@ def test_invalid_message_properties_are_refused(properties: dict[str, object], t
 def test_an_overlong_exchange_name_is_refused() -> None:
     assert refused(actions.make_message, "x" * 256, "q", {}, b"") == (
         "bad-argument",
-        "the exchange is longer than 255 bytes",
+        "the exchange has 256 bytes, but the limit is 255",
     )
 
 

@@ -20,7 +20,7 @@ from amqbroker.management.values import DEPTH_MAX, field_value_error, table_to_j
         (2.5, 2.5),
         (None, None),
         (b"octets", "octets"),
-        (bytearray(b"a\xff"), "a�"),
+        (bytearray(b"a\xff"), "Not UTF-8, base64 is: Yf8="),
         (datetime(2026, 1, 1, tzinfo=UTC), 1_767_225_600),
         (Decimal("1.5"), 1.5),
         (float("nan"), "nan"),

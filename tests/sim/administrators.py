@@ -12,6 +12,7 @@ from contextlib import suppress
 from pamqp import commands
 from pamqp.commands import Basic
 
+from amqbroker.admin.body_memory import BodyMemory
 from amqbroker.admin.commands.moves import MoveCommands
 from amqbroker.admin.commands.queues import QueueCommands
 from amqbroker.admin.registry import Commands
@@ -69,7 +70,7 @@ class Hand:
 def commands_of(node):
     """Return a node's server stand-in and its command registry."""
     hand, known = Hand(node), Commands()
-    QueueCommands(hand, known)
+    QueueCommands(hand, known, BodyMemory(hand))
     MoveCommands(hand, known)
     return hand, known
 

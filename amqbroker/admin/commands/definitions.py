@@ -14,9 +14,16 @@ import anyio.lowlevel
 from amqbroker import __version__
 from amqbroker.admin.cleanup import wait_for_running_deletions
 from amqbroker.admin.registry import BAD_DATA, FAILED, Commands, On, Result, Rows
-from amqbroker.management.definitions.export import export_items, version_fields
+from amqbroker.management.definitions.export import (
+    SECTIONS,
+    VHOST_SECTIONS,
+    export_items,
+    export_vhost_items,
+    version_fields,
+)
 from amqbroker.management.definitions.importer import DefinitionsImport
 from amqbroker.management.errors import ManagementError
+from amqbroker.management.lookup import find_vhost
 from amqbroker.server.definitions_file import log_import, truncate_lines
 from amqbroker.server.loop.runner import Runner
 from amqbroker.server.loop.time_slices import TimeSlices, collect
@@ -34,13 +41,21 @@ class DefinitionsCommands:
         commands.add(On.NAMED_NODE, self.export_definitions)
         commands.add(On.CONTROLLER, self.import_definitions)
 
-    async def export_definitions(self) -> Rows:
-        """Return (section, item) rows. The first row holds the top-level version fields."""
+    async def export_definitions(self, vhost: str = "") -> Rows:
+        """Return (section, item) rows, for one virtual host or for the whole broker.
+
+        The first row holds the top-level fields, with an empty list for each section.
+        """
         broker = self._runner.node.broker
+        if vhost:
+            find_vhost(broker, vhost)
+        sections: Result = {name: [] for name in (VHOST_SECTIONS if vhost else SECTIONS)}
 
         def rows() -> Iterator[list[object]]:
-            yield [HEADER_SECTION, version_fields(broker, __version__)]
-            for section, item in export_items(broker):
+            yield [HEADER_SECTION, version_fields(broker, __version__) | sections]
+            for section, item in (
+                export_vhost_items(broker, vhost) if vhost else export_items(broker)
+            ):
                 yield [section, item]
 
         return Rows(["section", "item"], rows())
@@ -55,9 +70,10 @@ class DefinitionsCommands:
     ) -> Result:
         """Validate all definitions, then apply them.
 
-        With `strict`, nothing is imported if an unsupported setting would change which messages a
-        queue keeps or rejects. `dry_run` only validates. With `pause_links`, new and changed
-        shovels and federation upstreams are paused.
+        With `vhost`, nothing outside that virtual host changes. With `strict`, nothing is
+        imported if an unsupported setting would change which messages a queue keeps or rejects.
+        `dry_run` only validates. With `pause_links`, new and changed shovels and federation
+        upstreams are paused.
         """
         broker = self._runner.node.broker
         importer = DefinitionsImport(broker, dict(definitions), vhost, pause_links)

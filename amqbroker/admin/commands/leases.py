@@ -13,8 +13,9 @@ from typing import Final, final
 
 import anyio
 
-from amqbroker.admin.body_output import DEFAULT_BODY_BYTES_MAX
-from amqbroker.admin.commands.queues import DISK_TIMEOUT_S
+from amqbroker.admin.body_memory import BodyMemory
+from amqbroker.admin.body_output import WHOLE_BODY
+from amqbroker.admin.commands.queues import DISK_TIMEOUT_S, MessageRows
 from amqbroker.admin.registry import FAILED, Commands, On, Result, Rows
 from amqbroker.core.broker import Broker
 from amqbroker.core.cluster_api import Redirect
@@ -35,6 +36,7 @@ from amqbroker.management.lookup import find_vhost
 from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.server.loop.runner import Runner
+from amqbroker.server.loop.time_slices import drained
 from amqbroker.sessions.transactions.buffer import ACK, REJECT, REQUEUE
 from amqbroker.transfer.leases import Lease, LeasedMessage, Leases
 
@@ -57,8 +59,9 @@ TOKEN_SEPARATOR: Final = "."
 class LeaseCommands:
     """The commands `lease_messages` and `settle_messages`."""
 
-    def __init__(self, runner: Runner, commands: Commands) -> None:
+    def __init__(self, runner: Runner, commands: Commands, memory: BodyMemory) -> None:
         self._runner = runner
+        self._memory = memory
         self._leases = Leases(runner.node.broker)
         commands.add(On.LEADER, self.lease_messages)
         commands.add(On.LEADER, self.settle_messages)
@@ -71,7 +74,7 @@ class LeaseCommands:
         count: int = 1,
         wait_s: int = 0,
         return_after_s: int,
-        body_bytes_max: int = DEFAULT_BODY_BYTES_MAX,
+        body_bytes_max: int = WHOLE_BODY,
         lease: str = "",
         user: str = "",
         expires_at_ms: int = 0,
@@ -85,6 +88,7 @@ class LeaseCommands:
             rule = f"at most {NAME_LENGTH_MAX} characters, without dots"
             raise ManagementError(BAD_ARGUMENT, f"a lease needs an unused name of {rule}")
         self._check_limits(wait_s)
+        rows = MessageRows(body_bytes_max, base64=False)
         arrived = anyio.Event()
         broker = self._runner.node.broker
         requester = (
@@ -98,16 +102,24 @@ class LeaseCommands:
             with anyio.fail_after(DISK_TIMEOUT_S):
                 while opened.is_awaiting_disk() or self._runner.administer(lambda _: _fill(opened)):
                     await self._runner.wait_turn()
+            await self._claim_memory(opened, rows)
             messages = self._runner.administer(lambda _: _start_lease(opened, return_after_s))
             is_started = True
         except TimeoutError:
             raise ManagementError(FAILED, "timed out reading the messages from disk") from None
         finally:
             if not is_started:
-                self._runner.administer(lambda _: opened.end(REQUEUE))
+                self._runner.administer(lambda _: opened.give_back())
         if not messages and opened.queue.deleted:
             actions.find_queue(broker, vhost, name)
-        return _leased_message_rows(lease, messages, max(0, body_bytes_max))
+        return _leased_message_rows(lease, messages, rows)
+
+    async def _claim_memory(self, lease: Lease, rows: MessageRows) -> None:
+        """Raise ManagementError if the messages that a lease has collected do not fit."""
+        if lease.bytes > self._memory.unmeasured_bytes():
+            self._runner.administer(lambda _: lease.stop_collecting())
+            sizes = [rows.size_of(each.message) for each in lease.received_messages]
+            rows.claim = await self._memory.claim_sizes(lease.queue, sizes)
 
     def _check_limits(self, wait_s: int) -> None:
         if wait_s and self._leases.waiting_count >= WAITING_REQUESTS_MAX:
@@ -187,12 +199,11 @@ def _start_lease(lease: Lease, seconds: int) -> list[LeasedMessage]:
     return lease.start_expiry(seconds)
 
 
-def _leased_message_rows(name: str, messages: list[LeasedMessage], body_bytes_max: int) -> Rows:
+def _leased_message_rows(name: str, messages: list[LeasedMessage], shown: MessageRows) -> Rows:
     def rows() -> Iterator[list[object]]:
-        for leased in messages:
-            shown = actions.message_row(
-                leased.message, leased.redelivered, leased.deliveries, body_bytes_max
-            )
-            yield [*shown, f"{name}{TOKEN_SEPARATOR}{leased.number}"]
+        for leased in drained(messages):
+            size = len(leased.message.body)
+            row = shown.row((leased.message, leased.redelivered, leased.deliveries, size))
+            yield [*row, f"{name}{TOKEN_SEPARATOR}{leased.number}"]
 
     return Rows([*actions.MESSAGE_COLUMNS, "token"], rows())

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from amqbroker.admin.registry import Commands, On, Rows
+from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.server.loop.runner import Runner
+
+BROKER_WIDE_LISTS: Final = ("users", "global_parameters", "feature_flags")
 
 
 def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSpec[Any]) -> None:
@@ -19,6 +22,8 @@ def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSp
         name: str | None = None,
         names: Sequence[str] | None = None,
     ) -> Rows:
+        if vhost and kind.name in BROKER_WIDE_LISTS:
+            raise ManagementError(BAD_ARGUMENT, f"{kind.name} do not belong to a virtual host")
         chosen = kind.resolve_columns(list(columns))
         return Rows(chosen, kind.rows(runner.node.broker, chosen, vhost, name_filter(name, names)))
 

@@ -17,6 +17,7 @@ from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.encoding import exchange_key
 from amqbroker.core.names import strip_line_ends
 from amqbroker.core.topology.partitions import nonempty_partition_error, partitions_of
+from amqbroker.exchanges.base import EXCHANGE, QUEUE, Destination
 from amqbroker.management.access.users import find_user
 from amqbroker.management.errors import (
     BAD_ARGUMENT,
@@ -24,9 +25,10 @@ from amqbroker.management.errors import (
     ManagementError,
     invalid_request_error,
 )
+from amqbroker.management.listed_bindings import ListedBindings
 from amqbroker.management.lookup import find_vhost
 from amqbroker.management.session import Session, queue_down_reason
-from amqbroker.management.values import field_value_error
+from amqbroker.management.values import arguments_error
 from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.runtime.scheduler import (
     MustWait,
@@ -62,6 +64,8 @@ class TopologyCommands:
         node: Annotated[str, RESOLVE_NODE] = "",
     ) -> Result:
         """Declare a queue. In a cluster, place it as if a client of `node` had declared it."""
+        if not strip_line_ends(name):
+            raise ManagementError(BAD_ARGUMENT, "a queue must have a name")
         frame = m.QueueDeclare(
             queue=name,
             durable=durable,
@@ -147,7 +151,9 @@ class TopologyCommands:
         user: str = "",
     ) -> Result:
         """Bind a queue or an exchange to the source exchange."""
-        table = _checked_field_table(arguments)
+        table = self._binding_table(
+            vhost, source, destination, destination_kind, routing_key, arguments
+        )
         frame: Frame
         if _is_queue(destination_kind):
             frame = m.QueueBind(
@@ -170,7 +176,9 @@ class TopologyCommands:
         user: str = "",
     ) -> Result:
         """Remove a binding if it exists."""
-        table = _checked_field_table(arguments)
+        table = self._binding_table(
+            vhost, source, destination, destination_kind, routing_key, arguments
+        )
         frame: Frame
         if _is_queue(destination_kind):
             frame = m.QueueUnbind(
@@ -181,6 +189,24 @@ class TopologyCommands:
                 destination=destination, source=source, routing_key=routing_key, arguments=table
             )
         return await self._execute(frame, vhost, user)
+
+    def _binding_table(
+        self,
+        vhost: str,
+        source: str,
+        destination: str,
+        kind: str,
+        key: str,
+        arguments: Mapping[str, object],
+    ) -> FieldTable:
+        """Return the arguments of the binding that is listed with these, or else these."""
+        _checked_field_table(arguments)
+        table = dict(arguments)
+        exchange = find_vhost(self._runner.node.broker, vhost).exchanges.get(source)
+        end = Destination(QUEUE if _is_queue(kind) else EXCHANGE, destination)
+        if exchange is not None and exchange.find(end, key, table) is None:
+            table = ListedBindings(exchange, end).arguments_for(key, table)
+        return cast("FieldTable", table)
 
     async def _execute(self, frame: Frame, vhost: str, user: str, client_node: str = "") -> Result:
         execute = self._action_for(frame, vhost, user, client_node)
@@ -205,9 +231,8 @@ class TopologyCommands:
 
 def _checked_field_table(arguments: Mapping[str, object]) -> FieldTable:
     table = dict(arguments)
-    problem = field_value_error(table, "arguments")
-    if problem is not None:
-        raise ManagementError(BAD_ARGUMENT, f"{problem[0]}: {problem[1]}")
+    if problem := arguments_error(table, "arguments"):
+        raise ManagementError(BAD_ARGUMENT, problem)
     return cast("FieldTable", table)
 
 

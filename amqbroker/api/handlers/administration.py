@@ -6,9 +6,10 @@ Sources: RabbitMQ's `rabbit_mgmt_wm_vhost`, `_user`, `_permission`, `_policy`, `
 
 from __future__ import annotations
 
+import os
 from typing import Final
 
-from amqbroker.api.api import Api
+from amqbroker.api.api import Api, to_api_error
 from amqbroker.api.auth import access
 from amqbroker.api.http import (
     Item,
@@ -29,9 +30,13 @@ from amqbroker.api.listings.samples import (
     sum_series,
     vhost_totals,
 )
+from amqbroker.auth.passwords import rabbit_hash
 from amqbroker.auth.users import INTERNAL
+from amqbroker.config.hashes import RABBIT_SALT_SIZE, stored_hash
 from amqbroker.core.vhost import VirtualHost
+from amqbroker.management.access.users import check_user, replacing_limits
 from amqbroker.management.definitions.export import user_item
+from amqbroker.management.errors import ManagementError
 from amqbroker.management.listings.statistics import CHANNEL_COUNTERS
 from amqbroker.management.parameters import VHOST_LIMITS, link_author, parameter_as_seen_by
 
@@ -101,7 +106,9 @@ async def vhost(api: Api, request: Request) -> Response:
 async def put_vhost(api: Api, request: Request) -> Response:
     """Create or update a virtual host. Its creator is granted full permissions in it."""
     fields, name = request.document(), request.path_param("name")
-    is_new = name not in api.broker.vhosts
+    is_new, is_traced = name not in api.broker.vhosts, fields.flag("tracing")
+    # RabbitMQ's exports have these fields only in `metadata`.
+    fields = JsonFields(fields.table("metadata") | fields.data)
     await api.run(
         "add_vhost",
         name=name,
@@ -113,7 +120,7 @@ async def put_vhost(api: Api, request: Request) -> Response:
         or None,
     )
     if fields.has("tracing"):
-        await api.run("trace_on" if fields.flag("tracing") else "trace_off", vhost=name)
+        await api.run("trace_on" if is_traced else "trace_off", vhost=name)
     # An external user's permissions are managed by the authentication back end.
     if is_new and request.user.source == INTERNAL:
         everything = dict.fromkeys(("configure", "write", "read"), MATCH_ALL_PATTERN)
@@ -159,31 +166,45 @@ async def user(api: Api, request: Request) -> Response:
 
 
 async def put_user(api: Api, request: Request) -> Response:
-    """Create a user, or update an existing user's password and tags."""
+    """Create a user, or update an existing user's password, tags and limits."""
     fields, name = request.document(), request.path_param("name")
     if "tags" not in fields.data:
         raise bad_request("tags_not_present")
-    password, stored = fields.text("password"), fields.text("password_hash")
-    tags = fields.strings("tags")
-    is_new = api.broker.users.get(name) is None
-    if is_new:
-        await api.run(
-            "add_user",
-            name=name,
-            password="" if stored else password,
-            password_hash=stored,
-            no_password=not (password or stored),
-            tags=tags,
-        )
-        return created()
-    if stored:
-        await api.run("change_password", name=name, password_hash=stored)
-    elif password:
-        await api.run("change_password", name=name, password=password)
-    elif fields.has("password_hash"):
-        await api.run("clear_password", name=name)
-    await api.run("set_user_tags", name=name, tags=tags)
-    return no_content()
+    tags, limits, old = fields.strings("tags"), fields.table("limits"), api.broker.users.get(name)
+    # Each field has a command of its own, and a refusal must precede the first of them.
+    try:
+        check_user(api.broker, name, tags, limits)
+    except ManagementError as error:
+        raise to_api_error(error) from None
+    current = api.broker.users.password_hash(name) or ""
+    login = _changed_login(fields, current)
+    if old is None:
+        await api.run("add_user", name=name, tags=tags, no_password=not login, **login)
+    else:
+        if login:
+            await api.run("change_password", name=name, **login)
+        elif current and fields.data.get("password_hash") == "":
+            await api.run("clear_password", name=name)
+        await api.run("set_user_tags", name=name, tags=tags)
+    if fields.has("limits") and (changes := replacing_limits(old, limits)):
+        await api.run("set_user_limits", name=name, limits=changes)
+    return _created_or_no_content(old is None)
+
+
+def _changed_login(fields: JsonFields, current: str) -> Item:
+    """Return the new password or hash, if any. A user that was read has its `current` hash."""
+    password, stored = fields.text("password"), stored_hash(fields.text("password_hash"))
+    if stored in ("", current):
+        return {"password": password} if password else {}
+    if password:
+        raise bad_request("both_password_and_password_hash_are_provided")
+    return {"password_hash": stored}
+
+
+async def hash_password(_api: Api, request: Request) -> Response:
+    """Return a hash of the password in RabbitMQ's format."""
+    password = request.path_param("password").encode("utf-8", "surrogateescape")
+    return Response({"ok": rabbit_hash(password, os.urandom(RABBIT_SALT_SIZE))})
 
 
 async def delete_user(api: Api, request: Request) -> Response:
@@ -499,11 +520,18 @@ async def _limits_of_vhost(api: Api, vhost: str) -> Item:
     return {}
 
 
+def _limit_value(request: Request) -> int:
+    fields = request.document()
+    if not fields.has("value"):
+        raise bad_request("key_missing: value")
+    return fields.number("value", 0)
+
+
 async def put_vhost_limit(api: Api, request: Request) -> Response:
     """Set one limit of a virtual host."""
     vhost = request.path_param("vhost")
     limits = await _limits_of_vhost(api, vhost)
-    limits[request.path_param("name")] = request.document().number("value", -1)
+    limits[request.path_param("name")] = _limit_value(request)
     await api.run("set_vhost_limits", name=vhost, limits=limits)
     return no_content()
 
@@ -528,7 +556,7 @@ async def user_limits(api: Api, request: Request) -> Response:
 
 async def put_user_limit(api: Api, request: Request) -> Response:
     """Set one limit of a user."""
-    limits = {request.path_param("name"): request.document().number("value", -1)}
+    limits = {request.path_param("name"): _limit_value(request)}
     await api.run("set_user_limits", name=request.path_param("user"), limits=limits)
     return no_content()
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import binascii
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from functools import partial
 from secrets import token_urlsafe
 from typing import Final
@@ -151,11 +152,12 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
         fields.require("return_after_s")
     elif fields.has("return_after_s"):
         raise bad_request(f"return_after_s requires ackmode {MANUAL_ACK_MODE}")
+    is_peek = ACK_MODES.get(ack_mode) == "requeue"
     for key, value in _peek_selection(api, request, fields).items():
-        if ack_mode != PEEK_MODE:
+        if not is_peek:
             raise bad_request(f"{key} requires ackmode {PEEK_MODE}")
         arguments[key] = value
-    if ack_mode == PEEK_MODE:
+    if is_peek:
         if not 0 <= wait_s <= WAIT_S_MAX:
             raise bad_request(f"wait_s must be a number from 0 to {WAIT_S_MAX}, not {wait_s}")
         peek = partial(_peek, api, request.user, arguments, encoding, wait_s)
@@ -168,7 +170,7 @@ async def get(api: Api, request: Request) -> Response | DeferredResponse:
             lambda: _lease_messages(api, request.user, arguments, ACK_MODES.get(ack_mode), encoding)
         )
     outcome, arguments["base64"] = ACK_MODES[ack_mode], encoding == "base64"
-    rows = await api.rows("get", ack=outcome != "requeue", reject=outcome == "reject", **arguments)
+    rows = await api.rows("get", ack=True, reject=outcome == "reject", **arguments)
     return await _messages_response(api, arguments, rows, outcome, encoding)
 
 
@@ -296,9 +298,12 @@ async def _messages_response(
     state = arguments.get("state", "")
     column = COUNT_COLUMN_BY_STATE.get(state, "messages_ready")
     columns = [column, COUNT_COLUMN_BY_STATE[BLOCKED]] if state == READY else [column]
-    remaining = await api.rows(
-        "list_queues", columns=columns, vhost=arguments["vhost"], name=arguments["name"]
-    )
+    remaining: list[Item] = []
+    # The messages may have been removed, so they are returned even if the queue is gone.
+    with suppress(ApiError):
+        remaining = await api.rows(
+            "list_queues", columns=columns, vhost=arguments["vhost"], name=arguments["name"]
+        )
     count = sum(row[column] or 0 for row in remaining)
     if state == READY:
         count -= sum(row[COUNT_COLUMN_BY_STATE[BLOCKED]] or 0 for row in remaining)

@@ -47,7 +47,6 @@ from amqbroker.auth.sasl import MECHANISMS
 from amqbroker.core.definitions.cluster_name import CLUSTER_NAME_PARAMETER, cluster_name
 from amqbroker.core.names import queue_resource
 from amqbroker.exchanges.registry import PUBLIC_TYPES
-from amqbroker.management.definitions.export import SECTIONS
 from amqbroker.management.listings.statistics import CHANNEL_COUNTERS
 from amqbroker.management.plugins import PLUGINS
 from amqbroker.queue_options import CLASSIC, QUORUM_TYPES
@@ -74,7 +73,6 @@ PROTOCOL_ALIASES: Final = {
     **dict.fromkeys(("cli", "distribution"), "clustering"),
 }
 DAYS_PER_UNIT: Final = {"days": 1, "weeks": 7, "months": 30, "years": 365}
-SECTIONS_WITH_VHOST: Final = ("parameters", "policies")
 # The queue used by the aliveness test.
 # nginx accepts only 4 KiB of response headers by default.
 WARNINGS_BYTES_MAX: Final = 3000
@@ -525,31 +523,15 @@ async def aliveness(api: Api, request: Request) -> Response:
 
 async def definitions(api: Api, request: Request) -> Response:
     """Export all definitions, or those of one virtual host."""
-    wanted_vhost = request.path_param("vhost")
-    found: Item = {}
+    rows = await api.iter_rows("export_definitions", vhost=request.path_param("vhost"))
+    document: Item = next(rows)["item"]
     # The items are encoded at once, because freeing all their dicts together would be slow.
-    lists: dict[str, list[Raw]] = {name: [] for name in SECTIONS}
-
-    def add(row: Item) -> None:
-        section, item = str(row["section"]), row["item"]
-        assert isinstance(item, dict), item
-        if not section:
-            found.update(item)
-        elif not wanted_vhost:
-            lists[section].append(Raw(encode_json(item)))
-        elif item.get("vhost") == wanted_vhost and section not in ("permissions", "users"):
-            # Drop the `vhost` field, so that the item can be imported into any virtual host.
-            # Policies and parameters keep the field.
-            keys = [key for key in item if key != "vhost" or section in SECTIONS_WITH_VHOST]
-            lists[section].append(Raw(encode_json({key: item[key] for key in keys})))
-
-    await api.pacer.collect(map(add, await api.iter_rows("export_definitions")))
-    if wanted_vhost:
-        for name in ("vhosts", "users", "permissions", "topic_permissions", "global_parameters"):
-            del lists[name]
+    await api.pacer.collect(
+        document[row["section"]].append(Raw(encode_json(row["item"]))) for row in rows
+    )
     name = request.query.get("download", "")
     headers = {"Content-Disposition": "attachment; filename=definitions.json"} if name else None
-    return Response({**found, **lists}, headers=headers)
+    return Response(document, headers=headers)
 
 
 async def import_definitions(api: Api, request: Request) -> Response:

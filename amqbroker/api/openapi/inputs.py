@@ -107,11 +107,16 @@ BINDING: Final = record(routing_key=text(), arguments=table())
 OFFSET: Final = record(
     "offset", offset=typed(["integer", "string"], "A number, `first` or `next`.")
 )
+VHOST: Final = record(
+    **objects.VHOST_SETTINGS,
+    metadata=table("Supplies absent fields, as in an export."),
+)
 USER: Final = record(
     "tags",
     tags=typed(["array", "string"], "A list, or names separated by commas.", items=text()),
     password=text(),
     password_hash=text("Instead of `password`. An empty one removes the password."),
+    limits=table("Replaces the user's limits, such as `max-connections`."),
 )
 POLICY: Final = record("pattern", "definition", **objects.POLICY_SETTINGS)
 PARAMETER: Final = record("value", value={})
@@ -147,10 +152,10 @@ GET: Final = record(
     count=integer("The maximum number of messages."),
     ackmode=choice(
         (*messages.ACK_MODES, messages.MANUAL_ACK_MODE),
-        f"`{messages.PEEK_MODE}` browses, and changes nothing. `manual` needs a `settle` request.",
+        "The two that requeue only browse, and change nothing. `manual` needs a `settle` request.",
     ),
     encoding=choice(("auto", "base64"), "`auto` returns UTF-8 bodies as strings."),
-    truncate=integer(_TRUNCATE),
+    truncate=integer(f"{_TRUNCATE} The default is the whole body."),
     wait_s=integer("How long to wait for a message.", default=0, maximum=leases.WAIT_S_MAX),
     return_after_s=integer(
         "With `manual`, which requires it: when unsettled messages are requeued.",

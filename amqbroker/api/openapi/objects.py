@@ -361,8 +361,10 @@ USER: Final = named(
     name=text(),
     tags=texts(),
     limits=counts(),
-    **alike("password_hash hashing_algorithm", text("In RabbitMQ's format.")),
-    amqbroker_password_hash=text("An argon2id hash. `password_hash` is then empty."),
+    **alike(
+        "password_hash hashing_algorithm",
+        text("In RabbitMQ's format. An argon2id hash is in base64 too."),
+    ),
 )
 PATTERNS: Final = alike(
     "configure write read", text("A regular expression for the names of queues and exchanges.")

@@ -175,7 +175,7 @@ SECTIONS: Final[dict[str, dict[Handler, Operation]]] = {
     "Virtual hosts": {
         administration.vhosts: _list(objects.VHOST),
         administration.vhost: _one(objects.VHOST),
-        administration.put_vhost: Operation(_SAVED, record(**objects.VHOST_SETTINGS)),
+        administration.put_vhost: Operation(_SAVED, inputs.VHOST),
         administration.delete_vhost: _ACTION,
         administration.vhost_limits: _list(objects.LIMITS),
         administration.put_vhost_limit: Operation(_DONE, inputs.LIMIT),
@@ -204,6 +204,7 @@ SECTIONS: Final[dict[str, dict[Handler, Operation]]] = {
         administration.put_user_limit: Operation(_DONE, inputs.LIMIT),
         administration.delete_user_limit: _ACTION,
         administration.whoami: Operation({200: record(name=text(), tags=texts())}),
+        administration.hash_password: Operation({200: record(ok=text("The hash."))}),
         nodes.auth: Operation({200: record(oauth_enabled=flag())}),
     },
     "Policies and parameters": {

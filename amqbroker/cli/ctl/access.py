@@ -16,7 +16,7 @@ import click
 from amqbroker.cli.client import complete_from_list, request, request_rows
 from amqbroker.cli.common import password_from, standard_input
 from amqbroker.cli.ctl.command import ctl_command
-from amqbroker.cli.ctl.lists import complete_vhost, vhost_option
+from amqbroker.cli.ctl.lists import Row, complete_vhost, optional_vhost, vhost_option
 from amqbroker.cli.output import print_info, print_rows, print_warnings
 
 # A click.option() or click.argument() decorator.
@@ -387,11 +387,18 @@ _change_command(
 # Per-user lists.
 
 
-def _user_list_command(command: str, noun: str) -> None:
-    def callback(name: str) -> None:
-        print_rows(*request_rows(command, name=name))
+def fetch_user_permissions(command: str, user: str, vhost: str) -> tuple[list[str], list[Row]]:
+    """Fetch a user's permissions or topic permissions in one virtual host, or in all."""
+    columns, rows = request_rows(command, name=user)
+    return columns, [row for row in rows if vhost in ("", row[0])]
 
-    _command(command, f"List a user's {noun}.", callback, USER)
+
+def _user_list_command(command: str, noun: str) -> None:
+    def callback(vhost: str, name: str) -> None:
+        print_rows(*fetch_user_permissions(command, name, vhost))
+
+    only = optional_vhost("Limit the list to this virtual host.")
+    _command(command, f"List a user's {noun}.", callback, only, USER)
 
 
 _change_command(

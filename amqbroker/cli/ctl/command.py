@@ -9,6 +9,7 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.client import broker_options, remote_option, select_remote
+from amqbroker.cli.ctl.vhost_option import given_vhost, obeys_vhost
 from amqbroker.cli.output import output_options
 
 # The commands of all modules that have been imported. group.py adds them to `ctl`.
@@ -24,6 +25,8 @@ def ctl_command(name: str = "", **settings: Any) -> Callable[[Callable[..., None
     def declare(function: Callable[..., None]) -> click.Command:
         @wraps(function)
         def run(**arguments: Any) -> None:
+            context = click.get_current_context()
+            given_vhost(context, obeys_vhost(context.command))
             select_remote()
             function(**arguments)
 

@@ -18,25 +18,17 @@ from amqbroker.cli.client import (
 )
 from amqbroker.cli.common import fail, standard_input
 from amqbroker.cli.ctl.command import ctl_command
-from amqbroker.cli.ctl.lists import complete_vhost
-from amqbroker.cli.output import print_info, print_warnings, printable, wants_json
+from amqbroker.cli.ctl.lists import optional_vhost
+from amqbroker.cli.output import json_document, print_info, print_warnings, wants_json
 from amqbroker.cli.rabbitmqadmin import write_private
 
 if TYPE_CHECKING:
     from amqbroker.management.definitions.rollback import Version
 
-# RabbitMQ's exports contain these sections even if they are empty.
+# The sections that a node of release 0.10 does not announce.
 SECTIONS: Final = (
-    "users",
-    "vhosts",
-    "permissions",
-    "topic_permissions",
-    "parameters",
-    "global_parameters",
-    "policies",
-    "queues",
-    "exchanges",
-    "bindings",
+    *("users", "vhosts", "permissions", "topic_permissions", "parameters", "global_parameters"),
+    *("policies", "queues", "exchanges", "bindings"),
 )
 STDIO: Final = "-"
 
@@ -62,8 +54,9 @@ def _parse_version(
     callback=_parse_version,
     help="Omit the settings that this version of RabbitMQ rejects, such as 3.13 or 4.2.",
 )
+@optional_vhost("Export only this virtual host's policies, parameters and topology.")
 @click.argument("file", default=STDIO)
-def export_definitions(version: Version | None, file: str) -> None:
+def export_definitions(version: Version | None, vhost: str, file: str) -> None:
     """Export definitions as RabbitMQ-compatible JSON.
 
     Writes users, virtual hosts, permissions, policies, queues, exchanges and bindings to FILE, or
@@ -72,12 +65,12 @@ def export_definitions(version: Version | None, file: str) -> None:
 
     Settings that RabbitMQ would reject are reported on standard error.
     """
-    document = exported_definitions()
+    document = exported_definitions(vhost)
     if version is None:
         _warn_about_rejected_settings(document)
     else:
         document = _adapt_to_rabbitmq(document, version)
-    text = printable(json.dumps(document, ensure_ascii=False, indent=1)) + "\n"
+    text = json_document(document) + "\n"
     if file == STDIO:
         click.echo(text, nl=False)
         return
@@ -89,17 +82,16 @@ def export_definitions(version: Version | None, file: str) -> None:
     print_info(f"{file}: {_format_counts(counts) or 'nothing'}")
 
 
-def exported_definitions() -> Response:
-    """Return all definitions of the broker. Raises BrokerError."""
-    document: Response = {}
-    lists: dict[str, list[object]] = {name: [] for name in SECTIONS}
-    _, rows = request_rows("export_definitions")
+def exported_definitions(vhost: str = "") -> Response:
+    """Return the definitions of the broker, or of one virtual host. Raises BrokerError."""
+    document: dict[str, Any] = {}
+    _, rows = request_rows("export_definitions", **({"vhost": vhost} if vhost else {}))
     for section, item in rows:
         if section == "" and isinstance(item, dict):
-            document.update(item)
+            document = item if vhost else item | {name: [] for name in SECTIONS}
         else:
-            lists.setdefault(str(section), []).append(item)
-    return document | lists
+            document[str(section)].append(item)
+    return document
 
 
 def _warn_about_rejected_settings(document: Response) -> None:
@@ -113,15 +105,15 @@ def _warn_about_rejected_settings(document: Response) -> None:
 
 def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
     """Return the definitions that RabbitMQ accepts, and report what else a rollback needs."""
-    from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+    from amqbroker.management.definitions.export import has_native_hash
     from amqbroker.management.definitions.rollback import Rollback
 
     rollback = Rollback(document, version)
     lines = [f"omitted {text}" for text in rollback.omissions] + rollback.schedule_warnings()
     lines += [
         f"user '{user['name']}' needs a new password, because RabbitMQ cannot read its hash"
-        for user in document["users"]
-        if NATIVE_HASH_FIELD in user
+        for user in document.get("users", ())
+        if has_native_hash(user)
     ]
     lines += [f"RabbitMQ needs the plugin {name}" for name in rollback.required_plugins()]
     print_warnings(lines)
@@ -129,13 +121,7 @@ def _adapt_to_rabbitmq(document: dict[str, Any], version: Version) -> Response:
 
 
 @ctl_command()
-@click.option(
-    "-p",
-    "--vhost",
-    default="",
-    shell_complete=complete_vhost,
-    help="Virtual host for definitions that name none, as in RabbitMQ's single-vhost exports.",
-)
+@optional_vhost("Import into this virtual host, and change nothing outside it.")
 @click.option(
     "--strict",
     is_flag=True,
@@ -153,8 +139,13 @@ def import_definitions(vhost: str, strict: bool, file: str) -> None:
     Unsupported settings are reported on standard error. The last lines list the queues where this
     changes which messages are kept or refused.
     """
+    import_document(read_definitions(file), vhost, strict)
+
+
+def import_document(document: dict[str, object], vhost: str = "", strict: bool = False) -> None:
+    """Import parsed definitions, and print the result."""
     result = request_long_running(
-        "import_definitions", definitions=_read_definitions(file), vhost=vhost, strict=strict
+        "import_definitions", definitions=document, vhost=vhost, strict=strict
     )
     if wants_json():
         click.echo(json.dumps(result, ensure_ascii=False))
@@ -172,7 +163,8 @@ def _format_counts(counts: dict[str, int]) -> str:
     return format_counts(counts)
 
 
-def _read_definitions(file: str) -> dict[str, object]:
+def read_definitions(file: str) -> dict[str, object]:
+    """Read definitions from a file or from standard input, or exit."""
     from amqbroker.management.definitions.export import read_document
 
     try:

@@ -32,6 +32,7 @@ from amqbroker.cli.ctl import (  # noqa: F401 - the imports declare their comman
 )
 from amqbroker.cli.ctl.command import COMMANDS, ctl_command
 from amqbroker.cli.ctl.sections import SECTIONS
+from amqbroker.cli.ctl.vhost_option import find_vhost_option
 from amqbroker.cli.help import SectionedGroup
 from amqbroker.cli.output import output_options
 from amqbroker.cli.replacements import unsupported_message
@@ -54,8 +55,8 @@ class CtlGroup(BrokerCommand, SectionedGroup):
     """
 
     def add_command(self, cmd: click.Command, name: str | None = None) -> None:
-        """Add a command. If the command has no --vhost option, add a hidden one that is ignored."""
-        if not any("--vhost" in each.opts for each in cmd.params):
+        """Add a command. If the command has no --vhost option, add a hidden one to refuse."""
+        if find_vhost_option(cmd) is None:
             cmd.params.append(
                 click.Option(["-p", "--vhost", "_vhost"], expose_value=False, hidden=True)
             )

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 import click
 
-from amqbroker.cli.client import complete_from_list, request_rows
+from amqbroker.cli.client import complete_from_list, request, request_rows
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.output import print_rows
 from amqbroker.management.listings.down_queues import DOWN, LEADER_ONLY_COLUMNS, down_queues_notice
 
 Row = list[object]
+Command = TypeVar("Command", bound=Callable[..., None])
 
 
 def complete_vhost(context: click.Context, _option: click.Parameter, incomplete: str) -> list[str]:
@@ -33,6 +35,11 @@ vhost_option = click.option(
     show_default=True,
     help="The virtual host.",
 )
+
+
+def optional_vhost(text: str) -> Callable[[Command], Command]:
+    """Return the option --vhost of a command that otherwise concerns all virtual hosts."""
+    return click.option("-p", "--vhost", shell_complete=complete_vhost, default="", help=text)
 
 
 def _split_columns(
@@ -60,15 +67,23 @@ def _vhost_list_command(name: str, noun: str) -> click.Command:
     return command
 
 
-def fetch_queues(columns: list[str], vhost: str) -> tuple[list[str], list[Row]]:
+def fetch_queues(
+    columns: list[str], vhost: str, online: bool = False, offline: bool = False, local: bool = False
+) -> tuple[list[str], list[Row]]:
     """Fetch the queue list's columns and rows, sorted by virtual host and name.
 
     For a queue that is down, the statistics are None, and a warning on standard error names the
-    node that holds the queue's messages.
+    node that holds the queue's messages. If any flag is set, a queue must match one of them.
     """
     wanted = columns or ["name", "messages"]
     extra = ["vhost", "name", "state", "leader"]
     _, rows = request_rows("list_queues", columns=[*wanted, *extra], vhost=vhost)
+    if online or offline or local:
+        # A single broker has no name in a cluster, and leads all queues.
+        node = request("cluster_status")["node"] if local else None
+        rows = [
+            row for row in rows if (offline if row[-2] == DOWN else online) or node in ("", row[-1])
+        ]
     rows.sort(key=lambda row: (str(row[-4]), str(row[-3])))
     down: dict[str, int] = {}
     for row in rows:
@@ -88,35 +103,28 @@ def fetch_queues(columns: list[str], vhost: str) -> tuple[list[str], list[Row]]:
 @ctl_command()
 @vhost_option
 @click.option("--all-vhosts", is_flag=True, help="Include all virtual hosts.")
-@click.option("--online", is_flag=True, help="For compatibility: lists all queues.")
-@click.option("--offline", is_flag=True, help="For compatibility: lists no queues.")
-@click.option("--local", is_flag=True, help="For compatibility: lists all queues.")
+@click.option("--online", is_flag=True, help="List the queues that are running.")
+@click.option("--offline", is_flag=True, help="List the queues that are down.")
+@click.option("--local", is_flag=True, help="List the queues that this node leads.")
 @columns_argument
 def list_queues(
     vhost: str, all_vhosts: bool, online: bool, offline: bool, local: bool, columns: list[str]
 ) -> None:
     """List queues."""
-    names, rows = fetch_queues(columns, "" if all_vhosts else vhost)
-    print_rows(names, [] if offline and not (online or local) else rows)
+    print_rows(*fetch_queues(columns, "" if all_vhosts else vhost, online, offline, local))
 
 
-def _global_list_command(name: str, noun: str) -> click.Command:
+def _global_list_command(name: str, noun: str, has_vhost: bool = True) -> click.Command:
     """Build a list command that defaults to all virtual hosts."""
 
-    @ctl_command(name, help=f"List {noun}.")
-    @click.option(
-        "-p",
-        "--vhost",
-        shell_complete=complete_vhost,
-        default="",
-        help="Limit the list to this virtual host.",
-    )
     @click.option("--global", "everywhere", is_flag=True, help="List all (the default).")
     @columns_argument
-    def command(vhost: str, everywhere: bool, columns: list[str]) -> None:
-        print_rows(*request_rows(name, columns=columns, vhost="" if everywhere else vhost))
+    def command(everywhere: bool, columns: list[str], vhost: str = "") -> None:
+        print_rows(*request_rows(name, columns=columns, vhost=vhost))
 
-    return command
+    if has_vhost:
+        command = optional_vhost("Limit the list to this virtual host.")(command)
+    return ctl_command(name, help=f"List {noun}.")(command)
 
 
 @ctl_command()
@@ -136,7 +144,7 @@ LIST_COMMANDS: Final = (
     _vhost_list_command("list_consumers", "consumers"),
     _global_list_command("list_connections", "connections"),
     _global_list_command("list_channels", "channels"),
-    _global_list_command("list_users", "users"),
+    _global_list_command("list_users", "users", has_vhost=False),
     _global_list_command("list_vhosts", "virtual hosts"),
     _vhost_list_command("list_permissions", "permissions"),
     _vhost_list_command("list_topic_permissions", "topic permissions"),
@@ -145,7 +153,7 @@ LIST_COMMANDS: Final = (
     _vhost_list_command("list_policies", "policies"),
     _vhost_list_command("list_operator_policies", "operator policies"),
     _vhost_list_command("list_parameters", "runtime parameters"),
-    _global_list_command("list_global_parameters", "global runtime parameters"),
+    _global_list_command("list_global_parameters", "global runtime parameters", has_vhost=False),
 )
 # `report` omits the feature flags, which depend only on the broker's version.
-_global_list_command("list_feature_flags", "RabbitMQ's feature flags")
+_global_list_command("list_feature_flags", "RabbitMQ's feature flags", has_vhost=False)

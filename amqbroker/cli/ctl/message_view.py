@@ -6,7 +6,7 @@ A table does not suit messages: the headers of a dead letter alone are hundreds 
 from __future__ import annotations
 
 import textwrap
-from base64 import b64decode
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -14,7 +14,15 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.common import format_count
-from amqbroker.cli.output import Row, escape_controls, format_cell, print_rows, wants_table
+from amqbroker.cli.output import (
+    Row,
+    escape_controls,
+    format_cell,
+    print_rows,
+    wants_json,
+    wants_table,
+    without_formula,
+)
 
 WIDTH: Final = 100
 LABEL_WIDTH: Final = 18
@@ -27,26 +35,47 @@ DEATH_SUMMARY_PREFIXES: Final = ("x-first-death-", "x-last-death-")
 Fields = Iterator[tuple[str, object]]
 
 
-def print_messages(columns: list[str], rows: list[Row], if_empty: str = "no messages") -> None:
-    """Print messages as blocks, or as rows if a machine-readable format was selected."""
+def print_messages(
+    columns: list[str], rows: list[Row], if_empty: str = "no messages", is_removed: bool = False
+) -> None:
+    """Print messages as blocks, or as rows if a machine-readable format was selected.
+
+    The output is the only copy of a message that `is_removed`, so it must be exact.
+    """
+    messages = [dict(zip(columns, row, strict=True)) for row in rows]
+    if is_removed and not wants_json():
+        messages = [_with_exact_body(each) for each in messages]
     if not wants_table():
-        print_rows(columns, rows)
+        print_rows(columns, [list(each.values()) for each in messages])
         return
-    blocks = [
-        format_message(number, dict(zip(columns, row, strict=True)))
-        for number, row in enumerate(rows, 1)
-    ]
+    blocks = [format_message(number, each, is_removed) for number, each in enumerate(messages, 1)]
     if blocks:
         click.echo("\n\n".join(blocks))
     else:
         click.echo(if_empty, err=True)
 
 
-def format_message(number: int, message: dict[str, Any]) -> str:
-    """Format a message as labelled lines of at most WIDTH characters."""
+def _with_exact_body(message: dict[str, Any]) -> dict[str, Any]:
+    """Encode a body as base64 if the selected format would alter it beyond recovery."""
+    text = message["payload"]
+    if wants_table():
+        # Its own backslashes could not be told from those of escapes.
+        is_exact = text.isprintable() or "\\" not in text
+    else:
+        is_exact = text.isprintable() and without_formula(text, text) == text
+    if is_exact or message["payload_encoding"] == "base64":
+        return message
+    return message | {"payload": b64encode(text.encode()).decode(), "payload_encoding": "base64"}
+
+
+def format_message(number: int, message: dict[str, Any], is_exact: bool = False) -> str:
+    """Format a message as labelled lines, which are wrapped unless it `is_exact`."""
     lines = [f"Message {number}"]
     for label, value in _message_fields(message):
         text = f"{label:<{LABEL_WIDTH - 1}} {escape_controls(format_cell(value))}"
+        if is_exact:
+            lines.append(f"  {text}")
+            continue
         lines += textwrap.wrap(
             text,
             WIDTH,

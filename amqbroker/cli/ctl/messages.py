@@ -20,13 +20,12 @@ from amqbroker.cli.common import fail, standard_input
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.message_view import print_messages
-from amqbroker.cli.output import print_info, wants_json
+from amqbroker.cli.output import print_info, wants_table
 from amqbroker.queues.state_names import STATES
 from amqbroker.transfer.filter_syntax import HEADER_FIELDS, parse_filter
 
-# The number of body bytes shown per message, unless the output is JSON.
+# The number of body bytes shown of a message that stays in its queue, in the default format.
 PREVIEW_BODY_BYTES: Final = 100
-JSON_BODY_BYTES: Final = 1024 * 1024
 
 INTEGER_PROPERTIES: Final = ("delivery_mode", "priority", "timestamp")
 # The longest digit string that is parsed as an integer. Every 64-bit integer is shorter.
@@ -186,21 +185,18 @@ def _read_body(body: str | None, file: str | None) -> bytes:
 @vhost_option
 @click.option("--count", default=1, show_default=True, help="Maximum number of messages.")
 @click.option(
-    "--ack/--requeue", default=False, help="Remove the messages, or requeue them (the default)."
+    "--ack/--requeue", default=False, help="Remove the messages, or leave them (the default)."
 )
 @click.argument("name", metavar="QUEUE", shell_complete=complete_queue)
 def get(vhost: str, count: int, ack: bool, name: str) -> None:
-    """Fetch messages, then requeue or remove them.
+    """Show a queue's next messages, or remove them.
 
-    Requeued messages return to their positions and are marked as redelivered. This counts as a
-    delivery attempt for delivery limits and delayed retries. Use peek to inspect messages without
-    affecting them.
+    With --ack, the messages are removed, and their bodies are printed whole in every format. A
+    body that the format would alter is printed as base64. Without --ack, nothing changes.
     """
-    print_messages(
-        *request_rows(
-            "get", vhost=vhost, name=name, count=count, ack=ack, body_bytes_max=body_limit()
-        )
-    )
+    limit = {} if ack else preview_limit()
+    found = request_rows("get", vhost=vhost, name=name, count=count, ack=ack, **limit)
+    print_messages(*found, is_removed=ack)
 
 
 @ctl_command()
@@ -231,13 +227,11 @@ def peek(
     given = {"state": state, "offset": offset, "where": combine_filters(where, headers) or None}
     filters: dict[str, Any] = {key: value for key, value in given.items() if value is not None}
     print_messages(
-        *request_rows(
-            "peek", vhost=vhost, name=name, count=count, body_bytes_max=body_limit(), **filters
-        ),
+        *request_rows("peek", vhost=vhost, name=name, count=count, **preview_limit(), **filters),
         if_empty="no messages" if filters else "no messages are ready; --state shows the others",
     )
 
 
-def body_limit() -> int:
-    """Return the number of body bytes to show for each message."""
-    return JSON_BODY_BYTES if wants_json() else PREVIEW_BODY_BYTES
+def preview_limit() -> dict[str, Any]:
+    """Return the argument that truncates bodies in the default format, which says that it does."""
+    return {"body_bytes_max": PREVIEW_BODY_BYTES} if wants_table() else {}

@@ -11,7 +11,7 @@ from amqbroker.cli.client import (
 from amqbroker.cli.common import format_count
 from amqbroker.cli.ctl.access import parse_json_object
 from amqbroker.cli.ctl.command import ctl_command
-from amqbroker.cli.ctl.lists import complete_queue, complete_vhost, vhost_option
+from amqbroker.cli.ctl.lists import complete_queue, optional_vhost, vhost_option
 from amqbroker.cli.output import print_info, print_rows
 
 
@@ -134,13 +134,7 @@ def close_connection(connection: str, reason: str) -> None:
 
 
 @ctl_command()
-@click.option(
-    "-p",
-    "--vhost",
-    shell_complete=complete_vhost,
-    default="",
-    help="Close only this virtual host's connections.",
-)
+@optional_vhost("Close only this virtual host's connections.")
 @click.option("--user", default="", help="Close only this user's connections.")
 @click.option("--global", "everywhere", is_flag=True, help="Close all (the default).")
 @click.option(
@@ -158,14 +152,17 @@ def close_all_connections(vhost: str, user: str, everywhere: bool, limit: int, r
 
 
 @ctl_command()
+@optional_vhost("Close only the connections to this virtual host.")
 @click.argument("user")
 @click.argument("reason")
-def close_all_user_connections(user: str, reason: str) -> None:
+def close_all_user_connections(vhost: str, user: str, reason: str) -> None:
     """Close all of a user's connections.
 
     REASON is sent to the clients.
     """
-    _close_all(reason, "", user, 0)
+    if not user:
+        raise click.UsageError("USER is empty")
+    _close_all(reason, vhost, user, 0)
 
 
 def _close_all(reason: str, vhost: str, user: str, limit: int) -> None:

@@ -15,13 +15,15 @@ from amqbroker.cli.common import fail, format_count
 from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.message_view import print_messages
-from amqbroker.cli.ctl.messages import Filter, body_limit, read_filter
+from amqbroker.cli.ctl.messages import Filter, preview_limit, read_filter
 from amqbroker.cli.output import print_info, print_rows, progress_stream
 
 # How long one request searches, and so how often the progress is updated.
 REQUEST_MS: Final = 500
 # The number of messages that one request asks for.
 PAGE_SIZE: Final = 1000
+# The most that a search returns of a body.
+BODY_BYTES_MAX: Final = 1024 * 1024
 HELD_ADVICE: Final = (
     "to delete a message that a consumer holds, pause the queue, restart that consumer, delete the "
     "message and resume the queue. A Celery task can be revoked instead"
@@ -68,7 +70,8 @@ def search_messages(vhost: str, queue: str, exchange: str, count: int, where: Fi
         "exchange": exchange,
         "where": where,
     }
-    arguments |= {"count": min(limit, PAGE_SIZE), "body_bytes_max": body_limit()}
+    arguments |= {"count": min(limit, PAGE_SIZE), "body_bytes_max": BODY_BYTES_MAX}
+    arguments |= preview_limit()
     messages: list[dict[str, Any]] = []
     problems: list[str] = []
     has_more = False

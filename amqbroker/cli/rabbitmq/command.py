@@ -16,6 +16,8 @@ from typing import Any, Final, final
 import click
 
 from amqbroker.cli.client import EXIT_UNAVAILABLE, broker_options, node_option
+from amqbroker.cli.ctl.group import ctl
+from amqbroker.cli.ctl.vhost_option import given_vhost, obeys_vhost
 from amqbroker.cli.output import printable
 from amqbroker.cli.rabbitmq.output import (
     CSV,
@@ -53,13 +55,15 @@ class ToolError(Exception):
 class Call:
     """The values of the common options for one invocation."""
 
-    def __init__(self, given: dict[str, Any]) -> None:
+    def __init__(self, given: dict[str, Any], only_vhost: str) -> None:
         """Remove the common options from `given`, leaving the command's own parameters."""
         silent = given.pop("silent")
         self.is_quiet: bool = given.pop("quiet") or silent
         self.has_headers: bool = not (given.pop("no_table_headers") or silent)
         self.output_format: str = given.pop("formatter")
         self.vhost: str = given.pop("vhost")
+        # For a command that concerns all virtual hosts unless one is given.
+        self.only_vhost = only_vhost
         self.node = node_name(*node_option())
 
 
@@ -87,11 +91,15 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> None:
         given = dict(ctx.params)
-        call = Call(given)
+        call = Call(given, given_vhost(ctx, self._obeys_vhost()))
         template = self.banner if isinstance(self.banner, str) else self.banner(**given)
         if template and not call.is_quiet and call.output_format not in MACHINE_FORMATS:
             click.echo(_format_banner(template, call, given))
         _print_output(self._run(call, **given), call)
+
+    def _obeys_vhost(self) -> bool:
+        name = str(self.name).replace("_unresponsive", "")
+        return name in ctl.commands and obeys_vhost(ctl.commands[name])
 
 
 def _add_common_options(command: click.Command) -> None:

@@ -7,7 +7,8 @@ from typing import Any, Final
 import click
 
 from amqbroker.cli.client import BrokerError, request, request_rows, timeout_or
-from amqbroker.cli.ctl.lists import fetch_queues
+from amqbroker.cli.ctl.access import fetch_user_permissions
+from amqbroker.cli.ctl.lists import fetch_queues, list_queues
 from amqbroker.cli.rabbitmq.command import Call, Command, Output, arguments
 from amqbroker.cli.rabbitmq.output import Document, Rows, json_text
 
@@ -37,7 +38,7 @@ def _split_columns(words: tuple[str, ...]) -> list[str]:
 
 
 def fetch_list(
-    name: str, columns: list[str], **filters: object
+    name: str, columns: list[str], **filters: Any
 ) -> tuple[list[str], list[list[object]]]:
     """Fetch a list's columns and rows, filling untracked columns with empty strings."""
     missing = UNTRACKED_COLUMNS.get(name, ())
@@ -46,7 +47,7 @@ def fetch_list(
         # If only untracked columns were requested, fetch `name` to get the right number of rows.
         needed = wanted or (columns and ["name"])
         if name == "list_queues":
-            found, rows = fetch_queues(needed, str(filters["vhost"]))
+            found, rows = fetch_queues(needed, **filters)
         else:
             found, rows = request_rows(name, columns=needed, **filters)
     except BrokerError as error:
@@ -73,17 +74,16 @@ def _list_command(
 ) -> Command:
     """Build a list command with selectable columns."""
 
-    def run(call: Call, columns: tuple[str, ...], **_ignored: bool) -> Rows:
-        vhost = call.vhost if per_vhost else ""
+    def run(call: Call, columns: tuple[str, ...]) -> Rows:
+        vhost = call.vhost if per_vhost else call.only_vhost
         return Rows(*fetch_list(name, _split_columns(columns), vhost=vhost), streamed)
 
     return Command(name, f"List {noun}.", banner, run, *arguments("[columns...]"))
 
 
 def _list_queues(call: Call, columns: tuple[str, ...], **flags: bool) -> Rows:
-    names, rows = fetch_list("list_queues", _split_columns(columns), vhost=call.vhost)
-    only_offline = flags["offline"] and not (flags["online"] or flags["local"])
-    return Rows(names, [] if only_offline else rows, streamed=True)
+    names, rows = fetch_list("list_queues", _split_columns(columns), vhost=call.vhost, **flags)
+    return Rows(names, rows, streamed=True)
 
 
 def _list_unresponsive_queues(_call: Call, columns: tuple[str, ...], **_ignored: object) -> Rows:
@@ -94,8 +94,8 @@ def _list_unresponsive_queues(_call: Call, columns: tuple[str, ...], **_ignored:
 def _user_list_command(name: str, noun: str, banner: str, has_headers: bool = True) -> Command:
     """Build a command that lists one user's permissions or topic permissions."""
 
-    def run(_call: Call, user: str) -> Rows:
-        return Rows(*request_rows(name, name=user), has_headers=has_headers)
+    def run(call: Call, user: str) -> Rows:
+        return Rows(*fetch_user_permissions(name, user, call.only_vhost), has_headers=has_headers)
 
     return Command(name, f"List a user's {noun}.", banner, run, *arguments("user"))
 
@@ -207,9 +207,7 @@ LISTS: Final = (
         ),
         _list_queues,
         *arguments("[columns...]"),
-        click.Option(["--online"], is_flag=True, help="For compatibility: lists all queues."),
-        click.Option(["--offline"], is_flag=True, help="For compatibility: lists no queues."),
-        click.Option(["--local"], is_flag=True, help="Ignored."),
+        *(each for each in list_queues.params if each.name in ("online", "offline", "local")),
     ),
     Command(
         "list_unresponsive_queues",

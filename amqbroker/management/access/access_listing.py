@@ -54,6 +54,11 @@ def _node_wide(list_items: Callable[[Broker], list[Item]]) -> Callable[..., Iter
     return lambda broker, _vhosts: iter(list_items(broker))
 
 
+def _vhosts(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
+    names = {vhost.name for vhost in found}
+    return (item for item in vhosts.list_vhosts(broker) if item["name"] in names)
+
+
 def _vhost_limits(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
     names = sorted(vhost.name for vhost in found)
     items = [item for name in names for item in vhosts.list_vhost_limits(broker, name)]
@@ -73,7 +78,7 @@ ACCESS_LISTINGS: Final = (
     _make_listing(
         "vhosts",
         ("name", "description", "tags", "default_queue_type", "tracing"),
-        _node_wide(vhosts.list_vhosts),
+        _vhosts,
         ("name",),
     ),
     _make_listing(

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 from amqbroker.auth.permissions import Permissions, TopicPermission
 from amqbroker.auth.users import NO_LIMIT, User, parse_qualified_name
+from amqbroker.config.hashes import stored_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import encoding
 from amqbroker.core.definitions.apply_config import is_configured_user
@@ -68,14 +69,28 @@ def _require_user(user: User | None, name: str) -> User:
     return user
 
 
-def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequence[str] = ()) -> int:
-    """Create a user without permissions. Without a hash, only certificate login is possible."""
+def check_user(
+    broker: Broker, name: str, tags: Sequence[str], limits: Mapping[str, object]
+) -> None:
+    """Raise `ManagementError` if a user cannot have this name, these tags or these limits."""
     check_name("a user", name)
     check_tags(tags)
+    check_limits_supported(broker, active_limits(checked_limits("user-limits", limits, LIMITS)))
+
+
+def replacing_limits(user: User | None, limits: Mapping[str, object]) -> dict[str, object]:
+    """Return the changes after which a user has exactly these limits, for `set_user_limits`."""
+    current = {} if user is None else limits_of(user)
+    return {} if limits == current else dict.fromkeys(current, NO_LIMIT) | dict(limits)
+
+
+def add_user(broker: Broker, name: str, password_hash: str | None, tags: Sequence[str] = ()) -> int:
+    """Create a user without permissions. Without a hash, only certificate login is possible."""
+    check_user(broker, name, tags, {})
     if broker.users.get(name) is not None:
         raise ManagementError(REFUSED, f'User "{name}" already exists')
     try:
-        user = User(name, password_hash, tuple(tags), {})
+        user = User(name, password_hash and stored_hash(password_hash), tuple(tags), {})
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     install_user(broker, user)
@@ -97,7 +112,7 @@ def change_password(broker: Broker, name: str, password_hash: str) -> int:
     """Change a user's password. Existing connections stay open."""
     user = _internal_user(broker, name)
     try:
-        user.set_password_hash(password_hash)
+        user.set_password_hash(stored_hash(password_hash))
     except ValueError as error:
         raise ManagementError(BAD_ARGUMENT, str(error)) from None
     broker.events.emit("user.password.changed", {"name": name})

@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final, final
 
 from amqbroker.auth.passwords import RABBIT_PREFIX, hashing_algorithm, rabbit_hash, verify
-from amqbroker.config.hashes import check_hash, is_argon2
+from amqbroker.config.hashes import check_hash, is_argon2, stored_hash
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions import policy_changes
 from amqbroker.core.names import queue_resource
@@ -116,29 +116,32 @@ class AccessChecker:
             )
         if note:
             self._plan.add_note(reader, note)
-        self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))
+        stated = limits if "limits" in reader.item else None
+        self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, stated))
 
     def _password_hash(self, reader: EntryReader, name: str) -> str | None:
         """Return the password hash to store, or None if the user has no password."""
-        if NATIVE_HASH_FIELD in reader.item:
+        has_standard_field = reader.item.get("password") or reader.item.get("password_hash")
+        if NATIVE_HASH_FIELD in reader.item and not has_standard_field:
             stored = reader.text(NATIVE_HASH_FIELD)
             if not is_argon2(stored):
                 reader.add_error(NATIVE_HASH_FIELD, "must start with $argon2id$")
                 return None
             return self._checked_hash(reader, NATIVE_HASH_FIELD, stored)
         password = reader.text("password", "")
-        if password and reader.item.get("password_hash"):
+        current = self._broker.users.password_hash(name)
+        stored = stored_hash(reader.text("password_hash", ""))
+        # A password may be added to an exported entry.
+        if password and stored not in ("", current):
             reader.add_error("password", "cannot be combined with password_hash")
         if password:
             # Keep the current hash if it matches the password, because a new salt would look like a
             # password change. Argon2 hashes are too slow to verify here, so they are always
             # replaced.
-            current = self._broker.users.password_hash(name)
             if current and not is_argon2(current) and verify(current, password.encode()):
                 return current
             # The file holds the password in plain text, so a slow hash would protect nothing.
             return rabbit_hash(password.encode(), self._broker.random.randbytes(SALT_SIZE))
-        stored = reader.text("password_hash", "")
         if not stored:
             return None
         return self._checked_hash(reader, "password_hash", stored)
@@ -151,7 +154,7 @@ class AccessChecker:
             return None
         algorithm = reader.text("hashing_algorithm", "")
         found = hashing_algorithm(stored)
-        if key != NATIVE_HASH_FIELD and algorithm and algorithm != found:
+        if not is_argon2(stored) and algorithm and algorithm != found:
             known = algorithm.startswith(RABBIT_PREFIX)
             text = f"the hash uses {found}, not {algorithm}"
             reader.add_error("hashing_algorithm", text if known else "unknown hashing algorithm")
@@ -228,6 +231,13 @@ class AccessChecker:
                 plan.add_note(reader, f"{component} '{name}' is stored but paused: {reason}")
             author = reader.text(AUTHOR_FIELD, "")
             paused = reader.flag(PAUSED_FIELD, False) or plan.pauses_links
+            if plan.copied_vhost and not (paused or reason):
+                paused = True
+                plan.add_note(
+                    reader,
+                    f"{component} '{name}' has the same source as in vhost '{plan.copied_vhost}', "
+                    "so it is paused if it is new or changed: check it, then run resume_link",
+                )
             setter = partial(parameters.import_parameter, paused=paused, author=author)
             plan.add_step(reader, partial(setter, self._broker, vhost, component, name, value))
         else:
@@ -345,7 +355,9 @@ def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> i
     return int(policy_changes.set_policy(broker, find_vhost(broker, vhost), policy, operator))
 
 
-def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item) -> int:
+def _put_user(
+    broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item | None
+) -> int:
     """Create a user, or update the existing user of that name."""
     user = broker.users.get(name)
     if user is None:
@@ -357,6 +369,6 @@ def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], li
             else:
                 users.change_password(broker, name, stored)
         position = users.set_user_tags(broker, name, tags)
-    if limits:
-        position = users.set_user_limits(broker, name, limits)
+    if limits is not None and (changes := users.replacing_limits(user, limits)):
+        position = users.set_user_limits(broker, name, changes)
     return position

@@ -33,6 +33,7 @@ from amqbroker.management.definitions.export import (
 )
 from amqbroker.management.definitions.plan import ImportPlan
 from amqbroker.management.definitions.reader import EntryReader, Item
+from amqbroker.management.definitions.scope import VhostScope
 from amqbroker.management.definitions.topology import TopologyChecker
 from amqbroker.management.errors import ManagementError
 
@@ -102,11 +103,12 @@ class DefinitionsImport:
         skip_links: bool = False,
         at_start: bool = False,
     ) -> None:
-        """`vhost` is the default for entries that do not name a virtual host. With `pause_links`,
+        """`vhost` confines the import to that virtual host (scope.py). With `pause_links`,
         the links of new and changed parameters do not start. `skip_links` leaves them out.
         `at_start` means that the document is `definitions.file`.
         """
-        plan = self._plan = ImportPlan(broker, vhost)
+        plan = self._plan = ImportPlan(broker)
+        self._scope = VhostScope(plan, vhost) if vhost else None
         plan.pauses_links = pause_links
         plan.skips_links = skip_links
         self.problems = plan.problems
@@ -145,6 +147,9 @@ class DefinitionsImport:
         for name in document:
             if name not in SECTIONS and name not in IGNORED_FIELDS:
                 self.notes.append(f"{name}: unknown section; skipped")
+        scope = self._scope
+        if scope is not None:
+            yield from scope.survey(document)
         for section in SECTIONS:
             entries = document.get(section, [])
             if not isinstance(entries, list):
@@ -152,11 +157,13 @@ class DefinitionsImport:
                 continue
             for index, entry in enumerate(entries):
                 reader = EntryReader(entry, f"{section}[{index}]", self.problems)
-                if reader.is_table:
+                if reader.is_table and (scope is None or scope.admits(section, reader)):
                     self._note_unknown_keys(section, reader)
                     if not self._should_skip_duplicate(section, reader):
                         self._checks[section](reader)
                 yield None
+        if scope is not None:
+            scope.report()
         self._topology.add_partitions()
         self._topology.check_queue_limits(self._access.vhosts_with_limits)
         yield from self._access.find_losses()
@@ -175,7 +182,7 @@ class DefinitionsImport:
 
     def _should_skip_duplicate(self, section: str, reader: EntryReader) -> bool:
         """Return whether to skip this entry because an earlier duplicate takes precedence."""
-        values = [reader.item.get(key, self._plan.default_vhost) for key in IDENTITY_KEYS[section]]
+        values = [reader.item.get(key, "") for key in IDENTITY_KEYS[section]]
         path, first = self._seen_entries.setdefault(
             (section, *map(repr, values)), (reader.path, reader.item)
         )

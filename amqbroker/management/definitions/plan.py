@@ -24,10 +24,10 @@ Step = Callable[[], int]
 class ImportPlan:
     """The outcome of validating an import: the planned objects, the steps, errors and notes."""
 
-    def __init__(self, broker: Broker, default_vhost: str) -> None:
-        """`default_vhost` applies to entries that do not name a virtual host."""
+    def __init__(self, broker: Broker) -> None:
         self.broker = broker
-        self.default_vhost = default_vhost
+        # The virtual host whose entries are imported into another one, if any.
+        self.copied_vhost = ""
         # Whether RabbitMQ exported the document. Some settings mean something else in RabbitMQ.
         self.is_from_rabbitmq = False
         self.predates_priorities = False  # If set, a quorum queue has them only if it says so.
@@ -58,7 +58,7 @@ class ImportPlan:
 
         Record an error if that virtual host will not exist after the import.
         """
-        name = reader.text("vhost", self.default_vhost or None)
+        name = reader.text("vhost")
         if self.vhost(name) is None and (name or reader.item.get("vhost") == ""):
             reader.add_error("vhost", f"there is no virtual host '{name}': add it to vhosts")
         return name

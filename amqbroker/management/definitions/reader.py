@@ -5,11 +5,13 @@ An invalid value is replaced by a default, so that a single pass finds all error
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, final
 
+from amqbroker.core.names import strip_line_ends
 from amqbroker.exchanges.base import Table
 from amqbroker.management.lookup import is_text
-from amqbroker.management.values import field_value_error
+from amqbroker.management.values import arguments_error
 from amqbroker.wire.properties import SHORT_STRING_MAX
 
 Item = dict[str, object]
@@ -60,6 +62,21 @@ class EntryReader:
         if key == "name" and not value and default is None:
             self.add_error(key, "is empty")
         return value
+
+    def amqp_name(self, key: str, default: str | None = None) -> str:
+        """Read a name or a routing key, which may have escaped bytes that are not UTF-8."""
+        value = self.item.get(key)
+        if isinstance(value, str) and not is_text(value):
+            with suppress(UnicodeEncodeError):
+                if len(value.encode("utf-8", "surrogateescape")) <= SHORT_STRING_MAX:
+                    return value
+        return self.text(key, default)
+
+    def object_name(self, key: str, default: str | None = None) -> str:
+        """Read the name of a queue or an exchange, without line ends, as a declaration does."""
+        if isinstance(value := self.item.get(key), str):
+            self.item[key] = strip_line_ends(value)
+        return self.amqp_name(key, default)
 
     def flag(self, key: str, default: bool) -> bool:
         """Read a boolean."""
@@ -133,8 +150,7 @@ class EntryReader:
         As in RabbitMQ, `[]` is accepted, because some languages serialize an empty map that way.
         """
         value = {} if self.item.get(key) == [] else self.table(key, {})
-        problem = field_value_error(value, f"{self.path}.{key}")
-        if problem is not None:
-            self.problems.append(f"{problem[0]}: {problem[1]}")
+        if problem := arguments_error(value, f"{self.path}.{key}"):
+            self.problems.append(problem)
             return {}
         return dict(value)

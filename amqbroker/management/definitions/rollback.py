@@ -64,7 +64,8 @@ class Rollback:
         }
         self.document = dict(exported)
         for section, adapt in adapters.items():
-            self.document[section] = [item for item in map(adapt, exported[section]) if item]
+            if section in exported:
+                self.document[section] = [item for item in map(adapt, exported[section]) if item]
 
     def required_plugins(self) -> list[str]:
         """Return the plugins that RabbitMQ needs in order to import the document."""
@@ -108,7 +109,8 @@ class Rollback:
     def _adapt_queue(self, queue: Item) -> Item:
         """Remove the one argument that RabbitMQ rejects. It ignores arguments that it lacks."""
         arguments = dict(queue["arguments"])
-        if queue["type"] == CLASSIC and arguments.pop("x-delivery-limit", None) is not None:
+        is_classic = arguments.get("x-queue-type", queue.get("type")) == CLASSIC
+        if is_classic and arguments.pop("x-delivery-limit", None) is not None:
             self.omissions.append(f"x-delivery-limit of {_describe('classic queue', queue)}")
         return {**queue, "arguments": arguments}
 
@@ -139,4 +141,5 @@ class Rollback:
 
 
 def _describe(noun: str, item: Item) -> str:
-    return f"{noun} '{item['name']}' in vhost '{item['vhost']}'"
+    place = f" in vhost '{item['vhost']}'" if "vhost" in item else ""
+    return f"{noun} '{item['name']}'{place}"

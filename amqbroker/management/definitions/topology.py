@@ -36,6 +36,8 @@ from amqbroker.management.definitions.losses import (
 )
 from amqbroker.management.definitions.plan import RESERVED_NAME_PREFIX, ImportPlan
 from amqbroker.management.definitions.reader import EntryReader
+from amqbroker.management.listed_bindings import ListedBindings
+from amqbroker.management.values import table_to_json
 from amqbroker.queue_options import ARGUMENTS, CLASSIC, UNTIL_FINISHED_MODE
 from amqbroker.queues.rules.arguments import (
     MISSPELLING_SIMILARITY,
@@ -64,11 +66,16 @@ class TopologyChecker:
         self._partitioned_exchanges: list[tuple[str, Exchange]] = []
         # The number of new queues per virtual host.
         self._new_queue_counts: dict[str, int] = {}
+        self._listed_bindings: dict[tuple[str, str, Destination], ListedBindings] = {}
 
     def check_exchange(self, reader: EntryReader) -> None:
         """Validate an exchange and plan its import."""
         plan = self._plan
-        vhost, name, kind = plan.vhost_of(reader), reader.text("name", ""), reader.text("type")
+        vhost, name, kind = (
+            plan.vhost_of(reader),
+            reader.object_name("name", ""),
+            reader.text("type"),
+        )
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
         internal, arguments = reader.flag("internal", False), reader.field_table("arguments")
         resource = exchange_resource(name, vhost)
@@ -117,10 +124,13 @@ class TopologyChecker:
     def check_queue(self, reader: EntryReader) -> None:
         """Validate a queue and plan its import."""
         plan = self._plan
-        vhost, name = plan.vhost_of(reader), reader.text("name")
+        vhost, name = plan.vhost_of(reader), reader.object_name("name")
         durable, auto_delete = reader.flag("durable", True), reader.flag("auto_delete", False)
         arguments = reader.field_table("arguments")
         planned = plan.vhost(vhost)
+        stated = reader.item.get("type")
+        if stated not in (None, CLASSIC, arguments.get("x-queue-type", stated)):
+            plan.add_note(reader, "type differs from the argument x-queue-type, which is used")
         if "type" in reader.item and "x-queue-type" not in arguments:
             if reader.text("type") != CLASSIC:
                 arguments["x-queue-type"] = reader.text("type")
@@ -152,7 +162,7 @@ class TopologyChecker:
             step = partial(_add_queue, self._broker, vhost, name, durable, auto_delete, settings)
             plan.add_step(reader, step)
         elif (existing.durable, existing.auto_delete) != (durable, auto_delete) or not same_value(
-            existing.arguments, arguments
+            table_to_json(existing.arguments), arguments
         ):
             plan.add_note(
                 reader, f"{resource} already exists with different settings; left unchanged"
@@ -207,8 +217,8 @@ class TopologyChecker:
     def check_binding(self, reader: EntryReader) -> None:
         """Validate a binding and plan its import."""
         plan = self._plan
-        vhost, source = plan.vhost_of(reader), reader.text("source", "")
-        name, key = reader.text("destination"), reader.text("routing_key", "")
+        vhost, source = plan.vhost_of(reader), reader.object_name("source", "")
+        name, key = reader.object_name("destination"), reader.amqp_name("routing_key", "")
         kind = {"queue": QUEUE, "exchange": EXCHANGE}.get(reader.text("destination_type"))
         arguments = reader.field_table("arguments")
         planned = plan.vhost(vhost)
@@ -237,7 +247,12 @@ class TopologyChecker:
             exchange.check_binding(key, arguments)
         except AmqpError as error:
             reader.add_error("arguments", error.plain_explanation)
-        binding = Binding(Destination(kind, name), key, arguments)
+        destination = Destination(kind, name)
+        if arguments:
+            listed = ListedBindings(exchange, destination)
+            listed = self._listed_bindings.setdefault((vhost, source, destination), listed)
+            arguments = listed.arguments_for(key, arguments)
+        binding = Binding(destination, key, arguments)
         plan.add_step(reader, partial(_bind, self._broker, vhost, source, binding))
 
     def add_partitions(self) -> None:
@@ -269,7 +284,7 @@ class TopologyChecker:
 def _properties(exchange: Exchange) -> dict[str, object]:
     """Return the properties of an exchange, without its name and bindings."""
     return {
-        **exchange.arguments,
+        **table_to_json(exchange.arguments),
         "type": exchange.type_name,
         "durable": exchange.durable,
         "auto_delete": exchange.auto_delete,

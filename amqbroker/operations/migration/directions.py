@@ -11,7 +11,7 @@ from urllib.parse import SplitResult, quote, unquote
 from amqbroker.cli.client import EXIT_DATA, BrokerError, request
 from amqbroker.cli.ctl.definitions import exported_definitions
 from amqbroker.exchanges.registry import EXCHANGE_TYPES
-from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.management.definitions.rollback import Rollback as AdaptedDefinitions
 from amqbroker.operations.migration.brokers import local
 from amqbroker.operations.migration.brokers.clients import ShovelConnection
@@ -265,7 +265,7 @@ class Rollback:
             f"check that RabbitMQ has the plugin {name}" for name in adapted.required_plugins()
         ]
         known = {user.get("name") for user in self._rabbitmq.definitions()["users"]}
-        for user in [user for user in document["users"] if NATIVE_HASH_FIELD in user]:
+        for user in [user for user in document["users"] if has_native_hash(user)]:
             outcome = "needs a new password"
             if user["name"] in known:
                 outcome = "keeps its old password and tags"
@@ -324,7 +324,7 @@ class Rollback:
         ]
         for queue in adapted.document["queues"]:
             # RabbitMQ would use the default type of the virtual host.
-            queue["arguments"].setdefault("x-queue-type", queue["type"])
+            queue["arguments"].setdefault("x-queue-type", "classic")
         return adapted
 
     def _import(self, document: Item) -> None:

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import anyio
 import pytest
 
+from amqbroker.admin.body_memory import BodyMemory
 from amqbroker.admin.commands.leases import COUNT_MAX, LeaseCommands
 from amqbroker.admin.registry import Commands
 from amqbroker.cli.client import ControlClient
@@ -154,7 +155,8 @@ def test_a_lease_from_a_resigned_leader_fails_with_a_retryable_error() -> None:
     node = nodes.nodes["b"].node
     node.broker.cluster.failover.stop_serving(queue(nodes, "b"))
     commands = Commands()
-    LeaseCommands(SimpleNamespace(node=node, administer=lambda act: act(node.broker)), commands)
+    runner = SimpleNamespace(node=node, administer=lambda act: act(node.broker))
+    LeaseCommands(runner, commands, BodyMemory(runner))
     with pytest.raises(ManagementError, match="has moved to another node") as caught:
         anyio.run(commands.run_locally, "lease_messages", {**QUEUE, "return_after_s": 60})
     assert caught.value.retryable
@@ -175,6 +177,6 @@ def test_a_lease_receives_a_message_whose_read_ended_between_two_turns():
     runner = SimpleNamespace(
         node=node.node, administer=lambda act: act(node.broker), wait_turn=wait_turn
     )
-    LeaseCommands(runner, commands)
+    LeaseCommands(runner, commands, BodyMemory(runner))
     leased = anyio.run(commands.run_locally, "lease_messages", {**QUEUE, "return_after_s": 60})
     assert [row[-2] for row in leased.rows] == ["1"]

@@ -20,7 +20,7 @@ def test_exported_definitions_import_into_another_broker(running: Broker, tmp_pa
     invoke(running, "set_permissions", "ann", ".*", ".*", ".*")
     file = tmp_path / "definitions.json"
     result = invoke(running, "export_definitions", str(file))
-    assert result.stdout == (f"{file}: 2 users, 1 vhost, 2 permissions, 1 queue, 1 binding\n")
+    assert result.stdout == (f"{file}: 1 vhost, 2 users, 2 permissions, 1 queue, 1 binding\n")
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     shown = json.loads(invoke(running, "export_definitions").stdout)
     assert shown == json.loads(file.read_text())

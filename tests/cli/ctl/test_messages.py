@@ -49,7 +49,7 @@ def test_published_messages_are_shown_by_peek_and_get(running: Broker, tmp_path:
     }
     assert [message["payload"] for message in messages(running, "get")] == ["one"]
     (again,) = messages(running, "get", "--ack")
-    assert (again["payload"], again["redelivered"]) == ("one", True)
+    assert (again["payload"], again["redelivered"]) == ("one", False)
     assert len(messages(running, "get", "--count", "5", "--ack")) == 2
     assert messages(running, "peek") == []
 

@@ -43,7 +43,7 @@ def test_offsets_are_set_listed_and_deleted(running):
         (("set_stream_offset", "log", "", "0"), "must have a name"),
         (("delete_stream_offset", "log", "b"), "no offset for the name 'b'"),
         (("list_stream_offsets", "unknown"), "there is no queue 'unknown'"),
-        (("get", "log"), "cannot get messages from 'log': it is a stream"),
+        (("get", "--ack", "log"), "cannot get messages from 'log': it is a stream"),
         (("purge_queue", "log"), "cannot purge 'log': it is a stream"),
     ):
         result = invoke(running, *words)

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 from pamqp.commands import Exchange, Queue
 
+from amqbroker.admin.body_memory import BodyMemory
 from amqbroker.admin.commands.access import AccessCommands
 from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.queues import QueueCommands
@@ -93,7 +94,7 @@ def test_a_control_command_is_checked_once_and_replies_when_the_deletion_is_dura
     if kind == "vhost":
         command = AccessCommands(runner, Commands()).delete_vhost("v")
     elif kind == "queue":
-        command = QueueCommands(runner, Commands()).delete_queue("v", "q")
+        command = QueueCommands(runner, Commands(), BodyMemory(runner)).delete_queue("v", "q")
     else:
         command = TopologyCommands(runner, Commands()).delete_exchange("v", "x", user="guest")
     command.send(None)

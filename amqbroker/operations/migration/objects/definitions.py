@@ -8,6 +8,7 @@ from collections.abc import Set
 from amqbroker.auth.passwords import hashing_algorithm
 from amqbroker.config.hashes import check_hash
 from amqbroker.exchanges.registry import FEDERATION_UPSTREAM
+from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.operations.migration.brokers.exclusion import CLAIM_PREFIX
 from amqbroker.operations.migration.brokers.rabbitmq import ROLLBACK_USER
 from amqbroker.operations.migration.brokers.record import PARAMETERS
@@ -134,7 +135,7 @@ def without_inexact_bindings(definitions: Item) -> Item:
 def has_unusable_hash(user: Item) -> bool:
     """Return whether an import would reject a user's password hash."""
     stored = user.get("password_hash")
-    if not stored:
+    if not stored or has_native_hash(user):
         return False
     try:
         check_hash(str(stored))

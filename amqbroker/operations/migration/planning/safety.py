@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from amqbroker.management.access.vhosts import MAX_CONNECTIONS
-from amqbroker.management.definitions.export import NATIVE_HASH_FIELD
+from amqbroker.management.definitions.export import has_native_hash
 from amqbroker.management.parameters import VHOST_LIMITS
 from amqbroker.operations.migration.brokers.clients import ShovelConnection
 from amqbroker.operations.migration.links.changes import needs_protection
@@ -443,7 +443,7 @@ class Survey:
             if has_unusable_hash(user):
                 text = "its password hash is unusable; change or clear its password at the source"
                 yield Risk("user", key, ALWAYS, text)
-            elif self.is_rollback and NATIVE_HASH_FIELD in user:
+            elif self.is_rollback and has_native_hash(user):
                 text = "RabbitMQ cannot read its password hash; set its password there"
                 yield Risk("user", key, NEVER, text)
 
