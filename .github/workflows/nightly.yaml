@@ -1,4 +1,4 @@
-# Every check, and the model and the simulation with new seeds each night.
+# Every check, and the model, the random operator and the simulation with new seeds each night.
 name: Nightly
 
 on:
@@ -79,6 +79,8 @@ jobs:
           - {search: model, command: tests.model --minutes 10, stride: 100000}
           - {search: cluster model, command: tests.model --minutes 10 --cluster, stride: 100000}
           - {search: maintenance model, command: tests.model --minutes 10 --maintenance, stride: 100000}
+          - {search: operator, command: tests.operator --minutes 10, stride: 1000}
+          - {search: cluster operator, command: tests.operator --minutes 10 --cluster, stride: 1000}
           - {search: simulation, command: 'tests.sim --seeds 100 --jobs "$(nproc)"', stride: 100}
     steps:
       - uses: actions/checkout@v5

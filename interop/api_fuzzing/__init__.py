@@ -1,0 +1,1 @@
+"""Schemathesis sends valid and invalid requests that it generates from the OpenAPI document."""

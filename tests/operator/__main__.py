@@ -1,0 +1,38 @@
+"""Runs the random operator for longer: python -m tests.operator --minutes 30 --first SEED."""
+
+import argparse
+import logging
+import sys
+import time
+from itertools import count
+
+from tests.operator.run import run
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=1, help="0 makes a single run")
+    parser.add_argument("--first", type=int, default=1, help="the first seed")
+    parser.add_argument("--steps", type=int, default=400, help="commands in each run")
+    parser.add_argument("--cluster", action="store_true", help="use three nodes")
+    parser.add_argument("--verbose", action="store_true", help="print each command")
+    options = parser.parse_args()
+    if options.verbose:
+        logging.basicConfig(format="%(message)s")
+        logging.getLogger("tests.operator").setLevel(logging.DEBUG)
+    logging.getLogger("amqbroker").propagate = False
+    end, seen = time.monotonic() + 60 * options.minutes, set()
+    for seed in count(options.first):
+        for each in run(seed, options.steps, options.cluster):
+            # One example of each kind is enough.
+            if (kind := (each.law, each.operation, each.text[:24])) not in seen:
+                seen.add(kind)
+                print(f"seed {seed}, {each}", flush=True)
+        if time.monotonic() > end:
+            break
+    commands = (seed - options.first + 1) * options.steps
+    print(f"{commands:,} commands, {len(seen)} kinds of violations")
+    return bool(seen)
+
+
+sys.exit(main())

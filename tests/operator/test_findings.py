@@ -1,0 +1,133 @@
+"""Scripted examples of the five laws. The random operator meets each of them only by chance."""
+
+import json
+from base64 import b64decode
+from contextlib import closing
+
+import pytest
+
+from tests.operator.operations import OK, REFUSED, quoted, request, run_tool
+from tests.operator.world import LARGE_BYTES, VHOSTS, World
+
+pytestmark = pytest.mark.long
+
+PROD, STAGE = VHOSTS
+LARGE = "a/b ü%2F#?"
+GET = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
+LONG = "ü" * 128
+
+
+@pytest.fixture(scope="module")
+def running():
+    with closing(World(is_cluster=False)) as world:
+        yield world
+
+
+@pytest.fixture
+def world(running):
+    running.stock()
+    return running
+
+
+def test_a_removed_message_is_returned_whole(world):
+    _, (message,) = world.http("POST", quoted("queues", PROD, LARGE, "get"), GET)
+    assert message["payload"] == "x" * LARGE_BYTES
+    label, _, encoded = message["properties"]["headers"]["bytes"].partition(": ")
+    assert (label, b64decode(encoded)) == ("Not UTF-8, base64 is", b"\xff\x00")
+    _, printed = run_tool(world, "ctl", "get", "--ack", "-p", STAGE, LARGE)
+    assert "x" * LARGE_BYTES in printed
+
+
+def test_looking_is_no_delivery_attempt(world):
+    before = world.snapshot()
+    for queue in "quorum", "retries":
+        assert run_tool(world, "ctl", "get", "--count", "9", queue)[0] == OK
+        for mode in "ack_requeue_true", "reject_requeue_true":
+            path = quoted("queues", PROD, queue, "get")
+            assert world.http("POST", path, GET | {"ackmode": mode})[1]
+    assert world.snapshot() == before
+
+
+def test_a_user_that_is_written_back_keeps_its_password_and_takes_new_limits(world):
+    _, user = world.http("GET", "users/argon")
+    edited = {key: user[key] for key in ("password_hash", "tags")}
+    assert world.http("PUT", "users/argon", edited | {"limits": {"max-connections": 3}})[0] == 204
+    assert world.http("GET", "whoami", user="argon")[0] == 200
+    assert world.http("GET", "users/argon")[1]["limits"] == {"max-connections": 3}
+
+
+def test_a_hashed_password_admits_its_user(world):
+    _, hashed = world.http("GET", "auth/hash_password/new")
+    world.http("PUT", "users/new", {"password_hash": hashed["ok"], "tags": "management"})
+    assert world.http("GET", "whoami", user="new")[0] == 200
+
+
+def test_an_export_imports_without_a_change_and_its_bindings_can_be_deleted(world):
+    before = world.snapshot()
+    assert request(world, "POST", "definitions", world.http("GET", "definitions")[1])[0] == OK
+    assert world.snapshot() == before
+    path = quoted("bindings", PROD, "e", "match", "q", "plain")
+    for each in world.http("GET", path)[1]:
+        assert world.http("DELETE", f"{path}/{quoted(each['properties_key'])}")[0] == 204
+    assert world.http("GET", path)[1] == []
+
+
+def test_a_redacted_parameter_that_is_written_back_keeps_its_password(world):
+    path = quoted("parameters", "federation-upstream", PROD, "up")
+    _, seen = world.http("GET", path, user="sha")
+    assert "secret" not in str(seen)
+    assert world.http("PUT", path, seen, user="sha")[0] == 204
+    assert "secret" in str(world.http("GET", path)[1])
+
+
+def test_a_copy_of_a_virtual_host_changes_nothing_in_the_original(world):
+    _, document = world.http("GET", quoted("definitions", PROD))
+    for policy in document["policies"]:
+        policy["definition"] = {"max-length": 1}
+    before = world.snapshot()
+    assert request(world, "POST", quoted("definitions", STAGE), document)[0] == OK
+    assert world.snapshot().outside(STAGE) == before.outside(STAGE)
+    assert world.http("GET", quoted("policies", STAGE, "cap"))[1]["definition"] == {"max-length": 1}
+    (link,) = world.run("list_links", vhost=STAGE)
+    assert link["state"] == "paused"
+
+
+@pytest.mark.parametrize("tool", ["ctl", "rabbitmqctl"])
+def test_the_vhost_option_is_obeyed_or_refused(world, tool):
+    before = world.snapshot()
+    assert run_tool(world, tool, "delete_user", "-p", STAGE, "sha")[0] == REFUSED
+    assert run_tool(world, tool, "purge_queue", "-p", "", "plain")[0] == REFUSED
+    _, text = run_tool(world, tool, "export_definitions", "-p", STAGE, "-")
+    assert ("mark-of-prod" in text, "users" in json.loads(text)) == (False, False)
+    assert run_tool(world, tool, "close_all_user_connections", "-p", STAGE, "guest", "x")[0] == OK
+    assert [vhost for vhost, _ in world.snapshot().connections] == [PROD]
+    assert world.snapshot().outside(STAGE) == before.outside(STAGE)
+
+
+def test_a_refused_request_changes_nothing(world):
+    before = world.snapshot()
+    link = {"src-uri": "amqp://", "src-queue": LONG, "dest-uri": "amqp://", "dest-queue": "to"}
+    for method, path, body in (
+        ("PUT", quoted("queues", PROD, LONG), {}),
+        ("PUT", quoted("exchanges", PROD, LONG), {"type": "direct"}),
+        ("PUT", quoted("queues", PROD, "new"), {"arguments": {"x-dead-letter-exchange": LONG}}),
+        ("POST", quoted("bindings", PROD, "e", "match", "q", "plain"), {"routing_key": LONG}),
+        ("PUT", quoted("parameters", "shovel", PROD, "new"), {"value": link}),
+        ("PUT", "users/new", {"password": "x", "tags": "", "limits": {"other": 1}}),
+        ("PUT", "vhosts/new", {"description": "\ud800"}),
+        ("PUT", quoted("vhost-limits", PROD, "max-queues"), {}),
+        ("DELETE", quoted("queues", PROD, "plain") + "?if_empty=true", None),
+        ("DELETE", quoted("queues", PROD, "plain") + "?if-empty=1", None),
+        ("POST", quoted("queues", PROD, "plain", "get"), GET | {"truncate": -1}),
+    ):
+        assert world.http(method, path, body)[0] == 400, path
+    assert world.snapshot() == before
+
+
+def test_an_unchanged_file_is_skipped_on_request(world):
+    text = json.dumps({"queues": [{"vhost": PROD, "name": "new"}]}).encode()
+    for expected in 200, 404:
+        words = "import_definitions", "--skip-if-unchanged", "-"
+        assert run_tool(world, "rabbitmqctl", *words, stdin=text)[0] == OK
+        assert world.http("GET", quoted("queues", PROD, "new"))[0] == expected
+        world.http("DELETE", quoted("queues", PROD, "new"))
