@@ -10,7 +10,7 @@ from tests.support.admin.memory_command import Command
 from tests.support.cases import long_after
 from tests.support.cluster.access import channel, queue
 from tests.support.cluster.replicas import declared, kill_leader
-from tests.support.queues.paging import PagingNode, press
+from tests.support.queues.paging import PagingNode, page_out_everything, press
 from tests.support.queues.schedules import SCHEDULE, after, counts, declare, schedule
 
 ONE = {"x-max-length": 1}
@@ -350,3 +350,24 @@ def test_a_paged_out_dead_letter_loses_its_link_id_after_a_restart():
     node.restart(clean=True)
     node.advance(61.0)
     assert node.queue("dead").ready_count() == 4
+
+
+def test_a_paged_out_due_task_gets_its_share_of_a_channels_prefetch_limit(cluster):
+    page_out_everything(cluster.nodes["b"].broker.memory)
+    ch = visit(declared(cluster, "b", **SCHEDULE, **GROUPS, **{"x-message-ttl": 60_000}))
+    schedule(cluster, ch, 1)
+    cluster.advance(2.0)
+    schedule(cluster, ch, -1, -2, -3)
+    ch.declare_queue("busy", durable=True)
+    for _ in range(20):
+        ch.publish(b"0", key="busy")
+    ch.call(Basic.Qos(prefetch_count=1, global_=True), Basic.QosOk)
+    ch.consume("busy")
+    delivery, bodies = ch.expect_delivery(), []
+    ch.consume("q")
+    for _ in range(4):
+        cluster.advance(0.2)
+        ch.ack(delivery.tag)
+        delivery = ch.expect_delivery()
+        bodies.append(delivery.body)
+    assert b"1" in bodies
