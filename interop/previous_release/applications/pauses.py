@@ -1,6 +1,7 @@
 """Clients of the paused node or of its queues, none of which has a handler for basic.cancel."""
 
 import sys
+from itertools import islice
 
 from interop.previous_release import celery_project
 from interop.previous_release.catalog import only_on
@@ -115,6 +116,52 @@ def shared_connection(tenant):
         results = [publisher.basic_get("away", auto_ack=True)[1] for _ in jobs]
         tenant.check("results", [each and each.message_id for each in results], jobs)
         tenant.check("the waiting channel is open", monitor.is_open, True)
+
+
+@only_on(CLUSTER)
+def departing_worker(tenant):
+    """A worker finishes its jobs and exits while its node is paused. No job runs again."""
+    tenant.set_policy({"ha-mode": "exactly", "ha-params": 1})
+    jobs = fill(tenant, "jobs", [100] * 3)
+    connection, node = connect(tenant.uri(PAUSED)), tenant.deployment.node(PAUSED)
+    worker = connection.channel()
+    tags = [method.delivery_tag for method, _, _ in islice(worker.consume("jobs"), len(jobs))]
+    tenant.await_phase(Phase.PAUSE)
+    tenant.require(node.is_suspended, "the node is paused")
+    for tag in tags:
+        worker.basic_ack(tag)
+    connection._impl._transport._sock.close()
+    tenant.await_phase(Phase.AFTER_PAUSE)
+    with open_channel(tenant) as channel:
+
+        def state():
+            return channel.queue_declare("jobs", passive=True).method
+
+        tenant.eventually(lambda: state().consumer_count == 0)
+        tenant.check("jobs that run again", tenant.steady(lambda: state().message_count), 0)
+
+
+@only_on(CLUSTER)
+def stream_standby(tenant):
+    """A standby continues when the active consumer leaves after a pause of the stream's leader."""
+    fill(tenant, "log", node=PAUSED, arguments={"x-queue-type": "stream"})
+    named, received = {"x-stream-consumer-name": "billing", "x-stream-offset": "first"}, []
+
+    def subscribe(channel):
+        channel.basic_qos(prefetch_count=5)
+        channel.basic_consume("log", lambda *_: received.append(channel), arguments=named)
+
+    def is_served():
+        standby.connection.process_data_events(0)
+        return standby in received
+
+    with open_channel(tenant) as standby:
+        with open_channel(tenant, PAUSED) as active:
+            subscribe(active)
+            subscribe(standby)
+            tenant.await_phase(Phase.AFTER_PAUSE)
+        publish(standby, "log", "event")
+        tenant.check("the standby continues", tenant.soon(is_served), True)
 
 
 def _holds(app, count):
