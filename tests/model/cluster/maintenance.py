@@ -98,7 +98,7 @@ def restart_cluster(run):
 
 def cut(run):
     pair, seconds = run.random.sample(NAMES, 2), run.random.choice([0, 0, 8])
-    if seconds and _would_lose_a_get(run, pair):
+    if seconds and _would_lose_a_delivery(run, pair):
         return
     run.tell(f"nodes {pair} lose their connection for {seconds} s")
     run.node.network.cut(pair, seconds)
@@ -107,20 +107,23 @@ def cut(run):
 
 def pause(run):
     name = run.random.choice(NAMES)
-    if _would_lose_a_get(run, [name]):
+    if _would_lose_a_delivery(run, [name]):
         return
     run.tell(f"node {name} pauses for 6 s")
     run.node.network.pause(name, 6)
     _follow_outage(run, [name])
 
 
-def _would_lose_a_get(run, nodes):
-    """A new leader reserves nothing for a silent node's basic.get (CORNER_CASES.md)."""
+def _would_lose_a_delivery(run, nodes):
+    """A new leader reserves messages only for a silent node's current consumers, and only in queues
+    without groups (CORNER_CASES.md).
+    """
     return any(
-        each.consumer is None and each.queue.leader in nodes and run.model.is_replicated(each.queue)
+        each.consumer not in channel.consumers.values() or each.queue.rules.has_groups
         for channel in run.model.channels
         if channel.node in nodes
         for each in channel.held()
+        if each.queue.leader in nodes and run.model.is_replicated(each.queue)
     )
 
 
