@@ -60,6 +60,11 @@ class HttpGrants(Grants):
         fields["variable_map.vhost"] = vhost
         return self._is_allowed(Query(TOPIC, fields))
 
+    def decision_on(self, permission: str, kind: str, name: str, vhost: str) -> Decision:
+        """Return the cached or pending decision on a resource, for a caller that does not wait."""
+        query = Query(RESOURCE, self._fields(permission, kind, name, vhost))
+        return self._cache.request(self._cache.key_of(query), query)
+
     def encode(self) -> str:
         return self._host
 

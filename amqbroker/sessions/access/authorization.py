@@ -7,16 +7,21 @@ On the client's node the whole connection waits, so that connection.close cannot
 Further input is buffered in the meantime (sessions/flow/read_ahead.py). On a proxy only the
 command's channel waits, because the client's node expects acks and failover messages to be handled
 without delay.
+
+A running consumer never waits, because a pause would expire or overflow messages. The first
+delivery after its decision has expired sends a new query, so idle consumers cause no requests.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, final
+from functools import partial
+from typing import TYPE_CHECKING, Final, final
 
 from pamqp.base import Frame
 
 from amqbroker.auth.decisions import Decision
 from amqbroker.auth.http_grants import HttpGrants
+from amqbroker.auth.permissions import QUEUE, READ
 from amqbroker.runtime.scheduler import (
     Budget,
     Job,
@@ -28,6 +33,10 @@ from amqbroker.sessions.waits import Wait
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
     from amqbroker.sessions.client import Client
+    from amqbroker.sessions.consume.consumer import ChannelConsumer
+
+# How long a consumer continues without a new query, after the service has failed to decide.
+RETRY_S: Final = 30.0
 
 
 @final
@@ -41,7 +50,7 @@ class SuspendedCommand:
 
 @final
 class Authorization(TimerTarget):
-    """The suspended commands of one connection, and the timer that expires its cached routes."""
+    """The suspended commands of one connection, and the timer that expires its cached checks."""
 
     def __init__(self, client: Client, grants: HttpGrants) -> None:
         self._client = client
@@ -121,17 +130,43 @@ class Authorization(TimerTarget):
 
     def route_cached(self) -> None:
         """Ensure that a channel's new cached route does not outlive the decisions that allow it."""
-        expires_at = self._grants.take_earliest_expiry()
+        self._expire_at(self._grants.take_earliest_expiry())
+
+    def may_still_read(self, consumer: ChannelConsumer) -> bool:
+        """Return the service's latest answer for a consumer, and ask again if it has expired."""
+        decision = self._grants.decision_on(
+            READ, QUEUE, consumer.queue.name, self._client.vhost_name
+        )
+        if not decision.is_pending:
+            self._expire_at(decision.expires_at)
+            return decision.is_allowed
+        if consumer.revocation is not None:
+            return False
+        decision.waiters.append(partial(self._on_answer, consumer, decision))
+        return True
+
+    def _on_answer(self, consumer: ChannelConsumer, decision: Decision) -> None:
+        if self._client.is_closing():
+            return
+        if decision.has_failed:
+            self._expire_at(self._client.broker.now + RETRY_S)
+        else:
+            # A refusal may have expired by the time of the next delivery.
+            consumer.check_permission()
+
+    def _expire_at(self, expires_at: float) -> None:
         if self._route_timer is None or expires_at < self._routes_expire_at:
             self.stop()
             self._routes_expire_at = expires_at
             self._route_timer = self._client.broker.timers.set(expires_at, self, 0)
 
     def on_timer(self, kind: int, now: float) -> None:
-        """Discard the cached routes, so that the next publish is checked again."""
+        """Have the next publish and the next delivery checked again."""
         self._route_timer = None
         for channel in self._client.channels.values():
             channel.last_route = None
+            for consumer in channel.consumers.values():
+                consumer.forget_permission()
 
     def stop(self) -> None:
         """Cancel the route timer."""
