@@ -10,6 +10,7 @@ from amqbroker.queues.streams.stamps import offset_of
 from amqbroker.store.format.features import STREAMS
 from tests.support.cases import long_after
 from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.disk_faults import power_cut, revert, snapshot, start_in_turn
 from tests.support.cluster.memory import MemoryCluster
 from tests.support.end_checks import check_accounts
 from tests.support.node import items
@@ -431,6 +432,40 @@ def test_a_forced_takeover_skips_the_stream_offsets_that_other_nodes_may_have_us
     assert OFFSETS_PER_RESERVATION < offset < 2**53
     stream(cluster, "c").set_named_offset("billing", 0)
     assert stream(cluster, "c").named_offsets()[0].lag == 2
+
+
+@pytest.mark.long
+def test_no_offset_is_reused_after_all_nodes_were_reverted(cluster):
+    publish(channel(cluster, "b"), [0])
+    cluster.advance(1.1)
+    snapshots = {node: snapshot(cluster, node) for node in "abc"}
+    publish(channel(cluster, "b"), [1])
+    used = 1
+    for _ in range(2):
+        power_cut(cluster)
+        for node, files in snapshots.items():
+            revert(cluster, node, files, is_noticed=True)
+        start_in_turn(cluster, "abc")
+        publish(channel(cluster, "b"), [2])
+        kept, (offset, number) = contents(cluster, "b")
+        assert (kept, number, used < offset < 2**53) == ((0, 0), 2, True)
+        used = offset
+    power_cut(cluster)
+    start_in_turn(cluster, "abc")
+    publish(channel(cluster, "b"), [3])
+    assert contents(cluster, "c") == [(0, 0), *numbered([2, 3], used)]
+
+
+@pytest.mark.long
+def test_one_reverted_node_leaves_no_gap_in_a_running_stream(cluster):
+    files = snapshot(cluster, "a")
+    publish(channel(cluster, "b"), [0])
+    kill(cluster, "a")
+    revert(cluster, "a", files, is_noticed=True)
+    start_in_turn(cluster, "a")
+    kill(cluster, "b")
+    publish(channel(cluster, "a"), [1])
+    assert contents(cluster, "a") == numbered([0, 1])
 
 
 def test_the_offset_jump_of_a_forced_recovery_is_not_counted_as_missed(cluster):

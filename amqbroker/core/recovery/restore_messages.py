@@ -48,6 +48,7 @@ def restore_messages(
             queue.stream.recover(entries, must_skip, was_clean=was_clean)
             if is_restored and not has_other_source(queue):
                 queue.stream.skip_used_offsets()
+            queue.stream.is_restored = is_restored
         if queue.needs_message_checks:
             queue.wake()
     if queue.placement is None:

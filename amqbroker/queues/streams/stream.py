@@ -103,6 +103,8 @@ class Stream(Job):
         self._reissue: Reissue | None = None
         self._peeks: list[Peek] = []
         self._has_warned_of_no_limits = False
+        # Whether this replica was recovered from a copy or a snapshot.
+        self.is_restored = False
 
     def watermark(self) -> Watermark:
         """Return the queue's watermark, which a stream always has once its log is open."""

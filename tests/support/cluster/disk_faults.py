@@ -19,9 +19,10 @@ def snapshot(cluster, node):
     return deepcopy((disk.files, disk.segments, disk.snapshot))
 
 
-def revert(cluster, node, files):
+def revert(cluster, node, files, *, is_noticed=False):
     """Replace the files of a stopped node with a snapshot."""
     disk = cluster.nodes[node]._disk
+    disk.is_restored = is_noticed
     disk.files, disk.segments, disk.snapshot = deepcopy(files)
 
 
