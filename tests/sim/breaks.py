@@ -23,6 +23,7 @@ from amqbroker.queues.queue import Queue
 from amqbroker.queues.replication import replica
 from amqbroker.queues.replication.placement import LEADER, REMOTE_LEADER, Placement
 from amqbroker.queues.waiting import groups
+from amqbroker.sessions.consume.consumer import ChannelConsumer
 from amqbroker.sessions.publish import fan_out
 from amqbroker.sessions.transactions import tx_methods
 from tests.sim import fan_outs, jobs, local_clients, members, messages, mixed, operators
@@ -512,6 +513,11 @@ def _fan_out_settles_early(patch):
     patch(router.DeadLettering, "_continue_fan_out", continue_uncounted)
 
 
+def _keep_revoked_consumers(patch):
+    """A consumer's permission is checked only at its start."""
+    patch(ChannelConsumer, "is_permitted", lambda _self: True)
+
+
 UNIQUE_BREAKS = {
     "drop-successors": _drop_successors,
     "drop-before-claims": _drop_before_claims,
@@ -565,6 +571,7 @@ BREAKS = {
     "auto-delete-in-snapshot": _auto_delete_in_snapshot,
     "forget-recent-origins": _forget_recent_origins,
     "publish-when-cut-off": _publish_when_cut_off,
+    "keep-revoked-consumers": _keep_revoked_consumers,
     "fan-out-confirms-early": _fan_out_confirms_early,
     "fan-out-settles-early": _fan_out_settles_early,
     **UNIQUE_BREAKS,
@@ -594,6 +601,7 @@ PARTS = {
     "keep-empty-queue-open": "conditional-deletions",
     "forget-closed-queues": "conditional-deletions",
     "auto-delete-in-snapshot": "rebinding",
+    "keep-revoked-consumers": "revocations",
 }
 
 

@@ -17,6 +17,7 @@ from tests.sim.rebinding import Rebinding
 from tests.sim.republishing import Republishing
 from tests.sim.retries import Retries
 from tests.sim.returning_clients import ReturningClients
+from tests.sim.revocations import Revocations
 from tests.sim.schedules import Schedules
 from tests.sim.sharing_workers import SharingWorkers
 from tests.sim.slow_links import SlowLinks
@@ -41,6 +42,7 @@ PARTS = {
     "retries": Retries,
     "republishing": Republishing,
     "returning": ReturningClients,
+    "revocations": Revocations,
     "sharing": SharingWorkers,
     "schedules": Schedules,
     "slow-links": SlowLinks,

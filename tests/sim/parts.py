@@ -12,11 +12,11 @@ from tests.support.peer import PROTOCOL_HEADER, Peer
 CAPABILITIES = {"publisher_confirms": True, "consumer_cancel_notify": True}
 
 
-def log_in(node, capabilities=CAPABILITIES, password="guest"):
+def log_in(node, capabilities=CAPABILITIES, password="guest", user="guest"):
     """Return a client of `node` that has sent its whole handshake without waiting for replies."""
     peer = Peer(node.transport())
     peer.send_raw(PROTOCOL_HEADER)
-    response = f"\0guest\0{password}"
+    response = f"\0{user}\0{password}"
     peer.send(0, Connection.StartOk({"capabilities": capabilities}, "PLAIN", response))
     peer.send(0, Connection.TuneOk(100, 131072, 0))
     peer.send(0, Connection.Open("/"))

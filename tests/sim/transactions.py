@@ -19,6 +19,7 @@ class Caller:
 
     # Methods sent right after the channel is opened.
     opening = ()
+    user = "guest"
 
     def __init__(self, part):
         self.part, self.cluster, self.random = part, part.cluster, part.random
@@ -54,7 +55,7 @@ class Caller:
         node = self.choose_node()
         if node is None:
             return
-        self.peer = log_in(node, {"consumer_cancel_notify": True})
+        self.peer = log_in(node, {"consumer_cancel_notify": True}, user=self.user)
         for frame in (commands.Channel.Open(), *self.opening):
             self.peer.send(1, frame)
 
