@@ -258,8 +258,16 @@ def deliver_now(run):
     queue = _queue(run, [state])
     if queue and queue.having(state):
         where, messages = _pick_results(run, queue, state)
-        assert run.ctl("deliver_now", name=queue.name, where={"ref": where["ref"][0]})["messages"]
-        if state == SCHEDULED:
+        contents = [each.content for each in (*queue.counted(), messages[0])]
+        displaces = not queue.rules.refuses and queue.exceeds_limits(contents)
+        answer = run.ctl("deliver_now", name=queue.name, where={"ref": where["ref"][0]})
+        is_released = answer["messages"] > 0
+        assert not (is_released and displaces and not queue.consumers), "it displaces a message"
+        if not is_released:
+            # An expired message that was paged out takes space until the queue has read it.
+            assert displaces or (queue.has_limit() and run.model.pages), "the queue has room"
+            assert "is full" in answer["warning"]
+        elif state == SCHEDULED:
             queue.release(messages[0])
         else:
             queue.put_back(messages[:1])

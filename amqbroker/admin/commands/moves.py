@@ -325,6 +325,8 @@ class MoveCommands:
         warnings = list(search.problems)
         if retry.has_early_task:
             warnings.append("a Celery worker holds a task until its ETA, even if it arrives early")
+        if retry.has_found_no_room:
+            warnings.append(f"queue '{name}' is full, so some messages keep their delay")
         if retry.count == 0 and is_for_delays(search.queue):
             warnings.append(f"queue '{name}' delays messages by their TTL, which cannot be ended")
         result: Result = {"messages": retry.count, "in_flight": 0, "warning": "; ".join(warnings)}

@@ -14,6 +14,7 @@ from amqbroker.queues.dead_letters.headers import origin_of
 from amqbroker.queues.delayed_exchange.delays import remaining_delay_ms
 from amqbroker.queues.entry import QueueEntry
 from amqbroker.queues.frameworks import TASK_ID_HEADER, eta_of
+from amqbroker.queues.limits.admission import release_would_displace
 from amqbroker.queues.line import Line
 from amqbroker.queues.state_names import BLOCKED, DELAYED, READY, SCHEDULED
 from amqbroker.queues.states import ALL, reported_state
@@ -251,16 +252,19 @@ class Extent(Collector):
 
 @final
 class RetryNow(Collector):
-    """Makes each delayed or scheduled match ready."""
+    """Makes each delayed or scheduled match ready, unless a full queue would drop a message."""
 
     def __init__(self) -> None:
         self.count = 0
         self.ids: list[str] = []
         # Whether any of them is a Celery task whose `eta` is in the future.
         self.has_early_task = False
+        self.has_found_no_room = False
 
     def add(self, match: Match) -> None:
-        if self._make_ready(match):
+        if release_would_displace(match.line.queue, match.message.body_bytes()):
+            self.has_found_no_room = True
+        elif self._make_ready(match):
             self.count += 1
             self.has_early_task |= eta_of(match.message) > match.line.queue.context.system_ms()
             if self.count <= IDS_MAX:

@@ -118,6 +118,15 @@ def room(queue: Queue, body_bytes: i64) -> i64:
     return count if body_bytes > 0 or count == 0 else _room(queue, 0, kept_count, kept_bytes)
 
 
+def release_would_displace(queue: Queue, body_bytes: i64) -> bool:
+    """Return whether the queue would drop a message if a delayed one became ready now."""
+    if not queue.drops_head() or _room(queue, body_bytes, 0, 0) > 0:
+        return False
+    ready = queue.ready_count()
+    is_taken = queue.groups is None and queue.consumer_credit(ready + 1, True) > ready
+    return queue.is_suspended or not is_taken
+
+
 def fits(queue: Queue, message: Message, is_published: bool) -> bool:
     """Return whether the queue accepts a publish, or else a dead letter, now."""
     if not is_published:
