@@ -153,7 +153,7 @@ def test_purge_and_delete_report_the_number_of_removed_messages(api, path, count
 @pytest.mark.long
 def test_state_requests_are_forwarded_to_the_leader():
     management = {**MANAGEMENT, "metrics_listeners": []}
-    with testing.cluster(nodes=2, management=management) as nodes:
+    with testing.cluster(nodes=2, management=management, cluster={"copies": 1}) as nodes:
         other = nodes._nodes[1]
         port = other.wait().http_listeners[0]["port"]
         api = Api(SimpleNamespace(management_url=f"http://127.0.0.1:{port}"))
