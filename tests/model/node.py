@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 
+from amqbroker.admin.body_memory import BodyMemory
 from amqbroker.admin.commands.access import AccessCommands
 from amqbroker.admin.commands.definitions import DefinitionsCommands
 from amqbroker.admin.commands.diagnostics import DiagnosticCommands
@@ -48,8 +49,8 @@ class Node:
         self._turns = 0
         self.between_turns = lambda: None  # invariant check between the turns of a command
         self._commands = Commands()
+        QueueCommands(self, self._commands, BodyMemory(self))
         for part in (
-            QueueCommands,
             AccessCommands,
             DefinitionsCommands,
             MoveCommands,
