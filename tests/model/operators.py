@@ -181,7 +181,7 @@ def _is_calm(queue):
 
 
 def get(run):
-    """Get the first messages, including blocked ones, and acknowledge, reject or requeue them."""
+    """Get the first messages, including blocked ones, and acknowledge, reject or only see them."""
     queue = _queue(run, [WAITING])
     if not queue or not _is_calm(queue):
         return
@@ -195,14 +195,12 @@ def get(run):
     assert len(rows) == len(taken), f"got {len(rows)} messages, not {len(taken)}"
     for row, message in zip(rows, taken, strict=True):
         Shown.of_row(row).check(message, queue.rules)
-        queue.hand_out(message)
         if how == "ack":
+            queue.hand_out(message)
             queue.remove(message)
         elif how == "reject":
+            queue.hand_out(message)
             queue.die(message, "rejected")
-    queue.take_back(
-        [each for each in taken if each.state == UNACKNOWLEDGED and how == "return"], "returned"
-    )
     run.follow()
 
 
