@@ -16,6 +16,10 @@ delayed.
 In a cluster, one node leads all queues, publishers use the second, and consumers the third. With a
 fault, consumers use the second. Messages are persistent, have 1 KiB and are confirmed.
 
+By default, a cluster has one ZooKeeper server, which no fault affects. With `--ensemble`, each node
+has a server beside it, which shares its slow disk and its freezes, and all their connections use
+TLS, as after `amqbroker cluster install`.
+
 RabbitMQ 4.2 confirms without a sync on classic queues, so only its quorum queues are equivalent.
 
 Columns:
@@ -149,6 +153,7 @@ def parse_options(words: list[str] | None = None) -> argparse.Namespace:
     add("--timeout", type=float, default=120, help="further seconds allowed per row (%(default)s)")
     add("--sync-ms", type=float, default=2, help="duration of a sync; -1: real (%(default)s)")
     add("--round-trip-ms", type=float, default=1, help="between nodes (%(default)s)")
+    add("--ensemble", action="store_true", help="see above")
     add("--slow-motion", type=float, default=1, metavar="FACTOR", help="see above")
     add("--json", type=Path, metavar="FILE", help="also write all figures to this file")
     options = parser.parse_args(words)

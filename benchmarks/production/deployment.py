@@ -20,7 +20,14 @@ from pathlib import Path
 
 import trustme
 from _broker import Installed
+from cryptography.hazmat.primitives.serialization import (
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    load_pem_private_key,
+)
 
+from amqbroker.operations.setup.zookeeper.server import server_command
 from production.client import PASSWORD, USER
 
 HOST = "127.0.0.1"
@@ -61,12 +68,21 @@ class Node:
         self.name, self.directory, self.pid = directory.name, directory, 0
         self.port, self.peer_port, self.http_port = next(PORTS), next(PORTS), next(PORTS)
         self.tls_port = next(PORTS)
+        # The ZooKeeper server on the same machine, with counters of its own.
+        self.zookeeper: Node | None = None
         with (directory / "state").open("w+b") as file:
             file.truncate(mmap.PAGESIZE)
             self._state = memoryview(mmap.mmap(file.fileno(), 0)).cast("l")
 
     def set_sync_ms(self, least: float, most: float) -> None:
         self._state[0], self._state[1] = int(least * 1000), int(most * 1000)
+        if self.zookeeper is not None:
+            self.zookeeper.set_sync_ms(least, most)
+
+    def signal_machine(self, number: int) -> None:
+        """Send a signal to the broker, and to the ZooKeeper server beside it."""
+        for each in filter(None, (self, self.zookeeper)):
+            os.kill(each.pid, number)
 
     def divert(self, index: int, peer_port: int, relay_port: int) -> None:
         self._state[4 + index], self._state[7 + index] = peer_port, relay_port
@@ -93,14 +109,26 @@ class Deployment:
         authority, self.tls = trustme.CA(), ssl.create_default_context()
         authority.configure_trust(self.tls)
         self._certificate = self.directory / "broker.pem"
-        authority.issue_cert(HOST).private_key_and_cert_chain_pem.write_to_path(self._certificate)
+        issued = authority.issue_cert(HOST)
+        # ZooKeeper reads only keys in PKCS #8.
+        key = load_pem_private_key(issued.private_key_pem.bytes(), None)
+        key_text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+        self._certificate.write_bytes(key_text + issued.cert_chain_pems[0].bytes())
         self._shim = compile_c("shim.c", self.directory / "shim.so", "-shared", "-fPIC")
-        if size > 1 and round_trip_ms:
-            relay = compile_c("relay.c", self.directory / "relay")
-            for index, peer in enumerate(self.nodes):
-                port = next(PORTS)
-                self._start("relay", [relay, port, peer.peer_port, int(round_trip_ms * 500)], port)
-                for node in self.nodes:
+        self._authority_file = self.directory / "ca.pem"
+        authority.cert_pem.write_to_path(self._authority_file)
+        self._round_trip_ms = round_trip_ms
+        self._delay_connections(self.nodes)
+
+    def _delay_connections(self, nodes: list[Node]) -> None:
+        if len(nodes) > 1 and self._round_trip_ms:
+            relay = self.directory / "relay"
+            if not relay.exists():
+                compile_c("relay.c", relay)
+            for index, peer in enumerate(nodes):
+                port, delay_us = next(PORTS), int(self._round_trip_ms * 500)
+                self._start("relay", [relay, port, peer.peer_port, delay_us], port)
+                for node in nodes:
                     node.divert(index, peer.peer_port, port)
 
     def _start(self, name: str, command: list, port: int, **environment: object) -> int:
@@ -130,17 +158,20 @@ class Deployment:
         shim = {"LD_PRELOAD": self._shim, "CLOUD_STATE": node.directory / "state"}
         return self._start(node.name, command, node.port, **environment | shim)
 
-    def start(self, broker: Installed | Path) -> None:
+    def start(self, broker: Installed | Path, has_ensemble: bool = False) -> None:
         if isinstance(broker, Installed):
-            self.start_amqbroker(broker)
+            self.start_amqbroker(broker, has_ensemble)
         else:
             self.start_rabbitmq(broker)
         # A node listens slightly before it is a full member.
         time.sleep(len(self.nodes))
 
-    def start_amqbroker(self, build: Installed) -> None:
+    def start_amqbroker(self, build: Installed, has_ensemble: bool = False) -> None:
         cluster = {"name": "cloud", "secret": secrets.token_hex(16)}
-        if len(self.nodes) > 1:
+        tls = {"certificate": str(self._certificate), "ca_certificates": str(self._authority_file)}
+        if len(self.nodes) > 1 and has_ensemble:
+            cluster |= {"tls": tls, "zookeeper": {"hosts": self._start_ensemble(), "tls": tls}}
+        elif len(self.nodes) > 1:
             cluster["zookeeper"] = {"hosts": [self._start_zookeeper()]}
         for node in self.nodes:
             settings = {
@@ -173,6 +204,34 @@ class Deployment:
         server = ["-cp", "/usr/share/java/*", "org.apache.zookeeper.server.quorum.QuorumPeerMain"]
         self.pids.append(self._start("zookeeper", [*java, *server, config], port))
         return f"{HOST}:{port}"
+
+    def _start_ensemble(self) -> list[str]:
+        """Start a ZooKeeper server with TLS beside each node. That of node b becomes the leader."""
+        a, b, c = servers = [Node(each.directory / f"zookeeper-{each.name}") for each in self.nodes]
+        self._delay_connections(servers)
+        ids = {a: 1, b: 3, c: 2}
+        settings = [
+            *("tickTime=1000", "initLimit=10", "syncLimit=3", "admin.enableServer=false"),
+            *("sslQuorum=true", f"secureClientPortAddress={HOST}"),
+            "serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory",
+            *(f"server.{ids[x]}={HOST}:{x.peer_port}:{x.http_port}" for x in servers),
+        ]
+        for prefix in "ssl", "ssl.quorum":
+            settings.append(f"{prefix}.keyStore.location={self._certificate}")
+            settings.append(f"{prefix}.trustStore.location={self._authority_file}")
+            settings.append(f"{prefix}.hostnameVerification=false")
+        # The library diverts only IPv4 connections.
+        java, *arguments = server_command()
+        command = [java, "-Djava.net.preferIPv4Stack=true", *arguments]
+        # The highest id among the first two servers wins the election.
+        for node, server in zip(self.nodes, servers, strict=True):
+            own = [f"dataDir={server.directory}", f"secureClientPort={server.port}"]
+            (server.directory / "zoo.cfg").write_text("\n".join([*settings, *own]))
+            (server.directory / "myid").write_text(str(ids[server]))
+            server.pid = self._start_node(server, [*command, server.directory / "zoo.cfg"])
+            node.zookeeper = server
+            self.pids.append(server.pid)
+        return [f"{HOST}:{each.port}" for each in servers]
 
     def start_rabbitmq(self, prefix: Path) -> None:
         programs, epmd_port = prefix.resolve() / "bin", next(PORTS)
@@ -234,5 +293,5 @@ def deployed(
     """Start a build of amqbroker, or the RabbitMQ that is installed at a prefix."""
     with ExitStack() as stack:
         deployment = Deployment(stack, size, options.round_trip_ms * options.slow_motion)
-        deployment.start(broker)
+        deployment.start(broker, options.ensemble)
         yield deployment

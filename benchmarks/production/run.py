@@ -121,11 +121,11 @@ class Run:
 
     async def _freeze(self) -> None:
         await asyncio.sleep(1)
-        os.kill(self._faulty_node.pid, signal.SIGSTOP)
+        self._faulty_node.signal_machine(signal.SIGSTOP)
         try:
             await asyncio.sleep(FREEZE_S)
         finally:
-            os.kill(self._faulty_node.pid, signal.SIGCONT)
+            self._faulty_node.signal_machine(signal.SIGCONT)
 
     def _counters(self) -> list[float]:
         each = self._deployment

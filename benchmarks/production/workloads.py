@@ -189,6 +189,9 @@ ROWS = {
     "frozen-controller": Row(
         "the same fault on a mirror that is the controller", 3, tasks, 2, "frozen", "cba", "a"
     ),
+    "frozen-zookeeper": Row(
+        "the same fault on a mirror beside ZooKeeper's leader", 3, tasks, 2, "frozen", "acb", "b"
+    ),
     **{
         f"stop-{kind}-{mebibytes}": Row(
             f"the syncs of c take 300 ms, {mebibytes} MiB arrive, and b stops",

@@ -77,6 +77,8 @@ def control(world, command, arguments):
             answer = client.ask(command, arguments, rows.extend)
     except BrokerError as error:
         return BROKEN, error.text
+    except json.JSONDecodeError:
+        return BROKEN, "the broker closed the connection without a response"
     if "error" in answer:
         return BROKEN if answer["error"]["code"] == "failed" else REFUSED, answer["error"]
     if columns := answer["result"].get("columns"):
