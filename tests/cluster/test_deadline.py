@@ -3,7 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Queue, Tx
 
-from amqbroker.cluster.clients.outgoing import WAITING_BYTES_MAX
+from amqbroker.cluster.clients.parked import GRACE_S
 from amqbroker.cluster.membership.absences import CANCEL_AFTER_S
 from amqbroker.cluster.membership.election import CUT_OFF_MIN_S, FAILURE_TIMEOUT_S
 from amqbroker.management.parameters import set_parameter
@@ -429,33 +429,19 @@ def test_an_auto_delete_queue_outlasts_a_pause_of_its_only_replica(cluster, retu
 
 @pytest.mark.parametrize("confirms", [True, False])
 @pytest.mark.parametrize("returns", [True, False])
-def test_a_mandatory_reply_is_delivered_or_returned(cluster, returns, confirms):
-    caller, server = channel(cluster, "b"), channel(cluster, "c")
-    caller.declare_queue("q", exclusive=True)
-    caller.consume("q", no_ack=True)
+def test_a_mandatory_job_is_delivered_or_returned(cluster, returns, confirms):
+    worker, publisher = channel(cluster, "b"), channel(cluster, "c")
+    worker.declare_queue("q")
+    worker.consume("q", no_ack=True)
     if confirms:
-        server.confirm()
+        publisher.confirm()
     pause(cluster)
-    server.publish(b"reply", key="q", mandatory=True)
-    assert seen(server) == []
+    publisher.publish(b"job", key="q", mandatory=True)
+    assert seen(publisher) == []
     (wake if returns else declare_dead)(cluster)
-    assert seen(server) == [b"reply"] * (not returns) + [Basic.Ack] * confirms
-    assert seen(caller) == [b"reply"] * returns
-
-
-@pytest.mark.parametrize("silent_s", [0.1, 4.0])
-def test_a_flood_for_a_silent_node_is_limited_and_delays_no_other_queue(cluster, silent_s):
-    channel(cluster, "b").declare_queue("q")
-    declare(cluster, "a", name="healthy")
-    flooder, other = confirming(cluster), confirming(cluster)
-    pause(cluster, seconds=silent_s)
-    for _ in range(9):
-        flooder.publish(bytes(WAITING_BYTES_MAX // 4 - 1000), key="q")
-    cluster.advance(4.0)
-    other.publish(b"job", key="healthy", properties=PERSISTENT)
-    assert (set(seen(flooder)), seen(other)) == ({Basic.Nack}, [Basic.Ack])
-    wake(cluster)
-    assert channel(cluster, "a").declare_queue("q").message_count == 4
+    cluster.advance(GRACE_S)
+    assert seen(publisher) == [b"job"] * (not returns) + [Basic.Ack] * confirms
+    assert seen(worker) == [b"job"] * returns
 
 
 @pytest.mark.parametrize("returns", [True, False])

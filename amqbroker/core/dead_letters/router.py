@@ -832,7 +832,8 @@ class DeadLettering(TimerTarget):
         """Return whether the target is full or no cluster member can lead it."""
         cluster, target = self._broker.cluster, letter.target
         if is_stranded(cluster, target):
-            return letter.must_arrive()
+            gate = None if cluster is None or not letter.may_wait else cluster.gate
+            return letter.must_arrive() or (gate is not None and gate.is_full(target))
         if (
             cluster is not None
             and target.role != SOLE_REPLICA
@@ -1029,7 +1030,14 @@ class DeadLettering(TimerTarget):
     def _deliver_blocked(self, letter: OutgoingLetter) -> None:
         """Deliver a blocked dead letter, or give up that copy if its target was deleted."""
         self._unblock(letter)
-        position: i64 = 0 if letter.target.deleted else self._enqueue(letter)
+        target, cluster = letter.target, self._broker.cluster
+        position: i64 = 0 if target.deleted else self._enqueue(letter)
+        is_dropped = (
+            target.deleted and target.ends_with_node() and not letter.pending.must_be_kept()
+        )
+        if is_dropped and cluster is not None and not cluster.is_member(target.leader):
+            # A queue that is declared again in place of a dead node's may still take it.
+            cluster.forward(target, letter.message, IGNORE_LIMITS)
         self._copy_arrived(letter.pending, position)
 
     def _unblock(self, letter: OutgoingLetter) -> None:

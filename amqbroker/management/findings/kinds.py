@@ -109,6 +109,7 @@ INFO_KINDS: Final = (
 # Those in quotes are reasons of the ledger.
 _UNINTENDED_LOSSES: Final = (
     *("no_dead_letter_target", "cycle", "dead_letter_refused", "transient", "damage"),
+    "node_lost",
     MESSAGES_LOST,
 )
 LOSS_KINDS: Final = (

@@ -49,6 +49,8 @@ _DROPS: Final = {
     "disk",
     "refused": "{Queue} has refused {n:message}, because it was full or lacked replicas | Only "
     "publishers that use confirms notice this. Add workers, or raise the limit",
+    "node_lost": "{Queue} has missed {n:message}, because its node was gone | Publish them again "
+    "if you can. Replicate the queue, unless it serves only one client",
     "duplicate": "{Queue} has dropped {n:duplicate} | Give each distinct message its own id",
     "retention": "{Queue} has removed {n:message} at its size or age limit | Raise the limit to "
     "keep more",

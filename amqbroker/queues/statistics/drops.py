@@ -90,6 +90,11 @@ class DropSeries:
                 f"routing key: '{self.detail}'). "
                 f"{remedy if self.name else 'There is no queue with that name'}"
             )
+        if self.reason is reasons.NODE_LOST:
+            return (
+                f"dropped {count} {more}message{plural} for queue {place}, because its node is "
+                "gone. Replicate the queue"
+            )
         dropped = f"queue {place} dropped {count} {more}dead letter{plural}"
         if self.reason is reasons.CYCLE:
             return (

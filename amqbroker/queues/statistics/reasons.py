@@ -60,8 +60,9 @@ REMOVALS: Final = tuple(ALL)
 
 REFUSED: Final = _declare("refused", "refused because the queue was full or lacked replicas")
 DUPLICATE: Final = _declare("duplicate", "dropped as duplicates")
+NODE_LOST: Final = _declare("node_lost", "dropped because their queue's node was gone")
 # The reasons why a queue does not accept a message.
-REFUSALS: Final = (REFUSED, DUPLICATE)
+REFUSALS: Final = (REFUSED, DUPLICATE, NODE_LOST)
 
 # The reasons why a message reaches no queue. They are counted for its exchange.
 UNROUTABLE: Final = _declare("unroutable", "dropped because no binding matched")

@@ -4,7 +4,9 @@ A connection that is over its publish limit is still read, because some clients 
 whose socket accepts nothing for a second (py-amqp sets TCP_USER_TIMEOUT). Its input is buffered
 here, up to `limits.publish_buffer_bytes_max`, and executed in order. All buffers together may use
 an eighth of the memory watermark. Reading stops when either limit is reached. A connection that
-waits for a permission check (sessions/access/authorization.py) is buffered in the same way.
+waits for a permission check (sessions/access/authorization.py) is buffered in the same way, and so
+is one whose publish is *held* for a silent node (cluster/clients/parked.py). That can last half a
+minute, so its settlements overtake its publishes, but no other command of their channel.
 
 Buffered input outlives the socket. When a client disconnects, its consumers and exclusive queues
 are removed immediately, and deliveries that the buffered input does not settle are requeued. The
@@ -41,7 +43,7 @@ from amqbroker.sessions.remote.remote_sessions import abandon_consumes
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transactions.buffer import FAIL
 from amqbroker.wire import methods as m
-from amqbroker.wire.commands import Ack, Method
+from amqbroker.wire.commands import Ack, Method, is_settlement
 
 if TYPE_CHECKING:
     from amqbroker.auth.users import User
@@ -104,6 +106,12 @@ class ReadAhead(TimerTarget):
         self._paused_at = 0.0
         # The state for finishing the buffered input after the peer has stopped sending; else None.
         self.drain: InputDrain | None = None
+        # The publish that was last held, the number of chunks behind it that have been searched
+        # for settlements, and the channels with other commands in them. Channel 0 stands for all.
+        self.held: Message | None = None
+        self._searched_count = -1
+        self._busy_channels: dict[int, bool] = {}
+        self.is_flushing = False
         self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
         client.pending_commands.next_command_arrived_at = client.broker.now
         self._report_delay(1)
@@ -154,9 +162,53 @@ class ReadAhead(TimerTarget):
                 self._filter_next_chunk()
             else:
                 self._run_next_chunk()
+        while self._may_settle_early():
+            if not budget.take_one():
+                return True
+            self._settle_early()
         if self.drain is not None and not self._has_commands() and client.deferred_bytes == 0:
             self.drain.end()
         return False
+
+    def hold(self, message: Message) -> None:
+        """Record that a publish waits for a silent node."""
+        if self.held is not message:
+            self.held, self._searched_count, self._busy_channels = message, -1, {}
+            self.job.schedule()
+
+    def _may_settle_early(self) -> bool:
+        client = self._client
+        commands = client.pending_commands.commands
+        if not commands or commands[0] is not self.held or self.drain is not None:
+            return False
+        if self._searched_count == len(self._chunks) or not self._has_deliveries():
+            return False
+        return not (client.must_hold_input() or client.broker.context.is_cut_off)
+
+    def _settle_early(self) -> None:
+        """Execute the settlements among the pending commands, or else in the next chunk."""
+        client, index, busy = self._client, self._searched_count, self._busy_channels
+        pending = client.pending_commands
+        self._searched_count += 1
+        chunk = Chunk(b"", pending.commands, 0.0) if index < 0 else self._chunks[index]
+        commands = client.parse(chunk.data) if chunk.data else chunk.commands
+        client.broker.budget.charge(len(commands))
+        settlements: list[object] = []
+        others: list[object] = []
+        for each in commands:
+            number = int(each.channel) if isinstance(each, (Ack, Method)) else 0
+            if is_settlement(each) and number not in busy and 0 not in busy:
+                settlements.append(each)
+            else:
+                others.append(each)
+                if not isinstance(each, Message):
+                    busy[number] = True
+        if index < 0:
+            pending.commands = others
+        else:
+            self._chunks[index] = Chunk(b"", others, chunk.arrived_at)
+            self._adjust_size(self._chunks[index].size - chunk.size)
+        client.run(settlements)
 
     def _has_deliveries(self) -> bool:
         return any(channel.unacked.count > 0 for channel in self._client.channels.values())
@@ -182,7 +234,7 @@ class ReadAhead(TimerTarget):
             self._filter_next_chunk()
             return
         client = self._client
-        chunk = self._chunks.popleft()
+        chunk, self.held = self._chunks.popleft(), None
         self._adjust_size(-chunk.size)
         client.pending_commands.next_command_arrived_at = chunk.arrived_at
         client.run(client.parse(chunk.data) if chunk.data else chunk.commands)
@@ -191,7 +243,7 @@ class ReadAhead(TimerTarget):
         """Execute the commands delayed by a publish limit now, ignoring the turn's work budget."""
         client = self._client
         broker = client.broker
-        client.is_throttled = False
+        client.is_throttled, self.is_flushing = False, True
         attempts = 0
         while self._has_commands() and client.can_resume() and attempts < FLUSH_ATTEMPTS_MAX:
             before = (self.size, len(client.pending_commands.commands))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pamqp.commands import Basic, Queue
 
+from amqbroker.queues.paging.memory import HeldIndexes
 from amqbroker.queues.paging.page_in import (
     DAMAGED_ATTEMPTS_MAX,
     READ_ATTEMPTS_MAX,
@@ -12,7 +13,14 @@ from amqbroker.queues.paging.page_in import (
 from amqbroker.store.format.records import FILE_HEADER_BYTES
 from tests.support.messages import PERSISTENT, Message
 from tests.support.node import items
-from tests.support.queues.paging import PagingNode, damage, fail_sector_read, fill, segment_of
+from tests.support.queues.paging import (
+    PagingNode,
+    damage,
+    fail_sector_read,
+    fill,
+    press,
+    segment_of,
+)
 
 
 def test_commands_behind_a_get_wait_until_its_message_is_paged_in() -> None:
@@ -268,3 +276,24 @@ def test_drop_head_drops_requeued_messages_before_paged_out_ones() -> None:
     ch.sync("q")
     publish(14)
     assert ch.get_bodies("q") == [b"%d" % number for number in range(9, 15)]
+
+
+def test_a_read_that_an_eviction_cancels_is_requested_again() -> None:
+    node = PagingNode()
+    ch = node.channel()
+    fill(ch, b"1", b"2", b"3")
+    first, second = ch.must_get("q"), ch.must_get("q")
+    press(node)
+    ch.reject(second.tag, requeue=True)
+    node.broker.memory.bytes_max = 1 << 20
+    ch.reject(ch.must_get("q").tag, requeue=True)
+    ch.reject(first.tag, requeue=True)
+    node.disk_is_slow = True
+    ch.consume("q", no_ack=True)
+    line = node.queue("q").line
+    assert line.backlog.is_reading
+    line.page_out_head(HeldIndexes(), False, 1 << 20)
+    assert not line.backlog.is_reading
+    node.disk_is_slow = False
+    node.run()
+    assert [each.body for each in items(ch)] == [b"1", b"2", b"3"]

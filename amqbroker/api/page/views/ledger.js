@@ -30,6 +30,7 @@ const REASONS = {
   unaccounted: ["Unaccounted for", "Gone after a crash, which lost the record of why."],
   refused: ["Not entered: refused", "The queue was full or lacked replicas."],
   duplicate: ["Not entered: duplicate", "The queue had seen the id."],
+  node_lost: ["Not entered: node lost", "The queue's node was gone."],
 };
 
 const COLUMNS = [

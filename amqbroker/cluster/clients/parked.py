@@ -1,0 +1,263 @@
+"""Limits the publishes that are buffered for a silent node, and reroutes them if it stays dead.
+
+A publish is *parked* while it waits for the node, or is kept for it (outgoing.py). Once a node's
+buffer is full, the connections that have filled it are held at their next publish for that node
+(sessions/flow/read_ahead.py). The others, such as an RPC server with one reply, use a reserve.
+
+A parked publish whose queue is deleted becomes an *orphan*. It goes to the queues that a hash or
+alternate exchange now selects instead, or to a new queue of the same name. Clients declare and
+bind that queue only after the deletion, so an orphan waits GRACE_S for it.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final, final
+
+from mypy_extensions import i64
+
+from amqbroker.cluster.clients.outgoing import (
+    BUFFERED_BYTES_MAX,
+    PARKED_BYTES_MAX,
+    PendingPublish,
+    PublishBuffer,
+    added_bytes,
+)
+from amqbroker.core.broker import Broker
+from amqbroker.core.cluster_api import PublishGate, is_unavailable
+from amqbroker.exchanges.base import Table
+from amqbroker.exchanges.registry import CONSISTENT_HASH, FANOUT, MODULUS_HASH
+from amqbroker.message import MANDATORY, Message
+from amqbroker.queues.queue import Queue
+from amqbroker.queues.statistics import reasons
+from amqbroker.queues.statistics.ledger import record
+from amqbroker.runtime.scheduler import METHOD_WORK, Budget, Job
+from amqbroker.wire.addresses import split_address
+from amqbroker.wire.properties import headers_of
+
+# A connection that has parked less than this may use the reserve.
+LIGHT_BYTES_MAX: Final = PARKED_BYTES_MAX // 16
+# The end of the reserve. Publishes in flight can reach BUFFERED_BYTES_MAX before the removal.
+RESERVE_END_BYTES: Final = BUFFERED_BYTES_MAX + PARKED_BYTES_MAX // 2
+GRACE_S: Final = 3.0
+
+
+@final
+class Routing:
+    """The queues to which a message would be routed now."""
+
+    def __init__(self, broker: Broker, queue: Queue, message: Message) -> None:
+        self.message = message
+        # The value becomes True for a queue that has received the message as an orphan.
+        self.queues: dict[Queue, bool] = {}
+        self.is_broadcast = False
+        # Whether the route has a hash exchange, or one with an alternate exchange.
+        self.has_substitutes = False
+        name, key = split_address(message.address)
+        vhost = broker.vhosts.get(_key_of(queue)[0])
+        if vhost is None or vhost is not queue.vhost or name not in vhost.exchanges:
+            return
+        headers: Table = dict(headers_of(message.header) or {})
+        keys = [key]
+        for copies in (headers.get("CC"), headers.get("BCC")):
+            if isinstance(copies, list):
+                keys.extend([each for each in copies if isinstance(each, str)])
+        result = vhost.find_queues(vhost.exchanges[name], keys, headers, message.header)
+        broker.budget.charge(METHOD_WORK + len(result.queues) + vhost.take_routing_work())
+        self.queues = dict.fromkeys(result.queues, False)
+        self.is_broadcast = len(self.queues) > 1 or vhost.exchanges[name].type_name == FANOUT
+        for visited in result.visited_exchanges:
+            each = vhost.exchanges.get(visited)
+            if each is not None and (
+                each.alternate or each.routing_type in (CONSISTENT_HASH, MODULUS_HASH)
+            ):
+                self.has_substitutes = True
+
+
+def _key_of(queue: Queue) -> tuple[str, str]:
+    assert queue.vhost is not None, queue.name
+    return queue.vhost.name, queue.name
+
+
+def _drop(orphan: PendingPublish) -> None:
+    """Return an orphan to its publisher, or else count it as lost."""
+    publisher, is_mandatory = orphan.publisher, orphan.message.bits & MANDATORY != 0
+    if publisher is None or not (is_mandatory and publisher.on_unroutable(orphan.message)):
+        record(orphan.queue, reasons.NODE_LOST, 1)
+
+
+@final
+class _Orphans:
+    """The orphans of one queue name, oldest first."""
+
+    def __init__(self, ends_at: float) -> None:
+        self.ends_at = ends_at
+        # Those that the current search has yet to reach, and those for which it found no queue.
+        self.due: deque[PendingPublish] = deque()
+        self.homeless: deque[PendingPublish] = deque()
+        # The id and binding count of the queue of that name when the search began.
+        self.searched_for = (0, 0)
+
+
+@final
+class ParkedPublishes(PublishGate):
+    """The cluster's `gate` while any publish is parked or orphaned."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        buffers: dict[str, PublishBuffer],
+        publish: Callable[[Queue, Message], None],
+    ) -> None:
+        super().__init__()
+        self._broker = broker
+        self._buffers = buffers
+        self._publish = publish
+        self._bytes_by_client: dict[int, int] = {}
+        self._last_parked: PendingPublish | None = None
+        self._routing: Routing | None = None
+        self._orphans: dict[tuple[str, str], _Orphans] = {}
+        # Whether a queue's deletion may have left orphans that have not been routed yet.
+        self._has_new_orphans = False
+        self._job = _Rerouting(broker, self)
+
+    def routing_of(self, queue: Queue, message: Message) -> Routing:
+        """Route a message, once for all its queues."""
+        if self._routing is None or self._routing.message is not message:
+            self._routing = Routing(self._broker, queue, message)
+        return self._routing
+
+    def add(self, buffer: PublishBuffer, pending: PendingPublish, *, is_kept: bool) -> None:
+        """Park a buffered publish."""
+        client_id = 0 if pending.publisher is None else pending.publisher.client_id
+        size = int(added_bytes(self._last_parked, pending))
+        self._bytes_by_client[client_id] = self._bytes_by_client.get(client_id, 0) + size
+        self._last_parked = pending
+        if not pending.queue.durable:
+            pending.served = self.routing_of(pending.queue, pending.message).queues
+        buffer.park(pending, is_kept)
+        assert self._broker.cluster is not None
+        self._broker.cluster.gate = self
+
+    def _parked_bytes(self, queue: Queue) -> i64:
+        buffer = self._buffers.get(queue.leader)
+        return 0 if buffer is None or buffer.parked_count == 0 else buffer.bytes
+
+    def is_full(self, queue: Queue) -> bool:
+        return self._parked_bytes(queue) >= PARKED_BYTES_MAX
+
+    def is_exhausted(self, queue: Queue) -> bool:
+        """Return whether the reserve is full too."""
+        return self._parked_bytes(queue) >= RESERVE_END_BYTES
+
+    def must_hold(self, client_id: int, queues: list[Queue]) -> bool:
+        size, cluster = self._bytes_by_client.get(client_id, 0), self._broker.cluster
+        assert cluster is not None
+        is_heavy = size > LIGHT_BYTES_MAX
+        # Later publishes must not overtake orphans, or be dropped just before their queue returns.
+        if (size > 0 and self._has_new_orphans) or (is_heavy and self._orphans):
+            return True
+        for queue in queues:
+            is_full = self.is_full(queue) if is_heavy else self.is_exhausted(queue)
+            if is_full and not is_unavailable(cluster, queue):
+                return True
+            if self._orphans and self._is_due(_key_of(queue)):
+                return True
+        return False
+
+    # Orphans.
+
+    def queue_deleted(self, queue: Queue) -> None:
+        self._has_new_orphans = self._has_new_orphans or self._parked_bytes(queue) > 0
+
+    def add_orphan(self, pending: PendingPublish) -> None:
+        key = _key_of(pending.queue)
+        if key not in self._orphans:
+            self._orphans[key] = _Orphans(self._broker.now + GRACE_S)
+        self._orphans[key].due.append(pending)
+        self._has_new_orphans = True
+
+    def add_late_orphan(self, queue: Queue, message: Message) -> None:
+        """Take over a dead letter that was still in its source when its target was deleted."""
+        pending = PendingPublish(0, queue, message, 0, 0, None, 0)
+        routed = Routing(self._broker, queue, message).queues
+        pending.served = {each: False for each in routed if each.name != queue.name}
+        self.add_orphan(pending)
+        assert self._broker.cluster is not None
+        self._broker.cluster.gate = self
+
+    def tick(self) -> None:
+        """Continue once the buffers have given up the publishes of deleted queues."""
+        cluster = self._broker.cluster
+        self._routing = self._last_parked = None
+        if cluster is None or cluster.gate is None:
+            return
+        if self._orphans:
+            self._job.schedule()
+        else:
+            self._has_new_orphans = False
+            if not any(each.parked_count > 0 for each in self._buffers.values()):
+                cluster.gate, self._bytes_by_client = None, {}
+        self.changed.notify()
+
+    def _successor(self, key: tuple[str, str]) -> tuple[int, int]:
+        vhost = self._broker.vhosts.get(key[0])
+        queue = None if vhost is None else vhost.queues.get(key[1])
+        if vhost is None or queue is None:
+            return 0, 0
+        return int(queue.id), vhost.binding_count_of(queue)
+
+    def _is_due(self, key: tuple[str, str]) -> bool:
+        orphans = self._orphans.get(key)
+        if orphans is None:
+            return False
+        return bool(orphans.due) or orphans.searched_for != self._successor(key)
+
+    def reroute(self, budget: Budget) -> bool:
+        """Route the orphans that are due, and drop the overdue. Return whether work remains."""
+        for key, orphans in list(self._orphans.items()):
+            successor = self._successor(key)
+            if orphans.searched_for != successor:
+                orphans.searched_for = successor
+                orphans.homeless.extend(orphans.due)
+                orphans.due, orphans.homeless = orphans.homeless, deque()
+            while orphans.due:
+                if not budget.take_one():
+                    return True
+                pending = orphans.due.popleft()
+                if not self._reroute(pending):
+                    orphans.homeless.append(pending)
+            while orphans.homeless and self._broker.now >= orphans.ends_at:
+                if not budget.take_one():
+                    return True
+                _drop(orphans.homeless.popleft())
+            if not orphans.homeless:
+                del self._orphans[key]
+        self._has_new_orphans = False
+        self.changed.notify()
+        return False
+
+    def _reroute(self, pending: PendingPublish) -> bool:
+        """Publish an orphan to the queues that replace its own, and return whether any does."""
+        routing, served = Routing(self._broker, pending.queue, pending.message), pending.served
+        assert served is not None, pending.queue.name
+        is_replaced = False
+        for queue in routing.queues:
+            if routing.has_substitutes or queue.name == pending.queue.name:
+                if queue not in served:
+                    served[queue] = True
+                    self._publish(queue, pending.message)
+                is_replaced = is_replaced or served[queue]
+        return is_replaced
+
+
+@final
+class _Rerouting(Job):
+    def __init__(self, broker: Broker, parked: ParkedPublishes) -> None:
+        super().__init__(broker.scheduler.commands)
+        self._broker = broker
+        self._parked = parked
+
+    def step(self, budget: Budget) -> bool:
+        return not self._broker.context.is_cut_off and self._parked.reroute(budget)

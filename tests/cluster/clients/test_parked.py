@@ -1,0 +1,273 @@
+"""Publishes for a silent node are held back, kept and rerouted, and never dropped unnoticed."""
+
+import pytest
+from pamqp.commands import Basic, Connection, Exchange, Queue
+
+from amqbroker.cluster.clients import parked
+from amqbroker.cluster.clients.parked import GRACE_S
+from amqbroker.management.findings.kinds import LOSS_KINDS
+from amqbroker.queues.statistics import reasons
+from tests.support.cluster.absences import declare_dead, pause, seen, wake
+from tests.support.cluster.access import broker, channel, queue
+from tests.support.interpreted import needs_interpreted
+from tests.support.messages import PERSISTENT
+from tests.support.peer import Peer
+
+# The number of large messages that fill a buffer, and its reserve.
+FULL, EXHAUSTED = 4, 10
+LARGE = 10_000
+
+pytestmark = needs_interpreted
+
+
+@pytest.fixture(autouse=True)
+def small_buffers(monkeypatch, cluster):
+    limits = {"LIGHT_BYTES_MAX": 0.25, "PARKED_BYTES_MAX": FULL, "RESERVE_END_BYTES": EXHAUSTED}
+    for name, count in limits.items():
+        monkeypatch.setattr(parked, name, int(count * LARGE))
+
+
+def subscribe(cluster, node="b", name="q", exchange="amq.fanout", key="", **options):
+    ch = channel(cluster, node)
+    ch.declare_queue(name, **options)
+    ch.bind(name, exchange, key)
+    ch.consume(name, no_ack=True)
+    return ch
+
+
+def confirming(cluster):
+    ch = channel(cluster, "c")
+    ch.confirm()
+    return ch
+
+
+def flood(ch, count=3 * FULL, key="q"):
+    bodies = [(b"%d" % number).ljust(LARGE) for number in range(count)]
+    for body in bodies:
+        ch.publish(body, key=key, properties=PERSISTENT)
+    return bodies
+
+
+def lost_count(cluster):
+    return broker(cluster, "c").context.ledger.totals.count(reasons.NODE_LOST)
+
+
+def buffered_bytes(cluster):
+    return broker(cluster, "c").cluster.forwarding._buffers["b"].bytes
+
+
+# Backpressure.
+
+
+@pytest.mark.parametrize("silent_s", [0.1, 4.0])
+@pytest.mark.parametrize("options", [{"durable": True}, {}, {"exclusive": True}], ids=str)
+def test_a_flood_loses_nothing_and_delays_no_other_connection(cluster, silent_s, options):
+    worker, healthy = subscribe(cluster, **options), subscribe(cluster, "a", "healthy")
+    flooder, other = channel(cluster, "c"), confirming(cluster)
+    pause(cluster, seconds=silent_s)
+    bodies = flood(flooder)
+    cluster.advance(4.0)
+    bodies += flood(flooder)
+    other.publish(b"job", key="healthy")
+    assert (seen(other), seen(healthy)) == ([Basic.Ack], [b"job"])
+    assert buffered_bytes(cluster) < (3 * FULL + 1 if silent_s < 1 else FULL + 1) * LARGE
+    wake(cluster)
+    assert seen(worker) == bodies
+    assert broker(cluster, "c").cluster.gate is None
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+def test_a_held_publisher_that_hangs_up_loses_nothing(cluster, is_clean):
+    worker, flooder = subscribe(cluster, durable=True), channel(cluster, "c")
+    pause(cluster)
+    bodies = flood(flooder)
+    if is_clean:
+        flooder.peer.send(0, Connection.Close(200, "", 0, 0))
+    else:
+        flooder.peer.transport.close()
+    cluster.advance(7.0)
+    wake(cluster)
+    assert seen(worker) == bodies
+
+
+@pytest.mark.parametrize("follows_command", [False, True])
+def test_a_held_publishers_ack_overtakes_its_publishes_but_no_other_command(
+    cluster, follows_command
+):
+    subscribe(cluster)
+    ch = channel(cluster, "c")
+    ch.declare_queue("healthy")
+    ch.publish(b"job", key="healthy")
+    tag = ch.must_get("healthy").tag
+    pause(cluster)
+    flood(ch)
+    if follows_command:
+        ch.send(Basic.Qos(prefetch_count=1))
+    ch.ack(tag)
+    cluster.advance(0.2)
+    assert queue(cluster, "c", "healthy").unacked_count == follows_command
+
+
+def test_a_light_publisher_uses_the_reserve_until_that_is_full(cluster):
+    subscribe(cluster, exclusive=True)
+    pause(cluster)
+    flood(channel(cluster, "c"))
+    publishers = [confirming(cluster) for _ in range(EXHAUSTED)]
+    for each in publishers:
+        flood(each, 1)
+    assert sum(seen(each) == [Basic.Ack] for each in publishers) == EXHAUSTED - FULL
+
+
+def test_a_broadcast_counts_once(cluster):
+    subscribers = [subscribe(cluster, name=f"q{n}", exclusive=True) for n in range(2 * FULL)]
+    publisher = confirming(cluster)
+    pause(cluster)
+    for _ in range(2):
+        publisher.publish(bytes(LARGE), exchange="amq.fanout")
+    assert seen(publisher) == [Basic.Ack] * 2
+    wake(cluster)
+    assert all(len(seen(each)) == 2 for each in subscribers)
+    assert buffered_bytes(cluster) == 0
+
+
+def test_dead_letters_wait_in_their_source_while_the_buffer_is_full(cluster):
+    worker, ch = subscribe(cluster), channel(cluster, "c")
+    expiry = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
+    ch.declare_queue("source", arguments=expiry)
+    pause(cluster)
+    bodies = flood(ch, key="source")
+    cluster.advance(0.5)
+    assert buffered_bytes(cluster) < (FULL + 1) * LARGE
+    wake(cluster)
+    cluster.advance(3.0)
+    assert seen(worker) == bodies
+
+
+@pytest.mark.parametrize("is_held", [True, False])
+def test_a_client_whose_heartbeats_are_not_read_stays_connected(cluster, is_held):
+    subscribe(cluster)
+    peer = Peer(cluster.nodes["c"].transport())
+    peer.handshake(heartbeat=1)
+    ch = peer.open_channel()
+    if is_held:
+        cluster.hung = {"b"}
+    else:
+        cluster.cuts = {frozenset("ac"), frozenset("bc")}
+    for step in range(18):
+        peer.send_raw(b"\x08\0\0\0\0\0\0\xce")
+        if is_held and step == 8:
+            flood(ch)
+        cluster.advance(0.5)
+    assert not peer.transport.closed
+
+
+# Subscribers.
+
+
+@pytest.mark.parametrize("silent_s", [0.1, 4.0])
+@pytest.mark.parametrize("arguments", [{}, {"x-overflow": "reject-publish", "x-max-length": 1}])
+def test_a_mandatory_reply_is_confirmed_and_kept_beyond_the_limit(cluster, silent_s, arguments):
+    caller, server = channel(cluster, "b"), confirming(cluster)
+    caller.declare_queue("q", exclusive=True, arguments=arguments)
+    pause(cluster, seconds=silent_s)
+    for _ in range(3):
+        server.publish(b"reply", key="q", mandatory=True)
+    cluster.advance(4.0)
+    server.expect_confirms(3)
+    wake(cluster)
+    assert caller.get_bodies("q") == [b"reply"] * 3
+
+
+# A node that stays dead.
+
+
+@pytest.mark.parametrize("returns", [True, False])
+def test_an_alternate_exchange_takes_over_only_at_the_deadline(cluster, returns):
+    fallback, publisher = subscribe(cluster, "a", name="fallback"), confirming(cluster)
+    declare = Exchange.Declare(exchange="jobs", arguments={"alternate-exchange": "amq.fanout"})
+    fallback.call(declare, Exchange.DeclareOk)
+    workers = [subscribe(cluster, name=name, exchange="jobs") for name in "pq"]
+    pause(cluster)
+    publisher.publish(b"job", exchange="jobs")
+    assert (seen(publisher), seen(fallback)) == ([Basic.Ack], [])
+    (wake if returns else declare_dead)(cluster)
+    cluster.advance(GRACE_S)
+    assert [seen(each) for each in workers] == [[b"job"] * returns] * 2
+    assert (seen(fallback), lost_count(cluster)) == ([b"job"] * (not returns), 0)
+
+
+@pytest.mark.parametrize("is_delayed", [False, True])
+@pytest.mark.parametrize("kind", ["x-consistent-hash", "x-modulus-hash"])
+def test_a_hash_exchange_passes_on_the_share_of_a_dead_node(cluster, kind, is_delayed):
+    publisher = channel(cluster, "c")
+    declare = Exchange.Declare(exchange="jobs", exchange_type=kind)
+    if is_delayed:
+        declare.exchange_type, declare.arguments = "x-delayed-message", {"x-delayed-type": kind}
+    publisher.call(declare, Exchange.DeclareOk)
+    healthy, _ = (subscribe(cluster, node, node, "jobs", "1", exclusive=True) for node in "cb")
+    pause(cluster)
+    for number in range(20):
+        publisher.publish(b"job", exchange="jobs", key=str(number))
+    own_count = len(seen(healthy))
+    declare_dead(cluster)
+    assert own_count < len(seen(healthy)) == 20
+
+
+@pytest.mark.parametrize("node", "ac")
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_queue_that_is_declared_again_gets_its_publishes_in_order(cluster, node, exclusive):
+    subscribe(cluster, exclusive=exclusive)
+    sibling = subscribe(cluster, "a", "sibling")
+    publisher, moved = channel(cluster, "c"), channel(cluster, node)
+    pause(cluster)
+    publisher.publish(b"kept", exchange="amq.fanout")
+    newcomer = subscribe(cluster, "a", "newcomer")
+    moved.send(Queue.Declare(queue="q", exclusive=exclusive))
+    cluster.advance(0.5) if exclusive else declare_dead(cluster)
+    moved.expect(Queue.DeclareOk)
+    moved.bind("q", "amq.fanout")
+    publisher.publish(b"later", exchange="amq.fanout")
+    cluster.advance(GRACE_S + 0.5)
+    assert moved.get_bodies("q") == seen(sibling) == [b"kept", b"later"]
+    assert (seen(newcomer), lost_count(cluster)) == ([b"later"], 0)
+
+
+@pytest.mark.parametrize("kind", ["blocked dead letter", "mandatory"])
+def test_a_queue_that_is_declared_again_gets_the_messages_that_were_not_kept(cluster, kind):
+    limit = {"x-overflow": "reject-publish", "x-max-length": 10}
+    subscribe(cluster, arguments=limit)
+    ch, moved = channel(cluster, "c"), channel(cluster, "a")
+    expiry = {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
+    ch.declare_queue("source", arguments=expiry)
+    pause(cluster)
+    ch.publish(b"job", key="q" if kind == "mandatory" else "source", mandatory=True)
+    ch.peer.transport.close()
+    declare_dead(cluster)
+    moved.declare_queue("q", arguments=limit)
+    cluster.advance(0.5)
+    assert moved.get_bodies("q") == [b"job"]
+
+
+def test_a_held_flood_reaches_the_queue_that_is_declared_again(cluster):
+    subscribe(cluster)
+    moved = channel(cluster, "a")
+    pause(cluster)
+    bodies = flood(channel(cluster, "c"))
+    declare_dead(cluster)
+    moved.declare_queue("q")
+    cluster.advance(0.5)
+    assert moved.get_bodies("q") == bodies
+
+
+@pytest.mark.parametrize("options", [{"durable": True}, {}, {"exclusive": True}], ids=str)
+def test_the_rest_is_counted_logged_and_listed_as_a_loss(cluster, options):
+    subscribe(cluster, **options)
+    pause(cluster)
+    flood(channel(cluster, "c"), 2)
+    declare_dead(cluster)
+    cluster.advance(GRACE_S)
+    [series] = broker(cluster, "c").context.ledger.drops.current()
+    assert (series.name, series.count, lost_count(cluster)) == ("q", 2, 2)
+    assert series.reason.name in LOSS_KINDS
+    assert any("for queue 'q' in vhost '/', because" in e for e in cluster.nodes["c"].log_lines)
+    assert broker(cluster, "c").cluster.gate is None
