@@ -57,7 +57,7 @@ SEEDS = {
     "forget-closed-queues": 6,
     "auto-delete-in-snapshot": 12,
     "forget-recent-origins": 0,
-    "keep-revoked-consumers": 0,
+    "keep-revoked-consumers": 4,
     "fan-out-confirms-early": 9,
     "fan-out-settles-early": 1,
     "drop-successors": 2,
