@@ -21,6 +21,7 @@ class Wait:
 
     __slots__ = (
         "admits_settlements",
+        "detached_count",
         "is_commit",
         "is_for_messages",
         "is_transient",
@@ -42,6 +43,8 @@ class Wait:
         # Whether `position` is that of a change which only has to be applied on all nodes.
         self.is_transient = is_transient
         self.is_commit = is_commit
+        # The number of a commit's publishes that `position` no longer covers, and that it awaits.
+        self.detached_count: i64 = 0
         # Whether acknowledgements may overtake the command, which can wait long for a silent node.
         # They never overtake another deferred command, such as the publish of a job's result.
         self.admits_settlements = False

@@ -3,6 +3,7 @@
 import pytest
 from pamqp.commands import Basic, Tx
 
+from amqbroker.management.policies import set_policy
 from amqbroker.queues.replication.consumer_records import STREAM_PREFIX
 from amqbroker.queues.stored_state import state_names
 from amqbroker.sessions.remote.leader_changes import note_hang_up
@@ -146,3 +147,42 @@ def test_a_silent_standby_does_not_get_the_name(cluster):
     publish(channel(cluster, "c"), b"1")
     cluster.advance(0.3)
     assert seen(active) == [b"1"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("returns", [True, False])
+@pytest.mark.parametrize("mode", ["plain", "commit", "commit with an ack"])
+def test_a_publish_that_waits_for_its_leader_delays_no_other_confirm(cluster, mode, returns):
+    set_policy(cluster.administered, "/", "one", "", {"ha-mode": "exactly", "ha-params": 1})
+    declare(cluster, "b", {})
+    declare(cluster, "a", {}, "other")
+    publisher, bystander = channel(cluster, "c"), channel(cluster, "c")
+    bystander.confirm()
+    if mode == "commit with an ack":
+        publish(publisher, b"input", name="other")
+        tag = publisher.must_get("other").tag
+    if mode != "plain":
+        publisher.call(Tx.Select(), Tx.SelectOk)
+    if mode == "commit with an ack":
+        publisher.ack(tag)
+    # Without ZooKeeper, no failover ends the wait.
+    cluster.register_is_away, cluster.cuts = True, {frozenset("bc")}
+    publish(publisher, b"job")
+    if mode != "plain":
+        publisher.send(Tx.Commit())
+    cluster.advance(6.0)
+    publish(channel(cluster, "c"), b"later")
+    publish(bystander, b"order", name="other")
+    cluster.advance(0.3)
+    assert (seen(bystander), seen(publisher)) == ([Basic.Ack], [])
+    assert queue(cluster, "a", "other").unacked_count == (mode == "commit with an ack")
+    if returns:
+        cluster.cuts = set()
+        cluster.advance(1.5)
+        assert seen(publisher) == ([] if mode == "plain" else [Tx.CommitOk])
+        assert channel(cluster, "c").get_bodies("q") == [b"job", b"later"]
+    else:
+        cluster.register_is_away = False
+        cluster.nodes["b"].stop()
+        cluster.advance(4.0)
+        assert seen(publisher) == ([] if mode == "plain" else [406])
