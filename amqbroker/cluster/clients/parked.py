@@ -151,12 +151,13 @@ class ParkedPublishes(PublishGate):
         """Return whether the reserve is full too."""
         return self._parked_bytes(queue) >= RESERVE_END_BYTES
 
-    def must_hold(self, client_id: int, queues: list[Queue]) -> bool:
+    def must_hold(self, client_id: int, message: Message, queues: list[Queue]) -> bool:
         size, cluster = self._bytes_by_client.get(client_id, 0), self._broker.cluster
         assert cluster is not None
         is_heavy = size > LIGHT_BYTES_MAX
         # Later publishes must not overtake orphans, or be dropped just before their queue returns.
-        if (size > 0 and self._has_new_orphans) or (is_heavy and self._orphans):
+        is_at_risk = is_heavy or (not queues and message.bits & MANDATORY == 0)
+        if size > 0 and (self._has_new_orphans or (is_at_risk and bool(self._orphans))):
             return True
         for queue in queues:
             is_full = self.is_full(queue) if is_heavy else self.is_exhausted(queue)

@@ -248,6 +248,18 @@ def test_a_queue_that_is_declared_again_gets_the_messages_that_were_not_kept(clu
     assert moved.get_bodies("q") == [b"job"]
 
 
+def test_a_publish_between_the_deletion_and_the_new_declaration_waits(cluster):
+    subscribe(cluster)
+    publisher, moved = channel(cluster, "c"), channel(cluster, "a")
+    pause(cluster)
+    publisher.publish(b"before", key="q")
+    declare_dead(cluster)
+    publisher.publish(b"between", key="q")
+    moved.declare_queue("q")
+    cluster.advance(0.5)
+    assert moved.get_bodies("q") == [b"before", b"between"]
+
+
 def test_a_held_flood_reaches_the_queue_that_is_declared_again(cluster):
     subscribe(cluster)
     moved = channel(cluster, "a")
