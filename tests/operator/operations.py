@@ -209,7 +209,7 @@ class Operations:
 
 def _text(value, is_json=False):
     if isinstance(value, list):
-        return ",".join(value)
+        return ",".join(map(str, value))
     return value if isinstance(value, str) and not is_json else json.dumps(value)
 
 
