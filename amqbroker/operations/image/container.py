@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import zlib
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,8 @@ DEFAULT_DATA_DIR: Final = "AMQBROKER_DEFAULT_DATA_DIR"
 # The variables that override a refusal of the replacement image.
 ACCEPT: Final = "AMQBROKER_ACCEPT"
 START_EMPTY: Final = "AMQBROKER_START_EMPTY"
+# Docker and Podman give a volume without a name 64 hexadecimal digits instead.
+_ANONYMOUS_VOLUME: Final = re.compile(r"/[0-9a-f]{64}/_data$")
 
 
 def say(text: str) -> None:
@@ -57,6 +60,7 @@ class Container:
         self.etc = root / "etc/rabbitmq"
         self.own_dir = root / "var/lib/amqbroker"
         self.rabbitmq_dir = root / "var/lib/rabbitmq"
+        self.bitnami_dir = root / "bitnami/rabbitmq"
         self.mnesia_base = self.path("RABBITMQ_MNESIA_BASE", self.rabbitmq_dir / "mnesia")
         self.plugins_file = self.path("RABBITMQ_ENABLED_PLUGINS_FILE", self.etc / "enabled_plugins")
 
@@ -68,22 +72,36 @@ class Container:
         """Return the settings whose refusal the user has overridden."""
         return self.environ.get(ACCEPT, "").replace(",", " ").split()
 
-    def mounts(self) -> list[Path]:
-        """Return the mount points."""
+    def mounts(self) -> dict[Path, str]:
+        """Return the mount points, each with its source's path in the file system that holds it."""
         with suppress(OSError):
             lines = (self.root / "proc/self/mountinfo").read_bytes().splitlines()
-            return [Path(os.fsdecode(line.split()[4])) for line in lines]
-        return []
+            rows = [os.fsdecode(line).split() for line in lines]
+            return {Path(row[4]): row[3] for row in rows}
+        return {}
+
+    def _rabbitmq_places(self) -> list[Path]:
+        """Return the paths at which the official image and Bitnami's expect a data volume."""
+        bitnami = [self.bitnami_dir / "mnesia", self.bitnami_dir, self.bitnami_dir.parent]
+        return [*bitnami, self.rabbitmq_dir / "mnesia", self.rabbitmq_dir]
+
+    def lasting_volumes(self) -> list[Path]:
+        """Return the mount points of the data volumes that `compose down` and `up` keep."""
+        mounts = self.mounts()
+        return [
+            each
+            for each in (self.own_dir, self.mnesia_base, *self._rabbitmq_places())
+            if each in mounts and not _ANONYMOUS_VOLUME.search(mounts[each])
+        ]
 
     def data_dir(self) -> Path:
         """Return the directory that a variable names, that has data, or that is on a volume."""
         chosen = self.path(DATA_DIR, self.path(DEFAULT_DATA_DIR, self.own_dir))
         if chosen != self.own_dir or has_data(chosen):
             return chosen
-        mounts = self.mounts()
-        places = [self.rabbitmq_dir / "mnesia", self.rabbitmq_dir]
+        mounts, places = self.mounts(), self._rabbitmq_places()
         volumes = [each for each in places if each in mounts]
-        if self.replaces_rabbitmq and self.mnesia_base not in places:
+        if self.replaces_rabbitmq and self.mnesia_base not in places[-2:]:
             volumes.insert(0, self.mnesia_base)
         for place in volumes + places:
             # A directory that this user cannot read may have data.

@@ -14,7 +14,7 @@ from typing import Final
 from amqbroker.auth.passwords import verify
 from amqbroker.cli.common import EXIT_USAGE, fail, read_config
 from amqbroker.config import ConfigError, FirstStart
-from amqbroker.operations.image.container import Container, has_data, say
+from amqbroker.operations.image.container import ACCEPT, Container, has_data, say
 from amqbroker.operations.image.sources import read_sources
 from amqbroker.operations.translation.state import Verdict
 from amqbroker.operations.translation.users import IMPORT_SOURCE_KEYS
@@ -22,6 +22,16 @@ from amqbroker.operations.translation.users import IMPORT_SOURCE_KEYS
 _REPLACEMENT: Final = "use the image that is built with `--target rabbitmq`"
 _VARIABLE: Final = r"RABBITMQ_(\w+_(ARGS|FILES?)|(MNESIA|NODE|SSL|VM)_\w+|USERNAME|PASSWORD)"
 _USER_VARIABLE: Final = r"RABBITMQ_DEFAULT_USER|AMQBROKER_(\w*USERS|FIRST_START_USER)"
+# The keys of rabbitmq.conf that decide who may connect, and how.
+_ACCESS_KEYS: Final = (
+    "(auth_backends|auth_mechanisms|default_permissions|default_user_tags|loopback_users).**"
+    " listeners.tcp ssl_options.(verify|fail_if_no_peer_cert)"
+)
+# With these values, such a key allows at least as much as the standard image does.
+_PERMISSIVE: Final = (
+    r"(loopback_users.*|ssl_options.fail_if_no_peer_cert)=false|default_user_tags.*=true"
+    r"|.*=(\.\*|internal|rabbit_auth_backend_internal|(AMQ)?PLAIN|verify_none)"
+)
 
 
 def report_ignored_settings(container: Container) -> None:
@@ -47,6 +57,23 @@ def report_ignored_settings(container: Container) -> None:
             "guest can log in only inside this container: for other clients, set "
             "RABBITMQ_DEFAULT_USER (which may be guest) and RABBITMQ_DEFAULT_PASS, "
             f"or {_REPLACEMENT}"
+        )
+
+
+def check_ignored_restrictions(container: Container) -> None:
+    """Exit rather than admit clients that RabbitMQ's files would keep out."""
+    entries = [
+        each
+        for each in read_sources(container).find(_ACCESS_KEYS)
+        if not re.fullmatch(_PERMISSIVE, f"{each.key}={each.value}")
+        and each.key not in container.accepted_keys()
+    ]
+    if entries:
+        keys = ",".join(dict.fromkeys([*container.accepted_keys(), *(x.key for x in entries)]))
+        fail(
+            EXIT_USAGE,
+            *(f"{each.where}: {each.key} restricts access, but is ignored" for each in entries),
+            f"{_REPLACEMENT}, or accept that with {ACCEPT}={keys}",
         )
 
 

@@ -37,6 +37,11 @@ _FOREIGN_VARIABLES: Final = {
 }
 # With these values, such a variable asks for the default.
 _DEFAULT_VALUES: Final = ("", "no", "false", "5672", FirstStart().password)
+# The variables that name a login, and those that only Bitnami's image reads.
+_LOGIN_VARIABLES: Final = re.compile(
+    r"RABBITMQ_(USER(NAME)?|PASS(WORD)?|SECURE_PASSWORD|MANAGEMENT_ALLOW_WEB_ACCESS|ERL_COOKIE"
+    r"|NODE_(NAME|TYPE))(_FILE)?"
+)
 
 
 def read_settings(container: Container, options: dict[str, object]) -> Config:
@@ -44,6 +49,7 @@ def read_settings(container: Container, options: dict[str, object]) -> Config:
     translation = read_sources(container)
     translate(translation, ())
     _check_foreign_variables(container, translation)
+    _confine_unwanted_guest(container, translation)
     _omit_missing_ipv6(translation)
     if "AMQBROKER_LIMITS_CONSUMER_TIMEOUT_MS" in container.environ:
         # A stated timeout replaces RabbitMQ's default, even if it is 0.
@@ -105,6 +111,24 @@ def _check_foreign_variables(container: Container, translation: Translation) -> 
             if re.fullmatch(f"RABBITMQ_({pattern})", name) and value not in _DEFAULT_VALUES:
                 reason = f"RabbitMQ's official image does not read this variable: set {advice}"
                 translation.report(verdict, reason, Entry(name, "", ENVIRONMENT))
+
+
+def _confine_unwanted_guest(container: Container, translation: Translation) -> None:
+    """Keep the default login local if the deployment shows that it expects another one."""
+    guest, environ = FirstStart().user, container.environ
+    if translation.find("default_(user|pass)") or "definitions.file" in translation.settings:
+        return
+    places = (container.bitnami_dir.parent, container.root / "opt/bitnami")
+    signs = [str(each) for each in container.mounts() if any(map(each.is_relative_to, places))]
+    signs += [x for x in environ if _LOGIN_VARIABLES.fullmatch(x) and environ[x] not in ("", guest)]
+    local = translation.settings["loopback_users"].value
+    assert isinstance(local, list), local
+    if signs and guest not in (*local, environ.get("RABBITMQ_USERNAME")):
+        local.append(guest)
+        say(
+            f"{guest} can log in only inside this container, because {signs[0]} suggests another "
+            f"login: set RABBITMQ_DEFAULT_USER (which may be {guest}) and RABBITMQ_DEFAULT_PASS"
+        )
 
 
 def _omit_missing_ipv6(translation: Translation) -> None:

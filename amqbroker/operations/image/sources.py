@@ -43,9 +43,13 @@ def read_sources(container: Container) -> Translation:
 
 
 def _find_files(container: Container, translation: Translation) -> Files:
+    # Bitnami's image copies the files of the first directory over those of the second.
+    bitnami = [container.bitnami_dir / "conf", container.root / "opt/bitnami/rabbitmq/etc/rabbitmq"]
+
     def find(variable: str, name: str, *suffixes: str) -> Path | None:
-        path = container.path(variable, container.etc / name)
-        candidates = (Path(f"{path}{end}") for end in ("", *suffixes))
+        paths = [container.path(variable, each / name) for each in (*bitnami, container.etc)]
+        path = paths[-1]
+        candidates = (Path(f"{each}{end}") for each in paths for end in ("", *suffixes))
         found = next(filter(_may_be_file, candidates), None)
         if found is None and container.environ.get(variable):
             translation.warn(f"{variable}: there is no file {path}")
@@ -56,6 +60,8 @@ def _find_files(container: Container, translation: Translation) -> Files:
         additional = _matches(os.path.join(more, "*") if os.path.isdir(more) else more)
     else:
         additional = additional_files(translation, container.etc / "conf.d")
+    for each in reversed(bitnami):
+        additional += [*additional_files(translation, each / "conf.d"), each / "custom.conf"]
     return Files(
         find("RABBITMQ_CONFIG_FILE", "rabbitmq", ".config", ".conf"),
         list(filter(_may_be_file, additional)),

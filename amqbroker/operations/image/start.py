@@ -29,7 +29,11 @@ from amqbroker.operations.image.container import (
     has_data,
     say,
 )
-from amqbroker.operations.image.ignored import check_first_password, report_ignored_settings
+from amqbroker.operations.image.ignored import (
+    check_first_password,
+    check_ignored_restrictions,
+    report_ignored_settings,
+)
 from amqbroker.operations.image.settings import read_settings
 from amqbroker.operations.image.sources import read_sources
 from amqbroker.server.encryption.keys import COMMAND_LOCK
@@ -55,8 +59,8 @@ def prepare_start(
         if os.getuid() == 0:
             _restart_as_rabbitmq(container, data)
         check_data_settings(container, data)
-    elif not given:
-        _report_unused_volumes(container, data)
+    if not given:
+        check_added_volume(container, data)
     check_rabbitmq_data(container, data)
     # A pipe may name another directory.
     if file is None or os.path.isfile(file):
@@ -64,14 +68,14 @@ def prepare_start(
     # A second broker, such as one that tries a backup, must not divert the health checks.
     if not given and not container.environ.get(DATA_DIR):
         _link_data_dir(container, data)
-    if container.replaces_rabbitmq:
-        # The broker would report these as unknown.
-        os.environ.pop(ACCEPT, None)
-        os.environ.pop(START_EMPTY, None)
-        if file is None:
-            return data, partial(read_settings, container)
-    elif file is None:
+    # The broker would report these as unknown.
+    os.environ.pop(ACCEPT, None)
+    os.environ.pop(START_EMPTY, None)
+    if file is None and container.replaces_rabbitmq:
+        return data, partial(read_settings, container)
+    if file is None:
         report_ignored_settings(container)
+        check_ignored_restrictions(container)
     check_first_password(container, file, data)
     return data, None
 
@@ -190,11 +194,18 @@ def _check_writable(data: Path) -> None:
         )
 
 
-def _report_unused_volumes(container: Container, data: Path) -> None:
-    for mount in container.mounts():
-        places = (container.rabbitmq_dir, container.root / "bitnami")
-        if any(map(mount.is_relative_to, places)) and not data.is_relative_to(mount):
-            say(f"the volume at {mount} is not used: mount the data volume at {container.own_dir}")
+def check_added_volume(container: Container, data: Path) -> None:
+    """Exit if the data would end with the container, although a data volume is mounted."""
+    volumes = container.lasting_volumes()
+    if container.environ.get(DATA_DIR) or not volumes or data != container.data_dir():
+        return
+    if not any(map(data.is_relative_to, volumes)):
+        target = volumes[0] if volumes[0] == container.own_dir else volumes[0] / "amqbroker"
+        fail(
+            EXIT_USAGE,
+            f"the volume at {volumes[0]} is not used, and `compose down` would delete the data in "
+            f"{data}: move its contents to {target}, or name a directory with {DATA_DIR}",
+        )
 
 
 def _data_settings(container: Container) -> dict[Path, str]:
@@ -202,7 +213,7 @@ def _data_settings(container: Container) -> dict[Path, str]:
     places = {
         mount: f"the volume at {mount}"
         for mount in container.mounts()
-        if any(map(mount.is_relative_to, (container.mnesia_base, container.root / "bitnami")))
+        if any(map(mount.is_relative_to, (container.mnesia_base, container.bitnami_dir / "mnesia")))
     }
     for entry in read_sources(container).find(_DATA_VARIABLES):
         places[Path(entry.value)] = f"{entry.where}: {entry.key}"
@@ -228,13 +239,9 @@ def _would_use(container: Container, place: Path) -> bool:
     """Return whether RabbitMQ, in this container, would keep its data in this directory."""
     sources = read_sources(container)
     named = [Path(entry.value) for entry in sources.find(_DATA_VARIABLES)]
-    bitnami = container.root / "bitnami"
-    if place.is_relative_to(bitnami) and not any(each.is_relative_to(bitnami) for each in named):
-        # Only Bitnami's image uses this volume.
-        try:
-            return bool(os.listdir(bitnami / "rabbitmq/mnesia"))
-        except OSError as error:
-            return isinstance(error, PermissionError)
+    if place.is_relative_to(container.bitnami_dir) and not named:
+        # Bitnami's image has a fixed node name.
+        return True
     if "@" not in place.name or place in named:
         return True
     node = sources.text(sources.get("RABBITMQ_NODENAME"), "rabbit")
@@ -247,7 +254,7 @@ def _rabbitmq_nodes(container: Container) -> list[Path]:
     """Return the directories of RabbitMQ's nodes, newest first. An unreadable one counts too."""
     places = [container.mnesia_base]
     if container.replaces_rabbitmq:
-        places += [container.root / "bitnami/rabbitmq/mnesia", *_data_settings(container)]
+        places += [container.bitnami_dir / "mnesia", *_data_settings(container)]
     found = []
     for place in filter(os.path.isdir, places):
         if not os.access(place, os.R_OK | os.X_OK) or any(

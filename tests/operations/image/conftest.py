@@ -11,9 +11,10 @@ from amqbroker.operations.image.container import Container
 def container(tmp_path, monkeypatch):
     """A function that makes a container. In its files and variables, `~` is the root directory."""
 
-    def make(files=None, mounts=(), replaces=True, **variables):
+    def make(files=None, mounts=(), replaces=True, anonymous=(), **variables):
         contents = {
-            "/proc/self/mountinfo": "".join(f"1 1 0:1 / ~{each} rw\n" for each in mounts),
+            "/proc/self/mountinfo": "".join(f"1 1 0:1 / ~{each} rw\n" for each in mounts)
+            + "".join(f"1 1 0:1 /volumes/{'f' * 64}/_data ~{each} rw\n" for each in anonymous),
             "enabled_plugins": "[rabbitmq_management].",
         }
         if replaces:

@@ -13,6 +13,10 @@ OWN, HOME, MNESIA = "/var/lib/amqbroker", "/var/lib/rabbitmq", "/var/lib/rabbitm
         (True, [], f"{HOME}/amqbroker"),
         (True, [HOME, MNESIA], f"{MNESIA}/amqbroker"),
         (True, [HOME, OWN], OWN),
+        (True, [HOME, "/bitnami"], "/bitnami/amqbroker"),
+        (True, [HOME, "/bitnami/rabbitmq/mnesia"], "/bitnami/rabbitmq/mnesia/amqbroker"),
+        (True, [HOME, "/bitnami/rabbitmq/conf"], f"{HOME}/amqbroker"),
+        (False, [OWN, "/bitnami/rabbitmq"], "/bitnami/rabbitmq/amqbroker"),
     ],
 )
 def test_new_data_goes_to_the_operators_volume(container, tmp_path, replaces, mounts, expected):

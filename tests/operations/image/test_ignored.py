@@ -6,7 +6,7 @@ from contextlib import nullcontext
 import pytest
 
 from amqbroker.auth.passwords import rabbit_hash
-from amqbroker.operations.image.ignored import check_first_password
+from amqbroker.operations.image.ignored import check_first_password, check_ignored_restrictions
 
 APP = {"RABBITMQ_DEFAULT_USER": "app"}
 
@@ -63,3 +63,28 @@ def test_definitions_are_refused_only_for_another_password(container, key, passw
     made = container(files, replaces=False, **APP)
     with pytest.raises(SystemExit) if password == b"secret" else nullcontext():
         check_first_password(made, None, made.root)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "listeners.tcp = none",
+        "loopback_users.app = true",
+        "auth_mechanisms.1 = EXTERNAL",
+        "default_permissions.configure = ^app",
+        "ssl_options.verify = verify_peer",
+    ],
+)
+def test_an_ignored_restriction_needs_consent(container, capsys, line):
+    made = container({"rabbitmq.conf": line}, replaces=False)
+    with pytest.raises(SystemExit, match="2"):
+        check_ignored_restrictions(made)
+    name, value = capsys.readouterr().err.split()[-1].split("=")
+    made.environ[name] = value
+    check_ignored_restrictions(made)
+
+
+def test_settings_that_restrict_nothing_need_no_consent(container, capsys):
+    lines = "loopback_users.guest = false", "auth_mechanisms.1 = PLAIN", "listeners.tcp.1 = 5672"
+    check_ignored_restrictions(container({"rabbitmq.conf": "\n".join(lines)}, replaces=False))
+    assert capsys.readouterr().err == ""

@@ -29,6 +29,8 @@ RANDOM = '{"vhosts":[{"name":"/"}], "exchanges":[{"vhost":"/", "name":"x", "type
         ({"/advanced.conf": TERMS}, {"RABBITMQ_ADVANCED_CONFIG_FILE": "~/advanced.conf"}),
         ({"/site.config": TERMS}, {"RABBITMQ_ADVANCED_CONFIG_FILE": "~/site.config"}),
         ({"rabbitmq-env.conf": "DEFAULT_PASS=secret"}, {}),
+        ({"/bitnami/rabbitmq/conf/custom.conf": CONF}, {}),
+        ({"/opt/bitnami/rabbitmq/etc/rabbitmq/rabbitmq.conf": CONF}, {}),
         ({}, {ARGUMENTS: '+P 99 -rabbit log [{a, b}] default_pass <<"secret">> -kernel a b'}),
         ({"rabbitmq.conf": CONF}, {"RABBITMQ_PASSWORD": "secret", "RABBITMQ_HOST": "mq"}),
     ],
@@ -43,6 +45,21 @@ def test_every_source_is_obeyed(container, files, variables):
 def test_only_the_files_admit_a_remote_guest(container, files, local):
     config = read_settings(container(files, RABBITMQ_DEFAULT_USER="guest"), {})
     assert (config.loopback_users, config.first_start.password) == (local, "guest")
+
+
+@pytest.mark.parametrize(
+    ("mounts", "variables", "local"),
+    [
+        (["/bitnami/rabbitmq/mnesia"], {}, ("guest",)),
+        ([], {"RABBITMQ_USERNAME": "app"}, ("guest",)),
+        ([], {"RABBITMQ_USER": "app", "RABBITMQ_PASSWORD": "secret"}, ("guest",)),
+        ([], {"RABBITMQ_USER": "guest", "RABBITMQ_PASSWORD": "guest"}, ()),
+        (["/bitnami"], {"RABBITMQ_USERNAME": "guest", "RABBITMQ_PASSWORD": "guest"}, ()),
+        (["/bitnami"], {"RABBITMQ_DEFAULT_USER": "guest"}, ()),
+    ],
+)
+def test_a_sign_of_another_login_keeps_guest_local(container, mounts, variables, local):
+    assert read_settings(container({}, mounts, **variables), {}).loopback_users == local
 
 
 def test_a_variable_turns_the_default_consumer_timeout_off(container):
@@ -120,7 +137,7 @@ def test_the_variables_of_a_script_that_adds_a_user_stop_nothing(container):
     [
         ({}, {"RABBITMQ_VM_MEMORY_HIGH_WATERMARK": "0.5"}, "RABBITMQ_VM_MEMORY_HIGH_WATERMARK"),
         ({}, {"RABBITMQ_NODE_PORT_NUMBER": "5673"}, "RABBITMQ_NODE_PORT_NUMBER"),
-        ({}, {"RABBITMQ_USERNAME": "guest2"}, "RABBITMQ_USERNAME"),
+        ({"rabbitmq.conf": CONF}, {"RABBITMQ_USERNAME": "guest2"}, "RABBITMQ_USERNAME"),
         ({"rabbitmq.conf": CONF}, {"RABBITMQ_LOAD_DEFINITIONS": "yes"}, "LOAD_DEFINITIONS"),
         ({"rabbitmq-env.conf": "ULIMIT=9"}, {}, "RABBITMQ_ULIMIT"),
         ({"rabbitmq.conf": "log.console.stdio = stderr"}, {}, "log.console.stdio"),

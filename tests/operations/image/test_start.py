@@ -8,6 +8,7 @@ from amqbroker.operations.image.__main__ import check_join
 from amqbroker.operations.image.container import Container
 from amqbroker.operations.image.start import (
     _link_data_dir,
+    check_added_volume,
     check_data_settings,
     check_rabbitmq_data,
 )
@@ -57,7 +58,7 @@ def test_newer_data_of_rabbitmq_causes_a_warning(container, capsys, is_newer):
 @pytest.mark.parametrize(
     ("mount", "script", "named"),
     [
-        ("/bitnami/rabbitmq", "", "/bitnami/rabbitmq is not used"),
+        ("/bitnami/rabbitmq/mnesia/rabbit@localhost", "", "rabbit@localhost is not used"),
         (f"{HOME}/mnesia/rabbit@mq", "", "rabbit@mq is not used"),
         ("/data", "MNESIA_DIR=~/data/node", "rabbitmq-env.conf:1"),
     ],
@@ -69,13 +70,29 @@ def test_an_unused_data_volume_is_refused(container, capsys, mount, script, name
     assert named in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(
-    "mount", ["/bitnami", "/bitnami/rabbitmq/mnesia", f"{HOME}/mnesia/rabbit@other"]
-)
-def test_a_volume_that_rabbitmq_would_not_use_only_warns(container, capsys, mount):
-    made = container({}, [HOME, mount])
+def test_a_volume_that_rabbitmq_would_not_use_only_warns(container, capsys):
+    made = container({}, [HOME, f"{HOME}/mnesia/rabbit@other"])
     check_data_settings(made, made.data_dir())
-    assert f"{mount} is not used" in capsys.readouterr().err
+    assert "rabbit@other is not used" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("replaces", "usual", "data", "added"),
+    [
+        (True, HOME, f"{HOME}/amqbroker", "/bitnami"),
+        (True, HOME, f"{HOME}/amqbroker", "/var/lib/amqbroker"),
+        (False, "/var/lib/amqbroker", "/var/lib/amqbroker", HOME),
+    ],
+)
+def test_data_must_not_stay_on_an_anonymous_volume(container, capsys, replaces, usual, data, added):
+    files = {f"{data}/definitions": ""}
+    for mounts, anonymous in ([], [usual]), ([usual, added], []), ([usual], [added]):
+        made = container(files, mounts, replaces, anonymous)
+        check_added_volume(made, made.data_dir())
+    made = container(files, [added], replaces, [usual])
+    with pytest.raises(SystemExit, match="2"):
+        check_added_volume(made, made.data_dir())
+    assert f"{added} is not used" in capsys.readouterr().err
 
 
 def test_a_refusal_names_the_node_that_rabbitmq_would_load(container, capsys):
