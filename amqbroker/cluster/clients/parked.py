@@ -6,7 +6,7 @@ buffer is full, the connections that have filled it are held at their next publi
 
 A parked publish whose queue is deleted becomes an *orphan*. It goes to the queues that a hash or
 alternate exchange now selects instead, or to a new queue of the same name. Clients declare and
-bind that queue only after the deletion, so an orphan waits GRACE_S for it.
+bind that queue only after the deletion, so an orphan waits GRACE_S for each of the two steps.
 """
 
 from __future__ import annotations
@@ -229,7 +229,8 @@ class ParkedPublishes(PublishGate):
                 pending = orphans.due.popleft()
                 if not self._reroute(pending):
                     orphans.homeless.append(pending)
-            while orphans.homeless and self._broker.now >= orphans.ends_at:
+            ends_at = orphans.ends_at + (GRACE_S if successor[0] != 0 else 0.0)
+            while orphans.homeless and self._broker.now >= ends_at:
                 if not budget.take_one():
                     return True
                 _drop(orphans.homeless.popleft())

@@ -260,6 +260,19 @@ def test_a_publish_between_the_deletion_and_the_new_declaration_waits(cluster):
     assert moved.get_bodies("q") == [b"before", b"between"]
 
 
+def test_a_late_declaration_leaves_time_for_its_binding(cluster):
+    subscribe(cluster)
+    pause(cluster)
+    channel(cluster, "c").publish(b"kept", exchange="amq.fanout")
+    declare_dead(cluster)
+    moved = channel(cluster, "a")
+    moved.declare_queue("q")
+    cluster.advance(GRACE_S)
+    moved.bind("q", "amq.fanout")
+    cluster.advance(0.3)
+    assert moved.get_bodies("q") == [b"kept"]
+
+
 def test_a_held_flood_reaches_the_queue_that_is_declared_again(cluster):
     subscribe(cluster)
     moved = channel(cluster, "a")
