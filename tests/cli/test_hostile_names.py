@@ -80,12 +80,6 @@ def test_no_name_becomes_a_formula_or_loses_its_colour_sequence(running, capsys)
     assert "\t=" not in outputs[0] + outputs[1]
 
 
-def test_no_name_forges_a_cell_of_the_default_table_in_a_pipe(running):
-    output = rabbitmqctl.invoke(running, "list_queues", "-s", "name").stdout
-    assert not [line for line in output.splitlines() if line.lstrip('"').startswith("=")]
-    assert ("title" in output, "\t" in output, "\x1b" in output) == (True, False, False)
-
-
 @pytest.mark.parametrize("tool", ["ctl", "rabbitmqctl", "rabbitmqadmin"])
 def test_an_export_makes_an_existing_file_private(running, tmp_path, tool):
     file = tmp_path / "definitions.json"

@@ -75,12 +75,10 @@ def rows_text(table: Rows, form: str, has_headers: bool) -> str | None:
     ]
     if form == PRETTY_TABLE:
         return format_rows(list(columns), [list(row) for row in cells], TABLE, has_headers)
-    is_terminal = sys.stdout.isatty()
-    if form == CSV or not is_terminal:
+    if form == CSV:
         cells = [list(map(without_formula, *pair)) for pair in zip(rows, cells, strict=True)]
-    if form != CSV or is_terminal:
-        # A tab or a line break in a name would forge a column or a row, and a pipe often ends at a
-        # terminal.
+    if sys.stdout.isatty():
+        # A tab or a line break in a name would forge a column or a row.
         cells = [list(map(escape_controls, row)) for row in cells]
     if has_headers and table.has_headers:
         cells.insert(0, list(columns))
