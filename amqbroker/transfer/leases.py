@@ -258,7 +258,7 @@ class LeaseOwner(TimerTarget):
         self.refusal = self.refusal or self.requester.refusal()
         if self.refusal:
             for lease in list(self.leases.values()):
-                lease.end(REQUEUE)
+                lease.end(REQUEUE if lease.is_handed_out() else UNSEEN)
         return not self.refusal
 
     def on_timer(self, kind: int, now: float) -> None:
@@ -416,6 +416,10 @@ class Lease(TimerTarget):
         self._close()
         if was_waiting:
             self._on_ready()
+
+    def is_handed_out(self) -> bool:
+        """Return whether a client has received the messages."""
+        return self._timer is not None
 
     def give_back(self) -> None:
         """End a lease whose messages have reached nobody, and leave them as they were."""

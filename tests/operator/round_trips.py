@@ -29,10 +29,15 @@ PATHS = {
 }
 # What a typed client of RabbitMQ's API keeps of a user.
 STANDARD_USER_FIELDS = ("name", "password_hash", "hashing_algorithm", "tags")
+LIMITS = {"max-connections": 3}
 # New values for the fields of each section, wherever in an entry such a field is.
 EDITS = {
     "vhosts": {"description": "edited", "tags": ["edited"], "default_queue_type": "quorum"},
-    "users": {"password_hash": HASHES["sha"], "tags": ["monitoring"], "limits": {}},
+    "users": {
+        "password_hash": HASHES["sha"],
+        "tags": ["monitoring"],
+        "limits": {"max-connections": 3},
+    },
     "permissions": {"read": "edited"},
     "policies": {"priority": 7},
     "queues": {"type": "classic", "x-queue-type": "classic"},

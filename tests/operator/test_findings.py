@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.operator.operations import OK, REFUSED, quoted, request, run_tool
-from tests.operator.world import LARGE_BYTES, VHOSTS, World
+from tests.operator.operations import OK, REFUSED, control, quoted, request, run_tool
+from tests.operator.world import EVERYTHING, LARGE_BYTES, VHOSTS, World
 
 pytestmark = pytest.mark.long
 
@@ -131,3 +131,42 @@ def test_an_unchanged_file_is_skipped_on_request(world):
         assert run_tool(world, "rabbitmqctl", *words, stdin=text)[0] == OK
         assert world.http("GET", quoted("queues", PROD, "new"))[0] == expected
         world.http("DELETE", quoted("queues", PROD, "new"))
+
+
+def test_a_list_of_users_keeps_to_those_with_permissions_in_the_virtual_host(world):
+    _, text = run_tool(world, "rabbitmqctl", "list_users", "-s", "-p", STAGE)
+    assert [line.split()[0] for line in text.splitlines()] == ["guest", "sha"]
+
+
+def test_an_import_into_a_virtual_host_skips_a_new_user_and_its_permission(world):
+    document = {
+        "users": [{"name": "new", "password": "x", "tags": []}],
+        "permissions": [{"user": "new", "vhost": STAGE, **EVERYTHING}],
+        "policies": [{"vhost": STAGE, "name": "p", "pattern": "^$", "definition": {"expires": 1}}],
+        "queues": [{"vhost": PROD, "name": "new"}],
+    }
+    assert request(world, "POST", quoted("definitions", STAGE), document)[0] == OK
+    found = [world.http("GET", quoted("queues", each, "new"))[0] for each in (PROD, STAGE)]
+    assert (found, world.http("GET", "users/new")[0]) == ([404, 200], 404)
+
+
+def test_an_export_that_is_older_than_a_limit_does_not_remove_it(world):
+    _, document = world.http("GET", "definitions")
+    world.run("set_user_limits", name="sha", limits={"max-channels": 2})
+    assert request(world, "POST", "definitions", document)[0] == OK
+    assert world.http("GET", "users/sha")[1]["limits"] == {"max-channels": 2}
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_either_copy_of_a_virtual_hosts_description_can_be_edited(world, is_nested):
+    _, vhost = world.http("GET", "vhosts/%2F")
+    (vhost["metadata"] if is_nested else vhost)["description"] = "edited"
+    world.http("PUT", "vhosts/%2F", vhost)
+    assert world.http("GET", "vhosts/%2F")[1]["description"] == "edited"
+
+
+def test_a_refused_lease_is_no_delivery_attempt(world):
+    before = world.snapshot()
+    lease = {"vhost": PROD, "name": "plain", "return_after_s": 9, "user": "sha512"}
+    assert control(world, "lease_messages", lease)[0] == REFUSED
+    assert world.snapshot() == before

@@ -6,11 +6,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from amqbroker.admin.registry import Commands, On, Rows
+from amqbroker.management.access.users import list_permissions
 from amqbroker.management.errors import BAD_ARGUMENT, ManagementError
 from amqbroker.management.listings.listing import ListingSpec
 from amqbroker.server.loop.runner import Runner
 
-BROKER_WIDE_LISTS: Final = ("users", "global_parameters", "feature_flags")
+BROKER_WIDE_LISTS: Final = ("global_parameters", "feature_flags")
 
 
 def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSpec[Any]) -> None:
@@ -25,7 +26,11 @@ def add_list_command(commands: Commands, runner: Runner, on: On, kind: ListingSp
         if vhost and kind.name in BROKER_WIDE_LISTS:
             raise ManagementError(BAD_ARGUMENT, f"{kind.name} do not belong to a virtual host")
         chosen = kind.resolve_columns(list(columns))
-        return Rows(chosen, kind.rows(runner.node.broker, chosen, vhost, name_filter(name, names)))
+        broker, wanted = runner.node.broker, name_filter(name, names)
+        if vhost and kind.name == "users":
+            admitted = {str(row["user"]) for row in list_permissions(broker, vhost)}
+            wanted = sorted(admitted if wanted is None else admitted.intersection(wanted))
+        return Rows(chosen, kind.rows(broker, chosen, vhost, wanted))
 
     commands.add(on, list_objects, name=f"list_{kind.name}", listing=kind)
 

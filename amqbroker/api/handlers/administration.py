@@ -40,6 +40,7 @@ from amqbroker.management.errors import ManagementError
 from amqbroker.management.listings.statistics import CHANNEL_COUNTERS
 from amqbroker.management.parameters import VHOST_LIMITS, link_author, parameter_as_seen_by
 
+VHOST_METADATA: Final = ["description", "tags", "default_queue_type"]
 MATCH_ALL_PATTERN: Final = ".*"
 LIMITS_PARAMETER_NAME: Final = "limits"
 
@@ -107,8 +108,11 @@ async def put_vhost(api: Api, request: Request) -> Response:
     """Create or update a virtual host. Its creator is granted full permissions in it."""
     fields, name = request.document(), request.path_param("name")
     is_new, is_traced = name not in api.broker.vhosts, fields.flag("tracing")
-    # RabbitMQ's exports have these fields only in `metadata`.
-    fields = JsonFields(fields.table("metadata") | fields.data)
+    # A listing repeats some fields in `metadata`. Of two copies, the edited one counts.
+    listed = [] if is_new else await api.rows("list_vhosts", columns=VHOST_METADATA, vhost=name)
+    current = listed[0] if listed else {}
+    edited = {key: value for key, value in fields.data.items() if current.get(key) != value}
+    fields = JsonFields(fields.data | fields.table("metadata") | edited)
     await api.run(
         "add_vhost",
         name=name,

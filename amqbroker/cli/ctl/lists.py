@@ -144,7 +144,7 @@ LIST_COMMANDS: Final = (
     _vhost_list_command("list_consumers", "consumers"),
     _global_list_command("list_connections", "connections"),
     _global_list_command("list_channels", "channels"),
-    _global_list_command("list_users", "users", has_vhost=False),
+    _global_list_command("list_users", "users"),
     _global_list_command("list_vhosts", "virtual hosts"),
     _vhost_list_command("list_permissions", "permissions"),
     _vhost_list_command("list_topic_permissions", "topic permissions"),

@@ -164,6 +164,11 @@ class PendingDeadLetter:
         """
         if not self.is_at_least_once() or self.queue.deleted:
             return False
+        if (
+            self.reason == MAXLEN
+            and not self.queue.ensure_dead_letters().keeps_unroutable_overflow()
+        ):
+            return False
         return not self.served_earlier and all(
             target.deleted and target.role != SOLE_REPLICA for target in self.served
         )

@@ -54,6 +54,11 @@ def _node_wide(list_items: Callable[[Broker], list[Item]]) -> Callable[..., Iter
     return lambda broker, _vhosts: iter(list_items(broker))
 
 
+def _user_named(broker: Broker, _found: list[VirtualHost], name: str) -> Iterator[Item]:
+    if (user := broker.users.get(name)) is not None:
+        yield users.user_row(user)
+
+
 def _vhosts(broker: Broker, found: list[VirtualHost]) -> Iterator[Item]:
     names = {vhost.name for vhost in found}
     return (item for item in vhosts.list_vhosts(broker) if item["name"] in names)
@@ -74,7 +79,9 @@ PERMISSION_COLUMNS: Final = ("configure", "write", "read")
 POLICY_COLUMNS: Final = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 
 ACCESS_LISTINGS: Final = (
-    _make_listing("users", ("user", "tags"), _node_wide(users.list_users)),
+    _make_listing(
+        "users", ("user", "tags"), _node_wide(users.list_users), find_by_name=_user_named
+    ),
     _make_listing(
         "vhosts",
         ("name", "description", "tags", "default_queue_type", "tracing"),

@@ -138,7 +138,11 @@ def set_user_tags(broker: Broker, name: str, tags: Sequence[str]) -> int:
 
 def list_users(broker: Broker) -> list[dict[str, object]]:
     """Return the name and tags of every user, sorted by name."""
-    return [{"user": user.name, "tags": list(user.tags)} for user in _sorted_users(broker)]
+    return list(map(user_row, _sorted_users(broker)))
+
+
+def user_row(user: User) -> dict[str, object]:
+    return {"user": user.name, "tags": list(user.tags)}
 
 
 # Resource permissions.

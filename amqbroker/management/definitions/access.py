@@ -116,8 +116,11 @@ class AccessChecker:
             )
         if note:
             self._plan.add_note(reader, note)
-        stated = limits if "limits" in reader.item else None
-        self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, stated))
+        existing = self._broker.users.get(name)
+        # Every export has this field, so an empty one may merely be older than the limits.
+        if reader.item.get("limits") == {} and existing is not None and users.limits_of(existing):
+            self._plan.add_note(reader, "the user keeps its limits: to remove one, set it to -1")
+        self._plan.add_step(reader, partial(_put_user, self._broker, name, stored, tags, limits))
 
     def _password_hash(self, reader: EntryReader, name: str) -> str | None:
         """Return the password hash to store, or None if the user has no password."""
@@ -355,9 +358,7 @@ def _put_policy(broker: Broker, vhost: str, policy: Policy, operator: bool) -> i
     return int(policy_changes.set_policy(broker, find_vhost(broker, vhost), policy, operator))
 
 
-def _put_user(
-    broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item | None
-) -> int:
+def _put_user(broker: Broker, name: str, stored: str | None, tags: list[str], limits: Item) -> int:
     """Create a user, or update the existing user of that name."""
     user = broker.users.get(name)
     if user is None:
@@ -369,6 +370,6 @@ def _put_user(
             else:
                 users.change_password(broker, name, stored)
         position = users.set_user_tags(broker, name, tags)
-    if limits is not None and (changes := users.replacing_limits(user, limits)):
+    if limits and (changes := users.replacing_limits(user, limits)):
         position = users.set_user_limits(broker, name, changes)
     return position

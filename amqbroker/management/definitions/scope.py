@@ -2,7 +2,8 @@
 
 The document's entries may name no virtual host, the target, or one other virtual host, of which the
 target then becomes a copy. From the export of a whole broker, the target takes its own entries.
-As in RabbitMQ, users and global parameters are skipped, and a copy gets no permissions.
+As in RabbitMQ, users and global parameters are skipped, and a copy gets no permissions. Nor do
+users that do not exist.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ class VhostScope:
                 if isinstance(entry, dict) and isinstance(name := entry.get("vhost"), str):
                     names[name] = None
                 yield None
-        if self._target in names:
+        if self._target in names and document.get("vhosts"):
             return
+        names.pop(self._target, None)
         if len(names) > 1:
             first, second, *_ = names
             self._plan.problems.append(
@@ -51,6 +53,8 @@ class VhostScope:
         else:
             source = self._plan.copied_vhost if section in VHOST_SECTIONS else self._target
             is_admitted = named in (None, self._target, source)
+            if "user" in reader.item and section.endswith("permissions"):
+                is_admitted &= self._plan.broker.users.get(str(reader.item["user"])) is not None
         if not is_admitted:
             self._skipped[section] += 1
         elif section != "vhosts":

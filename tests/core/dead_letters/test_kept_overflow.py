@@ -49,13 +49,18 @@ def test_they_survive_a_restart(node, ch, has_full_target, is_clean):
     assert (ch.get_bodies("dead"), ch.get_bodies("q")) == (NUMBERS[:-2], NUMBERS[-2:])
 
 
-@pytest.mark.parametrize("has_full_target", [False, True])
-def test_a_full_queue_refuses_publishes_while_too_many_wait_and_still_delivers(
-    node, ch, has_full_target
-):
+def test_a_queue_whose_dead_letters_have_no_route_keeps_its_newest_messages(node, ch):
     node.broker.context.dead_letters.blocked_max = 6
-    if has_full_target:
-        add_target(ch, "full", FULL)
+    ch.declare_queue("q", durable=True, arguments=LIMITED)
+    publish(ch, NUMBERS)
+    add_target(ch)
+    node.advance(1.0)
+    assert (ch.get_bodies("dead"), ch.get_bodies("q")) == (NUMBERS[:3], NUMBERS[-2:])
+
+
+def test_a_full_queue_refuses_publishes_while_too_many_wait_and_still_delivers(node, ch):
+    node.broker.context.dead_letters.blocked_max = 6
+    add_target(ch, "full", FULL)
     ch.declare_queue("q", durable=True, arguments=LIMITED)
     ch.confirm()
 

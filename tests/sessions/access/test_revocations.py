@@ -78,6 +78,19 @@ def test_a_consumer_survives_a_script_that_clears_and_sets_permissions(bench):
     assert ch.peer.waiting() == []
 
 
+def test_a_revocation_deletes_no_auto_delete_queue(bench):
+    guest, ch = owner(bench), ann(bench)
+    guest.declare_queue("q", auto_delete=True)
+    ch.consume("q", "c", no_ack=True)
+    revoke(bench)
+    guest.fill("q", b"m")
+    bench.advance(REVOCATION_GRACE_S + 1)
+    assert ch.peer.waiting() == []
+    allow(bench.administered)
+    bench.advance(1)
+    ch.expect_delivery(b"m")
+
+
 def test_other_consumers_get_the_messages_of_a_revoked_one(bench):
     guest, ch = owner(bench), ann(bench)
     guest.declare_queue("q", durable=True)
