@@ -29,7 +29,6 @@ PATHS = {
 }
 # What a typed client of RabbitMQ's API keeps of a user.
 STANDARD_USER_FIELDS = ("name", "password_hash", "hashing_algorithm", "tags")
-LIMITS = {"max-connections": 3}
 # New values for the fields of each section, wherever in an entry such a field is.
 EDITS = {
     "vhosts": {"description": "edited", "tags": ["edited"], "default_queue_type": "quorum"},
