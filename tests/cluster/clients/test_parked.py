@@ -6,9 +6,11 @@ from pamqp.commands import Basic, Connection, Exchange, Queue
 from amqbroker.cluster.clients import parked
 from amqbroker.cluster.clients.parked import GRACE_S
 from amqbroker.management.findings.kinds import LOSS_KINDS
+from amqbroker.management.listings.listing import blocked_reason, connection_state
 from amqbroker.queues.statistics import reasons
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
 from tests.support.cluster.access import broker, channel, queue
+from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.interpreted import needs_interpreted
 from tests.support.messages import PERSISTENT
 from tests.support.peer import Peer
@@ -194,6 +196,19 @@ def test_an_alternate_exchange_takes_over_only_at_the_deadline(cluster, returns)
     cluster.advance(GRACE_S)
     assert [seen(each) for each in workers] == [[b"job"] * returns] * 2
     assert (seen(fallback), lost_count(cluster)) == ([b"job"] * (not returns), 0)
+
+
+@pytest.mark.parametrize("older", "bc")
+def test_an_alternate_exchange_takes_over_at_once_if_a_node_cannot_reroute(cluster, older):
+    run_version(cluster, older, PREVIOUS_VERSION)
+    fallback = subscribe(cluster, "a", name="fallback")
+    declare = Exchange.Declare(exchange="jobs", arguments={"alternate-exchange": "amq.fanout"})
+    fallback.call(declare, Exchange.DeclareOk)
+    subscribe(cluster, exchange="jobs")
+    subscribe(cluster, name="plain", exchange="amq.direct")
+    pause(cluster)
+    queues = broker(cluster, "c").vhosts["/"].queues
+    assert ("q" in queues, "plain" in queues) == (older == "b", True)
 
 
 @pytest.mark.parametrize("is_delayed", [False, True])
