@@ -29,12 +29,24 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_S: Final = 1.0
 # The work of notifying a client. Each notice is also a log line.
 NOTICE_COST: Final = 32
+# Takes the place of an alarm's reason for a held publisher (cluster/clients/parked.py).
+HELD_REASON: Final = "waiting for a silent node"
 
 
 def block_publisher(client: Client) -> None:
     """Stop reading a connection that publishes during an alarm."""
     client.reading_blocked = True
     _notify_blocked(client, "it is publishing", client.broker.alarm_reason)
+
+
+def notify_held(client: Client) -> None:
+    _notify_blocked(client, "it is publishing", HELD_REASON)
+
+
+def notify_released(client: Client) -> None:
+    """End the notice of a publisher that is no longer held, unless an alarm continues it."""
+    if client.blocked_notice_sent and not client.broker.alarm_reason:
+        _notify_unblocked(client)
 
 
 def _notify_blocked(client: Client, reason: str, alarm: str) -> None:
@@ -197,8 +209,8 @@ class AlarmNotifier(TimerTarget):
         blocked: list[Client] = []
         unblocked: list[Client] = []
         for client in broker.clients.values():
-            if client.vhost is None or client.proxy_for:
-                # The connection is not open yet, already closed, or on another node.
+            if client.vhost is None or client.proxy_for or client.is_held():
+                # The connection is not open, is on another node, or is notified by its buffer.
                 continue
             if self._has_overdue_reply(client, before) or is_still_cut_off:
                 is_blocked = client.blocked_notice_sent or bool(reason)

@@ -39,6 +39,7 @@ from amqbroker.runtime.scheduler import (
 )
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.consume.settling import apply_outcome
+from amqbroker.sessions.flow.blocking import notify_held, notify_released
 from amqbroker.sessions.remote.remote_sessions import abandon_consumes
 from amqbroker.sessions.teardown import ExclusiveQueueCleanup
 from amqbroker.sessions.transactions.buffer import FAIL
@@ -111,6 +112,8 @@ class ReadAhead(TimerTarget):
         self.held: Message | None = None
         self._searched_count = -1
         self._busy_channels: dict[int, bool] = {}
+        # Whether a publish was held at the last check.
+        self._was_held = False
         self.is_flushing = False
         self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
         client.pending_commands.next_command_arrived_at = client.broker.now
@@ -178,8 +181,7 @@ class ReadAhead(TimerTarget):
 
     def _may_settle_early(self) -> bool:
         client = self._client
-        commands = client.pending_commands.commands
-        if not commands or commands[0] is not self.held or self.drain is not None:
+        if not client.is_held() or self.drain is not None:
             return False
         if self._searched_count == len(self._chunks) or not self._has_deliveries():
             return False
@@ -262,6 +264,13 @@ class ReadAhead(TimerTarget):
         """
         client = self._client
         self._timer = client.broker.timers.set(now + CHECK_INTERVAL_S, self, kind)
+        is_held = client.is_held()
+        if self.drain is None and not client.is_closing():
+            if is_held:
+                notify_held(client)
+            elif self._was_held:
+                notify_released(client)
+        self._was_held = is_held
         if self.drain is not None:
             self.drain.release()
         elif self._has_commands() and client.must_pause():

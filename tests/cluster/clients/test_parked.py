@@ -110,6 +110,27 @@ def test_a_held_publishers_ack_overtakes_its_publishes_but_no_other_command(
     assert queue(cluster, "c", "healthy").unacked_count == follows_command
 
 
+@pytest.mark.parametrize("returns", [True, False])
+def test_a_held_publisher_is_notified_logged_and_listed_as_blocked(cluster, returns):
+    subscribe(cluster, durable=True)
+    flooder, other = channel(cluster, "c"), channel(cluster, "c")
+
+    def states():
+        clients = broker(cluster, "c").local_clients()
+        return [(connection_state(each), blocked_reason(each)) for each in clients]
+
+    pause(cluster)
+    flood(flooder)
+    cluster.advance(2.5)
+    assert (seen(flooder), seen(other)) == ([Connection.Blocked], [])
+    assert states() == [("blocked", "waiting for a silent node"), ("running", "")]
+    assert sum("waiting for a silent node" in e for e in cluster.nodes["c"].log_lines) == 1
+    (wake if returns else declare_dead)(cluster)
+    cluster.advance(1.0)
+    assert seen(flooder)[-1] is Connection.Unblocked
+    assert states() == [("running", "")] * 2
+
+
 def test_a_light_publisher_uses_the_reserve_until_that_is_full(cluster):
     subscribe(cluster, exclusive=True)
     pause(cluster)
