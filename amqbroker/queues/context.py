@@ -112,6 +112,9 @@ class QueueContext:
         self.blocked_quota = Quota()
         self.due_task_quota = Quota()
         self.holders = Holders(list) if holders is None else holders
+        # In a cluster: gets the queue, the line id and index of an unfinished job, and its dropped
+        # duplicate (cluster/clients/dropped_duplicates.py).
+        self.on_duplicate_job: Callable[[Queue, int, int, Message], None] | None = None
         self.log_lines: list[LogLine] = []
         # The number and time of the latest statistics sample (runtime/traffic.py).
         self.sample_number: i64 = 0

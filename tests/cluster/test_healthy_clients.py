@@ -86,6 +86,41 @@ def test_a_duplicate_of_a_reserved_job_runs_once_and_delays_nothing(cluster, hom
     assert queue(cluster, queue(cluster, "a").leader).unacked_count == 1
 
 
+@pytest.mark.parametrize(("before_s", "after_s"), [(0, 1.5), (0, 4), (2, 0), (2, 2)])
+@pytest.mark.parametrize(("home", "kind"), [("a", {}), ("a", QUORUM), ("b", QUORUM)])
+def test_a_late_ack_does_not_end_a_duplicate_from_the_start_of_a_silence(
+    cluster, home, kind, before_s, after_s
+):
+    declare(cluster, home, kind | UNIQUE)
+    worker, publisher = consuming(cluster, "b", 1), channel(cluster, "a")
+    publish(publisher, b"1 old")
+    cluster.advance(0.2)
+    tag = worker.expect_delivery().tag
+    cluster.hung = {"b"}
+    worker.ack(tag)
+    cluster.advance(before_s)
+    publish(publisher, b"1 new", b"1 new")
+    cluster.advance(after_s)
+    wake(cluster)
+    job = worker.expect_delivery()
+    worker.ack(job.tag)
+    cluster.advance(0.3)
+    assert (job.body, seen(worker)) == (b"1 new", [])
+
+
+def test_a_silence_admits_no_duplicate_of_a_healthy_workers_job(cluster):
+    declare(cluster, "a", QUORUM | UNIQUE)
+    worker, publisher = consuming(cluster, "c"), channel(cluster, "a")
+    publish(publisher, b"1 old")
+    cluster.hung = {"b"}
+    for _ in range(8):
+        publish(publisher, b"1 new")
+        cluster.advance(0.5)
+    wake(cluster)
+    assert seen(worker) == [b"1 old"]
+    assert not broker(cluster, "a").cluster.forwarding._duplicates.recent
+
+
 def test_deliveries_lost_in_transit_do_not_wait_for_a_queue_that_has_moved(cluster):
     declare(cluster, "a", {})
     declare(cluster, "b", QUORUM, "moving")
