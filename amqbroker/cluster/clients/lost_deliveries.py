@@ -20,8 +20,10 @@ from amqbroker.core.cluster_api import POSITION_MAX
 from amqbroker.store.journal.journal import Journal
 
 # The limits for each peer. Beyond the first, only a reply's recipient is remembered.
-REPLY_BYTES_MAX: Final = 2 * 1024 * 1024
+REPLY_BYTES_MAX: Final = 16 * 1024 * 1024
 RECIPIENTS_MAX: Final = 50_000
+# Each reply counts this much more, which also limits how many are resent in one turn.
+REPLY_OVERHEAD_BYTES: Final = 512
 # The position in the record that ends a list.
 END_OF_LIST: Final = -1
 
@@ -48,7 +50,7 @@ class _Unseen:
             self.replies[0][0] <= seen_position or self.reply_bytes > bytes_max
         ):
             position, key, body = self.replies.popleft()
-            self.reply_bytes -= len(body)
+            self.reply_bytes -= len(body) + REPLY_OVERHEAD_BYTES
             if position > seen_position and len(self.recipients) < RECIPIENTS_MAX:
                 self.recipients[0, key] = position
 
@@ -77,7 +79,7 @@ class LostDeliveries:
             link.send(protocol.REPLY, body)
             position = self._journal.position
         unseen.replies.append((position, key, body))
-        unseen.reply_bytes += len(body)
+        unseen.reply_bytes += len(body) + REPLY_OVERHEAD_BYTES
         unseen.drop_replies(unseen.seen_position(link), REPLY_BYTES_MAX)
 
     def tick(self) -> None:

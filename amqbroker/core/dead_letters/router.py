@@ -843,6 +843,8 @@ class DeadLettering(TimerTarget):
             cluster is not None
             and target.role != SOLE_REPLICA
             and not cluster.can_have_leader(target)
+            # The cluster buffers a letter that cannot wait in its source for a silent node.
+            and (letter.may_wait or not (target.durable and cluster.awaits_leader(target)))
         ):
             return True
         return not fits(target, letter.message, is_published=False)
@@ -866,15 +868,15 @@ class DeadLettering(TimerTarget):
             and (entry.is_from_earlier_term() or (is_flagged and inherits_flag))
         )
         flags: i64 = IGNORE_LIMITS if letter.may_wait else 0
+        if target.role != SOLE_REPLICA:
+            key = (id(message), int(target.id))
+            self._sent_letters[key] = letter
+            pending.sent_letter_keys.append(key)
         position = target.enqueue(message, flags | RESENT if may_be_duplicate else flags)
         if position == REFUSED:
             pending.drop_reason = reasons.DEAD_LETTER_REFUSED
         else:
             pending.served.append(target)
-        if target.role != SOLE_REPLICA:
-            key = (id(message), int(target.id))
-            self._sent_letters[key] = letter
-            pending.sent_letter_keys.append(key)
         if may_be_duplicate and target.role == SOLE_REPLICA:
             target.mark_redelivered(message)
         return position
@@ -924,6 +926,11 @@ class DeadLettering(TimerTarget):
     def must_arrive(self, message: Message, target: Queue) -> bool:
         letter = self._sent_letters.get((id(message), int(target.id)))
         return letter is not None and letter.must_arrive()
+
+    def cannot_wait(self, message: Message, target: Queue) -> bool:
+        """Return whether a message is a dead letter that a rejection would drop."""
+        letter = self._sent_letters.get((id(message), int(target.id)))
+        return letter is not None and not letter.may_wait
 
     def on_rejected(self, message: Message, target: Queue) -> None:
         """Hold a dead letter for a retry. Its target has rejected it, or lost a needed replica."""

@@ -166,6 +166,31 @@ def test_dead_letters_wait_in_their_source_while_the_buffer_is_full(cluster):
     assert seen(worker) == bodies
 
 
+@pytest.mark.parametrize("returns", [True, False])
+@pytest.mark.parametrize("silent_s", [0.1, 4.0])
+def test_an_overflow_waits_for_its_durable_target(cluster, silent_s, returns):
+    worker, ch = subscribe(cluster, durable=True), confirming(cluster)
+    overflow = {"x-max-length": 0, "x-dead-letter-exchange": "amq.fanout"}
+    ch.declare_queue("source", arguments=overflow)
+    pause(cluster, seconds=silent_s)
+    bodies = flood(ch, 3, key="source")
+    cluster.advance(4.0)
+    ch.expect_confirms(3)
+    (wake if returns else declare_dead)(cluster)
+    assert (seen(worker), lost_count(cluster)) == ((bodies, 0) if returns else ([], 3))
+    assert broker(cluster, "c").cluster.gate is None
+
+
+def test_overflows_end_with_the_reserve(cluster):
+    worker, ch = subscribe(cluster, durable=True), channel(cluster, "c")
+    overflow = {"x-max-length": 0, "x-dead-letter-exchange": "amq.fanout"}
+    ch.declare_queue("source", arguments=overflow)
+    pause(cluster)
+    bodies = flood(ch, 2 * EXHAUSTED, key="source")
+    wake(cluster)
+    assert seen(worker) == bodies[:EXHAUSTED]
+
+
 @pytest.mark.parametrize("is_held", [True, False])
 def test_a_client_whose_heartbeats_are_not_read_stays_connected(cluster, is_held):
     subscribe(cluster)
