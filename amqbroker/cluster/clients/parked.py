@@ -22,6 +22,7 @@ from amqbroker.cluster.clients.outgoing import (
     PARKED_BYTES_MAX,
     PendingPublish,
     PublishBuffer,
+    Served,
     added_bytes,
 )
 from amqbroker.core.broker import Broker
@@ -49,8 +50,8 @@ class Routing:
 
     def __init__(self, broker: Broker, queue: Queue, message: Message) -> None:
         self.message = message
-        # The value becomes True for a queue that has received the message as an orphan.
-        self.queues: dict[Queue, bool] = {}
+        self.queues: list[Queue] = []
+        self.served: Served | None = None
         self.is_broadcast = False
         # Whether the route has a hash exchange, or one with an alternate exchange.
         self.has_substitutes = False
@@ -65,7 +66,7 @@ class Routing:
                 keys.extend([each for each in copies if isinstance(each, str)])
         result = vhost.find_queues(vhost.exchanges[name], keys, headers, message.header)
         broker.budget.charge(METHOD_WORK + len(result.queues) + vhost.take_routing_work())
-        self.queues = dict.fromkeys(result.queues, False)
+        self.queues = list(dict.fromkeys(result.queues))
         self.is_broadcast = len(self.queues) > 1 or vhost.exchanges[name].type_name == FANOUT
         for visited in result.visited_exchanges:
             each = vhost.exchanges.get(visited)
@@ -117,6 +118,8 @@ class ParkedPublishes(PublishGate):
         self._bytes_by_client: dict[int, int] = {}
         self._last_parked: PendingPublish | None = None
         self._routing: Routing | None = None
+        # Messages with the same route share one set, which can have thousands of queues.
+        self._queue_sets: dict[frozenset[Queue], frozenset[Queue]] = {}
         self._orphans: dict[tuple[str, str], _Orphans] = {}
         # Whether a queue's deletion may have left orphans that have not been routed yet.
         self._has_new_orphans = False
@@ -135,10 +138,17 @@ class ParkedPublishes(PublishGate):
         self._bytes_by_client[client_id] = self._bytes_by_client.get(client_id, 0) + size
         self._last_parked = pending
         if not pending.queue.durable:
-            pending.served = self.routing_of(pending.queue, pending.message).queues
+            routing = self.routing_of(pending.queue, pending.message)
+            if routing.served is None:
+                routing.served = self._new_served(routing.queues)
+            pending.served = routing.served
         buffer.park(pending, is_kept)
         assert self._broker.cluster is not None
         self._broker.cluster.gate = self
+
+    def _new_served(self, routed: list[Queue]) -> Served:
+        queues = frozenset(routed)
+        return Served(self._queue_sets.setdefault(queues, queues))
 
     def _parked_bytes(self, queue: Queue) -> i64:
         buffer = self._buffers.get(queue.leader)
@@ -183,7 +193,7 @@ class ParkedPublishes(PublishGate):
         """Take over a dead letter that was still in its source when its target was deleted."""
         pending = PendingPublish(0, queue, message, 0, 0, None, 0)
         routed = Routing(self._broker, queue, message).queues
-        pending.served = {each: False for each in routed if each.name != queue.name}
+        pending.served = self._new_served([each for each in routed if each.name != queue.name])
         self.add_orphan(pending)
         assert self._broker.cluster is not None
         self._broker.cluster.gate = self
@@ -199,7 +209,7 @@ class ParkedPublishes(PublishGate):
         else:
             self._has_new_orphans = False
             if not any(each.parked_count > 0 for each in self._buffers.values()):
-                cluster.gate, self._bytes_by_client = None, {}
+                cluster.gate, self._bytes_by_client, self._queue_sets = None, {}, {}
         self.changed.notify()
 
     def _successor(self, key: tuple[str, str]) -> tuple[int, int]:
@@ -247,10 +257,12 @@ class ParkedPublishes(PublishGate):
         is_replaced = False
         for queue in routing.queues:
             if routing.has_substitutes or queue.name == pending.queue.name:
-                if queue not in served:
-                    served[queue] = True
+                if queue in served.routed:
+                    continue
+                is_replaced = True
+                if queue not in served.rerouted:
+                    served.rerouted[queue] = None
                     self._publish(queue, pending.message)
-                is_replaced = is_replaced or served[queue]
         return is_replaced
 
 

@@ -6,7 +6,9 @@ here, up to `limits.publish_buffer_bytes_max`, and executed in order. All buffer
 an eighth of the memory watermark. Reading stops when either limit is reached. A connection that
 waits for a permission check (sessions/access/authorization.py) is buffered in the same way, and so
 is one whose publish is *held* for a silent node (cluster/clients/parked.py). That can last half a
-minute, so its settlements overtake its publishes, but no other command of their channel.
+minute, so its settlements overtake its publishes, but no other command of their channel. Beyond
+the limits its input still *trickles* in, just enough to reopen the TCP window, until all buffers
+use a quarter of the watermark. A disconnect would lose the publishes in the client's send buffer.
 
 Buffered input outlives the socket. When a client disconnects, its consumers and exclusive queues
 are removed immediately, and deliveries that the buffered input does not settle are requeued. The
@@ -64,6 +66,11 @@ PARSE_BYTES: Final = 8192
 # The work of parsing a piece, in addition to that of its commands.
 PIECE_PARSE_WORK: Final = 8
 CHECK_INTERVAL_S: Final = 0.05
+# Less than half of py-amqp's TCP_USER_TIMEOUT.
+TRICKLE_INTERVAL_S: Final = 0.4
+TRICKLE_WATERMARK_DIVISOR: Final = 4
+# The trickle outlasts a hold, because the buffer stays full while its backlog is executed.
+TRICKLE_AFTER_HOLD_S: Final = 15.0
 # After a pause in reading, new input may have been waiting in the socket. It is dated to the start
 # of the pause until reading has continued for this many seconds.
 CATCH_UP_S: Final = 1.0
@@ -114,6 +121,9 @@ class ReadAhead(TimerTarget):
         self._busy_channels: dict[int, bool] = {}
         # Whether a publish was held at the last check.
         self._was_held = False
+        # When the next trickle is due, when they end, and the bytes that remain of the current one.
+        self._trickle_at = self._trickle_until = 0.0
+        self._trickle_bytes = 0
         self.is_flushing = False
         self._timer: Timer = client.broker.timers.set(client.broker.now + CHECK_INTERVAL_S, self, 0)
         client.pending_commands.next_command_arrived_at = client.broker.now
@@ -123,6 +133,7 @@ class ReadAhead(TimerTarget):
         """Append received bytes to the buffer and execute as much input as possible."""
         client = self._client
         self._append(Chunk(data, [], self._unread_since or client.broker.now))
+        self._trickle_bytes -= len(data)
         if self.is_full():
             self._record_pause()
         self.job.start()
@@ -144,8 +155,21 @@ class ReadAhead(TimerTarget):
         client = self._client
         if not self._has_commands():
             return client.must_hold_input()
+        if self._trickle_bytes > 0:
+            return False
         size_max = client.broker.config.limits.publish_buffer_bytes_max
         return self.size >= size_max or is_total_limit_reached(client.broker)
+
+    def is_trickle_due(self) -> bool:
+        broker = self._client.broker
+        if broker.alarm_reason or not self._trickle_at <= broker.now < self._trickle_until:
+            return False
+        watermark = broker.alarms.memory_watermark
+        return watermark < 0 or broker.read_ahead_bytes < watermark // TRICKLE_WATERMARK_DIVISOR
+
+    def trickle(self, size: int) -> None:
+        """Accept `size` more bytes, although the buffer is full."""
+        self._trickle_at, self._trickle_bytes = self._client.broker.now + TRICKLE_INTERVAL_S, size
 
     def _has_chunks(self) -> bool:
         return bool(self._chunks) or bool(self._unfiltered)
@@ -271,6 +295,8 @@ class ReadAhead(TimerTarget):
             elif self._was_held:
                 notify_released(client)
         self._was_held = is_held
+        if is_held:
+            self._trickle_until = now + TRICKLE_AFTER_HOLD_S
         if self.drain is not None:
             self.drain.release()
         elif self._has_commands() and client.must_pause():

@@ -153,6 +153,41 @@ def test_a_broadcast_counts_once(cluster):
     assert buffered_bytes(cluster) == 0
 
 
+def test_kept_broadcasts_share_the_record_of_their_queues(cluster):
+    for node in "abc":
+        subscribe(cluster, node, node)
+    publisher = channel(cluster, "c")
+    pause(cluster)
+    for key in "121":
+        publisher.publish(b"news", exchange="amq.fanout", key=key)
+    kept = broker(cluster, "c").cluster.forwarding._buffers["b"].publishes
+    assert (len(kept), len({id(each.served.routed) for each in kept})) == (3, 1)
+
+
+def test_a_held_publishers_input_trickles_into_a_full_buffer_up_to_a_limit(cluster):
+    worker, flooder = subscribe(cluster, durable=True), channel(cluster, "c")
+    pause(cluster)
+    bodies, node = flood(flooder), broker(cluster, "c")
+    cluster.advance(0.2)
+    [client] = node.local_clients()
+    buffer, watermark = client.read_ahead, node.alarms.memory_watermark
+    node.alarms.memory_watermark = 7 * node.read_ahead_bytes
+    assert (client.must_pause(), buffer.is_trickle_due()) == (True, True)
+    buffer.trickle(LARGE)
+    assert (client.must_pause(), buffer.is_trickle_due()) == (False, False)
+    bodies += flood(flooder, 1)
+    assert client.must_pause()
+    node.alarms.memory_watermark = watermark
+    cluster.advance(0.5)
+    assert buffer.is_trickle_due()
+    node.alarms.memory_watermark = 3 * node.read_ahead_bytes
+    assert not buffer.is_trickle_due()
+    node.alarms.memory_watermark = watermark
+    wake(cluster)
+    assert seen(worker) == bodies
+    assert buffer.is_trickle_due()
+
+
 def test_dead_letters_wait_in_their_source_while_the_buffer_is_full(cluster):
     worker, ch = subscribe(cluster), channel(cluster, "c")
     expiry = {"x-message-ttl": 0, "x-dead-letter-exchange": "amq.fanout"}
