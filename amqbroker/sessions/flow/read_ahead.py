@@ -6,9 +6,10 @@ here, up to `limits.publish_buffer_bytes_max`, and executed in order. All buffer
 an eighth of the memory watermark. Reading stops when either limit is reached. A connection that
 waits for a permission check (sessions/access/authorization.py) is buffered in the same way, and so
 is one whose publish is *held* for a silent node (cluster/clients/parked.py). That can last half a
-minute, so its settlements overtake its publishes, but no other command of their channel. Beyond
-the limits its input still *trickles* in, just enough to reopen the TCP window, until all buffers
-use a quarter of the watermark. A disconnect would lose the publishes in the client's send buffer.
+minute, so its settlements overtake the commands of other channels. They overtake none of their own
+channel, because a crash would then lose both a job and the result that its worker has published.
+Beyond the limits its input still *trickles* in, just enough to reopen the TCP window, until all
+buffers use a quarter of the watermark. A disconnect would lose the client's send buffer.
 
 Buffered input outlives the socket. When a client disconnects, its consumers and exclusive queues
 are removed immediately, and deliveries that the buffered input does not settle are requeued. The
@@ -222,13 +223,12 @@ class ReadAhead(TimerTarget):
         settlements: list[object] = []
         others: list[object] = []
         for each in commands:
-            number = int(each.channel) if isinstance(each, (Ack, Method)) else 0
+            number = int(each.channel) if isinstance(each, (Ack, Method, Message)) else 0
             if is_settlement(each) and number not in busy and 0 not in busy:
                 settlements.append(each)
             else:
                 others.append(each)
-                if not isinstance(each, Message):
-                    busy[number] = True
+                busy[number] = True
         if index < 0:
             pending.commands = others
         else:

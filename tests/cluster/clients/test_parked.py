@@ -92,22 +92,22 @@ def test_a_held_publisher_that_hangs_up_loses_nothing(cluster, is_clean):
     assert seen(worker) == bodies
 
 
-@pytest.mark.parametrize("follows_command", [False, True])
-def test_a_held_publishers_ack_overtakes_its_publishes_but_no_other_command(
-    cluster, follows_command
-):
+@pytest.mark.parametrize("follows", ["nothing", "qos", "publish"])
+def test_a_held_publishers_ack_overtakes_only_the_commands_of_other_channels(cluster, follows):
     subscribe(cluster)
     ch = channel(cluster, "c")
     ch.declare_queue("healthy")
     ch.publish(b"job", key="healthy")
     tag = ch.must_get("healthy").tag
     pause(cluster)
-    flood(ch)
-    if follows_command:
+    flood(ch.peer.open_channel())
+    if follows == "qos":
         ch.send(Basic.Qos(prefetch_count=1))
+    elif follows == "publish":
+        ch.publish(b"result", key="healthy")
     ch.ack(tag)
     cluster.advance(0.2)
-    assert queue(cluster, "c", "healthy").unacked_count == follows_command
+    assert queue(cluster, "c", "healthy").unacked_count == (follows != "nothing")
 
 
 @pytest.mark.parametrize("returns", [True, False])
