@@ -4,7 +4,7 @@ import pytest
 from pamqp.commands import Basic, Tx
 
 from amqbroker.management.policies import set_policy
-from amqbroker.queues.replication.consumer_records import STREAM_PREFIX
+from amqbroker.queues.replication.consumer_records import CANCELLED_PREFIX, STREAM_PREFIX
 from amqbroker.queues.stored_state import state_names
 from amqbroker.sessions.remote.leader_changes import note_hang_up
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
@@ -119,6 +119,49 @@ def test_a_silence_admits_no_duplicate_of_a_healthy_workers_job(cluster):
     wake(cluster)
     assert seen(worker) == [b"1 old"]
     assert not broker(cluster, "a").cluster.forwarding._duplicates.recent
+
+
+def cancelling(cluster, node):
+    """Return a worker that has cancelled its consumer, and the tag of the job that it holds."""
+    worker = consuming(cluster, node, 1, tag="worker")
+    publish(channel(cluster, "c"), b"1")
+    cluster.advance(0.2)
+    tag = worker.expect_delivery().tag
+    worker.call(Basic.Cancel("worker"), Basic.CancelOk)
+    return worker, tag
+
+
+@pytest.mark.parametrize("returns", [True, False])
+@pytest.mark.parametrize("home", "ba")
+def test_a_cancelled_consumer_keeps_its_job_when_its_leader_is_silent(cluster, home, returns):
+    declare(cluster, home, QUORUM)
+    worker, tag = cancelling(cluster, "b")
+    if home != "b":
+        cluster.nodes[home].stop()
+        cluster.advance(1.0)
+        cluster.nodes[home].start()
+        cluster.advance(5.0)
+    assert queue(cluster, "a").leader == "b"
+    successor = consuming(cluster, "a")
+    pause(cluster)
+    assert seen(successor) == []
+    assert len(queue(cluster, queue(cluster, "a").leader).consumers.all) == 1
+    worker.ack(tag)
+    (wake if returns else declare_dead)(cluster)
+    assert seen(successor) == ([] if returns else [b"1"])
+    assert state_names(queue(cluster, "a"), CANCELLED_PREFIX) == []
+
+
+@pytest.mark.parametrize("node", "ab")
+@pytest.mark.parametrize("acks", [True, False])
+def test_a_cancelled_consumers_record_ends_with_its_last_job(cluster, node, acks):
+    declare(cluster, "b", QUORUM)
+    worker, tag = cancelling(cluster, node)
+    cluster.advance(0.3)
+    assert len(state_names(queue(cluster, "c"), CANCELLED_PREFIX)) == 1
+    worker.ack(tag) if acks else worker.close()
+    cluster.advance(0.3)
+    assert state_names(queue(cluster, "c"), CANCELLED_PREFIX) == []
 
 
 def test_deliveries_lost_in_transit_do_not_wait_for_a_queue_that_has_moved(cluster):

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 PREFIX: Final = "consumer."
 # A stream records only the active consumer of each name.
 STREAM_PREFIX: Final = "reader."
+# A cancelled consumer keeps its messages, but not its place (sessions/consume/cancelled.py).
+CANCELLED_PREFIX: Final = "cancelled."
 # The most messages of a line that a new leader reserves for the consumers of a silent node.
 ESTIMATE_MAX: Final = 32_768
 # The margin for the acks of a consumer in flight, and the most delayed messages that are skipped.
@@ -47,6 +49,8 @@ class ConsumerRecord(NamedTuple):
     capacity: int
     # The consumer's name in a stream. Only the records of streams store this field.
     stream_name: str = ""
+    # Not stored, because the record's prefix implies it.
+    is_cancelled: bool = False
 
     def name(self) -> str:
         return f"{self.client_id}.{self.channel_number}.{self.tag}"
@@ -61,10 +65,17 @@ def save_record(consumer: Consumer, *, has_left: bool = False) -> None:
     # A link moves to the next leader, instead of returning.
     if record is not None and record.client_id < FIRST_LINK_CLIENT_ID:
         if queue.stream is None:
-            data = json.dumps(record[:-1]).encode()
+            data = json.dumps(record[:-2]).encode()
         elif progress is not None and progress.is_active:
-            data = json.dumps([*record[:-1], name_of(consumer.arguments)]).encode()
+            data = json.dumps([*record[:-2], name_of(consumer.arguments)]).encode()
     save_state(queue, _prefix_of(queue) + key_of(consumer.cluster_wide_name()).hex(), data)
+
+
+def save_cancelled_record(queue: Queue, record: ConsumerRecord) -> None:
+    """Store the record of a cancelled consumer, or delete it if its capacity is 0."""
+    is_needed = record.capacity > 0 and record.client_id < FIRST_LINK_CLIENT_ID
+    data = json.dumps(record[:-2]).encode() if is_needed else b""
+    save_state(queue, CANCELLED_PREFIX + key_of(record.name()).hex(), data)
 
 
 def _prefix_of(queue: Queue) -> str:
@@ -78,6 +89,10 @@ def take_records(queue: Queue) -> list[ConsumerRecord]:
         record = ConsumerRecord(*json.loads(load_state(queue, name)))
         is_standby = queue.consumers.is_single_active and not was_active(queue, record.name())
         records.append(record._replace(capacity=0) if is_standby else record)
+        save_state(queue, name, b"")
+    for name in state_names(queue, CANCELLED_PREFIX):
+        record = ConsumerRecord(*json.loads(load_state(queue, name)))
+        records.append(record._replace(is_cancelled=True))
         save_state(queue, name, b"")
     return records
 

@@ -115,11 +115,11 @@ def pause(run):
 
 
 def _would_lose_a_delivery(run, nodes):
-    """A new leader reserves messages only for a silent node's current consumers, and only in queues
-    without groups (CORNER_CASES.md).
+    """A new leader reserves nothing for a silent node's basic.get, or in a queue with groups
+    (CORNER_CASES.md).
     """
     return any(
-        each.consumer not in channel.consumers.values() or each.queue.rules.has_groups
+        each.consumer is None or each.queue.rules.has_groups
         for channel in run.model.channels
         if channel.node in nodes
         for each in channel.held()
