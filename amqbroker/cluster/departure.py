@@ -129,6 +129,7 @@ class Departure:
 
     def stop(self) -> None:
         """Record how this node has stopped."""
+        self._forwarding.log_parked()
         if self._stage == FLUSHED and not self._has_lost_peer:
             ids = [int(line.id) for line in self._broker.all_lines() if _is_doubtful(line)]
             self._broker.journal.put_state(WHOLE_NODE, ANSWERED_RECORD, json.dumps(ids).encode())

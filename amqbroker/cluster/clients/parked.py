@@ -41,6 +41,9 @@ from amqbroker.wire.properties import headers_of
 LIGHT_BYTES_MAX: Final = PARKED_BYTES_MAX // 16
 # The end of the reserve. Publishes in flight can reach BUFFERED_BYTES_MAX before the removal.
 RESERVE_END_BYTES: Final = BUFFERED_BYTES_MAX + PARKED_BYTES_MAX // 2
+# A connection that parks no more than this, such as a few replies, may go beyond that end.
+TINY_BYTES_MAX: Final = LIGHT_BYTES_MAX // 16
+TINY_RESERVE_BYTES: Final = PARKED_BYTES_MAX // 2
 GRACE_S: Final = 3.0
 
 
@@ -169,9 +172,11 @@ class ParkedPublishes(PublishGate):
         is_at_risk = is_heavy or (not queues and message.bits & MANDATORY == 0)
         if size > 0 and (self._has_new_orphans or (is_at_risk and bool(self._orphans))):
             return True
+        bytes_max = PARKED_BYTES_MAX if is_heavy else RESERVE_END_BYTES
+        if size + int(message.cost) <= TINY_BYTES_MAX:
+            bytes_max += TINY_RESERVE_BYTES
         for queue in queues:
-            is_full = self.is_full(queue) if is_heavy else self.is_exhausted(queue)
-            if is_full and not is_unavailable(cluster, queue):
+            if self._parked_bytes(queue) >= bytes_max and not is_unavailable(cluster, queue):
                 return True
             if self._orphans and self._is_due(_key_of(queue)):
                 return True

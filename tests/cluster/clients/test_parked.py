@@ -25,6 +25,7 @@ pytestmark = needs_interpreted
 @pytest.fixture(autouse=True)
 def small_buffers(monkeypatch, cluster):
     limits = {"LIGHT_BYTES_MAX": 0.25, "PARKED_BYTES_MAX": FULL, "RESERVE_END_BYTES": EXHAUSTED}
+    limits |= {"TINY_BYTES_MAX": 0.1, "TINY_RESERVE_BYTES": 0.5}
     for name, count in limits.items():
         monkeypatch.setattr(parked, name, int(count * LARGE))
 
@@ -139,6 +140,29 @@ def test_a_light_publisher_uses_the_reserve_until_that_is_full(cluster):
     for each in publishers:
         flood(each, 1)
     assert sum(seen(each) == [Basic.Ack] for each in publishers) == EXHAUSTED - FULL
+
+
+def test_small_replies_have_a_reserve_of_their_own(cluster):
+    subscribe(cluster, exclusive=True)
+    pause(cluster)
+    for _ in range(EXHAUSTED + 1):
+        flood(channel(cluster, "c"), 1)
+    cluster.advance(0.2)
+    buffered, servers = buffered_bytes(cluster), [confirming(cluster) for _ in range(20)]
+    for each in servers:
+        each.publish(b"reply", key="q")
+    assert (seen(servers[0]), seen(servers[-1])) == ([Basic.Ack], [])
+    assert buffered < buffered_bytes(cluster) < buffered + LARGE
+
+
+def test_a_stop_logs_the_publishes_that_it_discards(cluster):
+    subscribe(cluster, exclusive=True)
+    pause(cluster)
+    flood(confirming(cluster), 2)
+    context = broker(cluster, "c").context
+    cluster.stop_cleanly("c")
+    lines = cluster.nodes["c"].log_lines + [each.text for each in context.log_lines]
+    assert any("discarding 2 publishes for node 'node-b'" in each for each in lines)
 
 
 def test_a_broadcast_counts_once(cluster):
