@@ -3,6 +3,8 @@
 import sys
 from itertools import islice
 
+import pika
+
 from interop.previous_release import celery_project
 from interop.previous_release.catalog import only_on
 from interop.previous_release.clients import connect, fill, open_channel, publish
@@ -139,6 +141,59 @@ def departing_worker(tenant):
 
         tenant.eventually(lambda: state().consumer_count == 0)
         tenant.check("jobs that run again", tenant.steady(lambda: state().message_count), 0)
+
+
+def _publish_job(channel, key, number):
+    headers = {"group": key, "x-deduplication-header": key}
+    properties = pika.BasicProperties(message_id=f"{key}{number}", delivery_mode=2, headers=headers)
+    channel.basic_publish("", "jobs", b"job", properties)
+
+
+def _work(channel, done):
+    """Finish the jobs that are ready, and add their ids to `done`."""
+    while (job := channel.basic_get("jobs"))[0] is not None:
+        done.append(job[1].message_id)
+        channel.basic_ack(job[0].delivery_tag)
+    return done
+
+
+@only_on(CLUSTER)
+def groups_across_a_pause(tenant):
+    """A paused worker holds the first job of a group. Every group runs once, and in order."""
+    fill(tenant, "jobs", arguments={"x-queue-type": "quorum", "x-group-header": "group"})
+    with open_channel(tenant) as channel, open_channel(tenant, PAUSED) as worker:
+        _publish_job(channel, "a", 0)
+        method, properties, _ = next(worker.consume("jobs"))
+        worker.cancel()
+        tenant.await_phase(Phase.PAUSE)
+        for key, number in (("b", 0), ("a", 1), ("b", 1), ("a", 2)):
+            _publish_job(channel, key, number)
+        done = _work(channel, [])
+        tenant.await_phase(Phase.AFTER_PAUSE)
+        done.append(properties.message_id)
+        worker.basic_ack(method.delivery_tag)
+        tenant.soon(lambda: len(_work(channel, done)) >= 5)
+    by_group = sorted(done, key=lambda each: each[0])
+    tenant.check("each group runs in order", by_group == ["a0", "a1", "a2", "b0", "b1"], True)
+
+
+@only_on(CLUSTER)
+def unique_job_across_a_pause(tenant):
+    """A job is requested again after its paused worker has acknowledged it, and runs once more."""
+    unique = {"x-message-deduplication": True, "x-deduplication-mode": "until-finished"}
+    fill(tenant, "jobs", arguments={"x-queue-type": "quorum", **unique})
+    with open_channel(tenant) as channel, open_channel(tenant, PAUSED) as worker:
+        _publish_job(channel, "a", 0)
+        tag = next(worker.consume("jobs"))[0].delivery_tag
+        worker.cancel()
+        tenant.await_phase(Phase.PAUSE)
+        tenant.require(tenant.deployment.node(PAUSED).is_suspended, "the node is paused")
+        worker.basic_ack(tag)
+        _publish_job(channel, "a", 1)
+        tenant.await_phase(Phase.AFTER_PAUSE)
+        done = []
+        tenant.soon(lambda: _work(channel, done))
+    tenant.check("the new request runs once", done == ["a1"], True)
 
 
 @only_on(CLUSTER)

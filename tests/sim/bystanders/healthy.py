@@ -2,6 +2,7 @@
 
 Only the silent node's own jobs and their groups may wait. The queues have backlogs on disk, and
 publishers of every kind send bursts, which include duplicates of the silent node's unique jobs.
+Some queues are streams, and some get their jobs as dead letters.
 """
 
 from collections import deque
@@ -27,6 +28,7 @@ BURST_INTERVAL_S = 2.0
 GROUP_COUNT = 7
 GROUPS = {"x-group-header": "group"}
 UNIQUE = {"x-message-deduplication": True, "x-deduplication-mode": "until-finished"}
+STREAM = {"x-queue-type": "stream"}
 FEATURES = (
     {},
     *[GROUPS, UNIQUE] * 3,
@@ -40,6 +42,7 @@ FEATURES = (
     {"x-delivery-rate": "1000/s"},
     {"x-expires": 60_000},
     {"x-max-priority": 2},
+    STREAM,
 )
 ANSWERS = (Basic.Ack, Tx.CommitOk, Queue.DeclareOk)
 HARM = (Connection.Close, Channel.Close, Basic.Cancel, Basic.Nack)
@@ -71,8 +74,9 @@ class Reader(Client):
 class Worker(Reader):
     """Acknowledges each job at once, unless it holds its jobs."""
 
-    def __init__(self, node, name, prefetch, *, is_holding):
-        super().__init__(node, Basic.Qos(prefetch_count=prefetch), Basic.Consume(queue=name))
+    def __init__(self, node, name, prefetch, *, is_holding, arguments=None):
+        consume = Basic.Consume(queue=name, arguments=arguments)
+        super().__init__(node, Basic.Qos(prefetch_count=prefetch), consume)
         self.prefetch, self.is_holding = prefetch, is_holding
         # The time of each job's first delivery, by number.
         self.arrivals, self._tags = {}, []
@@ -115,11 +119,14 @@ class Application:
         random, self._run = run.random, run
         self.arguments = dict(random.choice(FEATURES))
         if random.random() < 0.6 and "x-max-priority" not in self.arguments:
-            self.arguments["x-queue-type"] = "quorum"
+            self.arguments.setdefault("x-queue-type", "quorum")
         self.name = f"three.healthy.{number}"
         declare = Queue.Declare(queue=self.name, durable=True, arguments=self.arguments)
         self._declarer = Client(random.choice([run.victim, *run.cluster.up()]), declare)
         run.cluster.advance(0.3)
+        self._entrance = self.name
+        if not self.arguments.keys() & (GROUPS | UNIQUE).keys() and random.random() < 0.5:
+            self._add_source()
         self.mode = random.choice(("confirms", "transactions", "plain"))
         selects = {"confirms": [Confirm.Select()], "transactions": [Tx.Select()], "plain": []}
         self.publisher = Requester(random.choice(run.healthy), *selects[self.mode])
@@ -129,7 +136,19 @@ class Application:
         self._repeated_ids, self.leader = deque(), None
 
     def __str__(self):
-        return f"{self.name} {self.arguments}, led by {self.leader}, {self.mode}"
+        return f"{self._entrance} {self.arguments}, led by {self.leader}, {self.mode}"
+
+    def _add_source(self):
+        """Let the jobs arrive as the dead letters of a queue, which any node may lead."""
+        run, self._entrance = self._run, f"{self.name}.source"
+        arguments = {
+            "x-message-ttl": 200,
+            "x-dead-letter-exchange": "",
+            "x-dead-letter-routing-key": self.name,
+        }
+        declare = Queue.Declare(queue=self._entrance, durable=True, arguments=arguments)
+        Client(run.random.choice([run.victim, *run.cluster.up()]), declare)
+        run.cluster.advance(0.3)
 
     def add_absentee(self):
         self.leader = self._declarer.node.broker.vhosts[VHOST].queues[self.name].leader
@@ -140,7 +159,8 @@ class Application:
     def add_worker(self):
         random = self._run.random
         node, prefetch = random.choice(self._run.healthy), random.choice((20, 100))
-        self.worker = Worker(node, self.name, prefetch, is_holding=True)
+        start = {"x-stream-offset": "first"} if self.arguments == STREAM else None
+        self.worker = Worker(node, self.name, prefetch, is_holding=True, arguments=start)
 
     def held_jobs(self):
         return [self.jobs[each] for each in self.absentee.arrivals] if self.absentee else []
@@ -156,7 +176,9 @@ class Application:
         is_committing = self.mode == "transactions" and self.publisher.pending
         if run.is_publishing and now >= self._published_at + BURST_INTERVAL_S and not is_committing:
             self._published_at, first = now, len(self.jobs)
-            ids = list(range(first, first + run.random.choice((1, 3, 20))))
+            # With little memory, a simulated stream delivers only ten messages per second.
+            sizes = (1, 3) if self.arguments == STREAM else (1, 3, 20)
+            ids = list(range(first, first + run.random.choice(sizes)))
             self._publish([*ids, self._repeated_ids.popleft()] if self._repeated_ids else ids)
 
     def _publish(self, ids):
@@ -164,9 +186,10 @@ class Application:
         for each in ids:
             job = Job(len(self.jobs), each, now)
             self.jobs.append(job)
+            body = b"%1000d" % job.number
             headers = {"group": job.group, "x-deduplication-header": job.id}
             properties = Basic.Properties(delivery_mode=2, headers=headers)
-            publisher.channel.publish(b"%1000d" % job.number, key=self.name, properties=properties)
+            publisher.channel.publish(body, key=self._entrance, properties=properties)
             if self.mode == "confirms":
                 publisher.expect_answer(now)
         if self.mode == "transactions":
@@ -197,6 +220,8 @@ class Application:
                 assert numbers == sorted(numbers), f"{self}: group {group} ran as {numbers}"
 
     def _may_wait(self, job, own):
+        if self.arguments == STREAM:
+            return False
         if "x-single-active-consumer" in self.arguments:
             return self.absentee is not None
         if "x-group-header" in self.arguments:
