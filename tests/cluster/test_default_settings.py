@@ -5,6 +5,7 @@ import pytest
 from amqbroker import __version__
 from amqbroker.cluster.replication.critical_queues import awaits_replica, lagging_queues
 from amqbroker.config.model import Cluster
+from amqbroker.management.policies import set_policy
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.defaults import DefaultCluster
 from tests.support.cluster.disk_faults import confirmed, power_cut, revert, snapshot, start_in_turn
@@ -91,6 +92,20 @@ def test_existing_queues_get_their_mirrors_when_the_last_node_is_upgraded():
     run_version(cluster, "c", __version__)
     cluster.advance(5.0)
     assert (in_sync(cluster), in_sync(cluster, "new")) == ("abc", "abc")
+
+
+def test_mirrors_that_are_added_while_their_leader_rejoins_mark_no_message():
+    cluster = DefaultCluster(copies=1)
+    declare(cluster, "c")
+    confirmed(cluster, "c", range(3))
+    cluster.stop_cleanly("c")
+    cluster.advance(10.0)
+    set_policy(broker(cluster, "a"), "/", "p", "^q$", {"ha-mode": "all"})
+    cluster.nodes["c"].start()
+    cluster.advance(10.0)
+    ch = channel(cluster, "a")
+    assert in_sync(cluster) == "abc"
+    assert [ch.get("q").method.redelivered for _ in range(3)] == [False] * 3
 
 
 def test_a_queue_keeps_and_gets_mirrors_beside_an_older_node():

@@ -6,11 +6,13 @@ import json
 from base64 import b64encode
 from collections.abc import Callable
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Final, TypeVar
 
 import click
 
 from amqbroker.cli.client import (
+    EXIT_SOFTWARE,
     EXIT_UNAVAILABLE,
     EXIT_USAGE,
     request,
@@ -195,8 +197,16 @@ def get(vhost: str, count: int, ack: bool, name: str) -> None:
     body that the format would alter is printed as base64. Without --ack, nothing changes.
     """
     limit = {} if ack else preview_limit()
-    found = request_rows("get", vhost=vhost, name=name, count=count, ack=ack, **limit)
-    print_messages(*found, is_removed=ack)
+    columns, rows = request_rows("get", vhost=vhost, name=name, count=count, ack=ack, **limit)
+    try:
+        print_messages(columns, rows, is_removed=ack)
+    except OSError as error:
+        if not (ack and rows):
+            raise
+        with NamedTemporaryFile("w", prefix="messages-", suffix=".json", delete=False) as file:
+            json.dump([dict(zip(columns, row, strict=True)) for row in rows], file)
+        text = f"cannot print the removed messages: {error.strerror}. They are in {file.name}"
+        fail(EXIT_SOFTWARE, text)
 
 
 @ctl_command()

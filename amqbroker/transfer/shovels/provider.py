@@ -243,6 +243,7 @@ class ShovelDriver(LinkDriver):
             self._history_entry(source, destination) if settings.adds_forward_headers else None,
             self._broker.context if settings.adds_timestamp_header else None,
             self._broker.context.link_ids,
+            source_queue=settings.source.spec.queue,
             is_move=accepts_known_ids and destination.supports_link_ids,
             keeps_redelivered=end.spec.keeps_address,
         )

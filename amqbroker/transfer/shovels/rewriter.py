@@ -40,6 +40,7 @@ class ShovelRewriter(Rewriter):
         clock: QueueContext | None,
         link_ids: LinkIdGenerator | None = None,
         *,
+        source_queue: str = "",
         is_move: bool = False,
         keeps_redelivered: bool = False,
     ) -> None:
@@ -52,6 +53,7 @@ class ShovelRewriter(Rewriter):
         """
         super().__init__(True)
         self._has_queue = has_queue
+        self._source_queue = source_queue
         # The encoded values are empty if they do not apply.
         self._exchange = b"" if exchange is None else encode_short_string(exchange)
         self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
@@ -72,7 +74,9 @@ class ShovelRewriter(Rewriter):
         self._edited_at_s: i64 = 0
 
     def keeps(self, exchange: str, routing_key: str) -> bool:
-        return self._has_queue or names_a_lasting_queue(exchange, routing_key)
+        # If each message names another queue, waiting for one would stop all the others.
+        is_only_queue = self._addresses_queue or routing_key == self._source_queue
+        return self._has_queue or (is_only_queue and names_a_lasting_queue(exchange, routing_key))
 
     def rewrite(self, delivery: Delivery) -> bool:
         if len(self._address) > 0:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pika
@@ -73,3 +76,23 @@ def test_a_timestamp_with_thousands_of_digits_is_refused(running: Broker) -> Non
     result = invoke(running, "publish", "q", "m", "--property", "timestamp=" + "9" * 5000)
     assert result.exit_code == 64
     assert "the property timestamp must be an integer from 0 to" in result.stderr
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+def test_removed_messages_that_cannot_be_printed_are_saved(running: Broker, tmp_path) -> None:
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        connection.channel().queue_declare("last")
+    invoke(running, "publish", "last", "only copy")
+    command = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", running.config.data_dir]
+    with open("/dev/full", "w") as full:
+        result = subprocess.run(
+            [*command, "get", "--ack", "last"],
+            stdout=full,
+            stderr=subprocess.PIPE,
+            text=True,
+            env=os.environ | {"TMPDIR": str(tmp_path)},
+        )
+    (saved,) = tmp_path.glob("messages-*.json")
+    assert (result.returncode != 0, str(saved) in result.stderr) == (True, True)
+    assert [each["payload"] for each in json.loads(saved.read_text())] == ["only copy"]

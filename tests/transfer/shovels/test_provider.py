@@ -150,6 +150,25 @@ def test_a_message_for_a_missing_queue_waits_behind_the_default_exchange(sites, 
     assert destination.get_bodies("out") == numbers(3)
 
 
+def test_one_missing_queue_does_not_block_a_shovel_whose_messages_name_their_own(sites):
+    sites.here.declare_queue("alive")
+    sites.push(dest_uri=LOCAL, dest_queue=None, dest_exchange="")
+    sites.here.bind("in", "amq.fanout")
+    for key in ("gone", "alive"):
+        sites.here.publish(b"m", key=key, exchange="amq.fanout")
+    sites.advance(1.1)
+    assert (sites.here.get_bodies("alive"), sites.status.dropped) == ([b"m"], 1)
+
+
+def test_a_message_waits_for_the_destinations_queue_of_the_same_name(sites):
+    sites.push(dest_uri=FAR, dest_queue=None)
+    sites.send(sites.here, numbers(3))
+    sites.advance(2.2)
+    sites.far.declare_queue("in")
+    sites.advance(1.1)
+    assert sites.far.get_bodies("in") == numbers(3)
+
+
 def test_a_vanished_server_named_queue_does_not_block_a_shovel(sites):
     sites.push(dest_queue=None, dest_exchange="", dest_exchange_key="amq.gen-gone")
     sites.send(sites.here, numbers(3))
