@@ -22,9 +22,8 @@ from amqbroker.runtime.scheduler import (
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
 
-# The work of deleting an empty partition, and the number of its messages that cost one more unit.
+# The work of deleting a partition, which is empty.
 PARTITION_COST: Final = 16
-MESSAGES_PER_UNIT: Final = 16
 # The work of cancelling a consumer.
 CANCEL_COST: Final = 2
 
@@ -195,8 +194,7 @@ def _has_many_consumers(broker: Broker, queue: Queue) -> bool:
 
 def _partition_work(vhost: VirtualHost, queue: Queue) -> int:
     """Estimate the cost of deleting a partition, in units of removing a binding."""
-    work = PARTITION_COST + vhost.binding_count_of(queue) + len(queue.consumers.all)
-    return work + int(queue.waiting_count()) // MESSAGES_PER_UNIT
+    return PARTITION_COST + vhost.binding_count_of(queue) + len(queue.consumers.all)
 
 
 def is_being_deleted(broker: Broker, vhost: VirtualHost, target: Queue | Exchange) -> bool:

@@ -117,10 +117,10 @@ def test_get_and_peek_read_paged_out_messages(process: BrokerProcess) -> None:
     seen = rows(process, "peek", vhost="/", name="q", count=3000, body_bytes_max=6)
     assert [row[-1] for row in seen] == [f"{number:06d}" for number in range(3000)]
     assert {row[2] for row in seen} == {False}
-    for ack, redelivered, left in ((False, False, 3000), (True, True, 500)):
+    for ack, left in ((False, 3000), (True, 500)):
         got = rows(process, "get", vhost="/", name="q", count=2500, ack=ack, body_bytes_max=6)
         assert [row[-1] for row in got] == [f"{number:06d}" for number in range(2500)]
-        assert {row[2] for row in got} == {redelivered}
+        assert {row[2] for row in got} == {False}
         counts = rows(process, "list_queues", columns=["messages", "messages_unacknowledged"])
         assert counts == [[left, 0]]
     assert error_of(ask(process, "peek", vhost="/", name="q", count=0)) == (

@@ -224,6 +224,7 @@ OTHERS: Settings = {
     "default_queue_type": "quorum",
     "loopback_users": [],
     "auth.internal_users": False,
+    "auth.event_readers": "permitted",
     "auth.http.user_path": "http://127.0.0.3/user",
     "auth.http.vhost_path": "http://127.0.0.3/vhost",
     "auth.http.resource_path": "http://127.0.0.3/resource",
