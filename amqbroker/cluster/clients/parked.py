@@ -35,7 +35,7 @@ from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
 from amqbroker.runtime.scheduler import METHOD_WORK, Budget, Job
 from amqbroker.wire.addresses import split_address
-from amqbroker.wire.properties import headers_of
+from amqbroker.wire.properties import expiration_ms, headers_of
 
 # A connection that has parked less than this may use the reserve.
 LIGHT_BYTES_MAX: Final = PARKED_BYTES_MAX // 16
@@ -82,6 +82,14 @@ class Routing:
 def _key_of(queue: Queue) -> tuple[str, str]:
     assert queue.vhost is not None, queue.name
     return queue.vhost.name, queue.name
+
+
+def _has_expired(queue: Queue, message: Message, age_ms: int) -> bool:
+    """Return whether a queue would have dropped a message, had it arrived `age_ms` ago."""
+    if queue.rules.dead_letter_exchange is not None or queue.schedule is not None:
+        return False
+    own_ms, queue_ms = int(expiration_ms(message.header)), int(queue.rules.message_ttl_ms)
+    return 0 <= own_ms < age_ms or 0 <= queue_ms < age_ms
 
 
 def _drop(orphan: PendingPublish) -> None:
@@ -143,15 +151,17 @@ class ParkedPublishes(PublishGate):
         if not pending.queue.durable:
             routing = self.routing_of(pending.queue, pending.message)
             if routing.served is None:
-                routing.served = self._new_served(routing.queues)
+                routing.served = self._new_served(routing.queues, routing.has_substitutes)
             pending.served = routing.served
         buffer.park(pending, is_kept)
         assert self._broker.cluster is not None
         self._broker.cluster.gate = self
 
-    def _new_served(self, routed: list[Queue]) -> Served:
+    def _new_served(self, routed: list[Queue], has_substitutes: bool) -> Served:
         queues = frozenset(routed)
-        return Served(self._queue_sets.setdefault(queues, queues))
+        return Served(
+            self._queue_sets.setdefault(queues, queues), has_substitutes, self._broker.now
+        )
 
     def _parked_bytes(self, queue: Queue) -> i64:
         buffer = self._buffers.get(queue.leader)
@@ -197,8 +207,9 @@ class ParkedPublishes(PublishGate):
     def add_late_orphan(self, queue: Queue, message: Message) -> None:
         """Take over a dead letter that was still in its source when its target was deleted."""
         pending = PendingPublish(0, queue, message, 0, 0, None, 0)
-        routed = Routing(self._broker, queue, message).queues
-        pending.served = self._new_served([each for each in routed if each.name != queue.name])
+        routing = Routing(self._broker, queue, message)
+        routed = [each for each in routing.queues if each.name != queue.name]
+        pending.served = self._new_served(routed, routing.has_substitutes)
         self.add_orphan(pending)
         assert self._broker.cluster is not None
         self._broker.cluster.gate = self
@@ -242,7 +253,7 @@ class ParkedPublishes(PublishGate):
                 if not budget.take_one():
                     return True
                 pending = orphans.due.popleft()
-                if not self._reroute(pending):
+                if not self._reroute(pending, successor[0] != 0):
                     orphans.homeless.append(pending)
             ends_at = orphans.ends_at + (GRACE_S if successor[0] != 0 else 0.0)
             while orphans.homeless and self._broker.now >= ends_at:
@@ -255,14 +266,19 @@ class ParkedPublishes(PublishGate):
         self.changed.notify()
         return False
 
-    def _reroute(self, pending: PendingPublish) -> bool:
+    def _reroute(self, pending: PendingPublish, has_successor: bool) -> bool:
         """Publish an orphan to the queues that replace its own, and return whether any does."""
-        routing, served = Routing(self._broker, pending.queue, pending.message), pending.served
+        served = pending.served
         assert served is not None, pending.queue.name
+        if not (has_successor or served.has_substitutes):
+            # Routing a broadcast again for each dead subscriber would take quadratic time.
+            return False
+        routing = Routing(self._broker, pending.queue, pending.message)
+        age_ms = int((self._broker.now - served.parked_at) * 1000)
         is_replaced = False
         for queue in routing.queues:
             if routing.has_substitutes or queue.name == pending.queue.name:
-                if queue in served.routed:
+                if queue in served.routed or _has_expired(queue, pending.message, age_ms):
                     continue
                 is_replaced = True
                 if queue not in served.rerouted:

@@ -380,6 +380,31 @@ def test_a_publish_between_the_deletion_and_the_new_declaration_waits(cluster):
     assert moved.get_bodies("q") == [b"before", b"between"]
 
 
+@pytest.mark.parametrize("is_own", [True, False])
+@pytest.mark.parametrize("ttl_ms", [500, 60_000])
+def test_a_queue_that_is_declared_again_gets_no_expired_message(cluster, ttl_ms, is_own):
+    subscribe(cluster)
+    pause(cluster)
+    properties = Basic.Properties(expiration=str(ttl_ms) if is_own else None)
+    channel(cluster, "c").publish(b"call", key="q", properties=properties)
+    cluster.advance(0.5)
+    declare_dead(cluster)
+    moved = channel(cluster, "a")
+    moved.declare_queue("q", arguments={} if is_own else {"x-message-ttl": ttl_ms})
+    cluster.advance(0.2)
+    assert moved.get_bodies("q") == ([] if ttl_ms == 500 else [b"call"])
+
+
+def test_orphans_are_not_routed_while_no_queue_could_take_them(cluster, monkeypatch):
+    subscribe(cluster)
+    pause(cluster)
+    channel(cluster, "c").publish(b"news", exchange="amq.fanout")
+    monkeypatch.delattr(parked, "Routing")
+    declare_dead(cluster)
+    cluster.advance(GRACE_S)
+    assert lost_count(cluster) == 1
+
+
 def test_a_late_declaration_leaves_time_for_its_binding(cluster):
     subscribe(cluster)
     pause(cluster)
