@@ -201,7 +201,7 @@ def test_a_user_searches_and_changes_only_readable_objects(site):
         ("search", {"where": "older_than:soon"}, "must be a duration"),
         ("search", {"where": "ref:1"}, "not the ref of a search result"),
         ("search", {"where": "x-match=any"}, "cannot be selected by the header"),
-        ("search", {"where": {"id": "\ud800"}}, "not valid Unicode"),
+        ("search", {"where": {"id": "\ud800"}}, "lone surrogate"),
         ("search", {"cursor": "bm8="}, "the cursor is not"),
         ("search", {"count": 1001}, "count must be a number from 1"),
         ("search", {"exchange": "amq.topic"}, "not a delayed-message exchange"),

@@ -117,7 +117,8 @@ def test_listings_show_the_proxied_address_after_listeners_are_resumed():
 
 @pytest.mark.long
 def test_every_cluster_node_sees_the_proxied_client_address():
-    with cluster(2, listeners=LISTENERS, users=USERS) as nodes:
+    events_for_all = {"event_readers": "permitted"}
+    with cluster(2, listeners=LISTENERS, users=USERS, auth=events_for_all) as nodes:
         first, second = (int(url.rpartition(":")[2].partition("/")[0]) for url in nodes.urls)
         for port in (first, second):
             guest = connect(port, version_1("127.0.0.1"))
