@@ -61,6 +61,8 @@ def prepare_start(
         check_data_settings(container, data)
     if not given:
         check_added_volume(container, data)
+    if not (given or container.replaces_rabbitmq):
+        _report_unused_volumes(container, data)
     check_rabbitmq_data(container, data)
     # A pipe may name another directory.
     if file is None or os.path.isfile(file):
@@ -206,6 +208,13 @@ def check_added_volume(container: Container, data: Path) -> None:
             f"the volume at {volumes[0]} is not used, and `compose down` would delete the data in "
             f"{data}: move its contents to {target}, or name a directory with {DATA_DIR}",
         )
+
+
+def _report_unused_volumes(container: Container, data: Path) -> None:
+    for mount in container.mounts():
+        places = (container.rabbitmq_dir, container.bitnami_dir.parent)
+        if any(map(mount.is_relative_to, places)) and not data.is_relative_to(mount):
+            say(f"the volume at {mount} is not used: mount the data volume at {container.own_dir}")
 
 
 def _data_settings(container: Container) -> dict[Path, str]:
