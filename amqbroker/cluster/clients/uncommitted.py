@@ -10,6 +10,7 @@ from collections import deque
 from typing import Final, final
 
 from mypy_extensions import i64
+from pamqp.base import Frame
 
 from amqbroker.cluster.clients.session_messages import RemoteSessions
 from amqbroker.core.broker import Broker
@@ -93,7 +94,7 @@ class UncommittedChanges:
             if channel.wait is not wait or channel.client.is_closing():
                 continue
             if self.may_be_undone and wait.frames:
-                channel.deferred_commands[:0] = [Method(channel.number, x) for x in wait.frames]
+                channel.deferred_commands[:0] = _repeats(channel, wait.frames)
                 wait.reply = wait.change.notifications()
                 channel.resume(wait)
             else:
@@ -116,6 +117,19 @@ class UncommittedChanges:
             if first <= position <= last:
                 return reason
         return ""
+
+
+def _repeats(channel: Channel, frames: list[Frame]) -> list[Method]:
+    """Return the commands that repeat these. A server-named queue that has survived is reused."""
+    repeats = [Method(channel.number, each) for each in frames]
+    for index in reversed(range(len(frames))):
+        frame = frames[index]
+        if isinstance(frame, QueueDeclare):
+            if not frame.queue and channel.last_queue in channel.vhost.queues:
+                check = QueueDeclare(0, channel.last_queue, passive=True, nowait=frame.nowait)
+                repeats[index] = Method(channel.number, check)
+            break
+    return repeats
 
 
 def will_declare(client: Client, queue: Queue) -> bool:

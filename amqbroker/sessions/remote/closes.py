@@ -5,7 +5,8 @@ settlements and publishes. All nodes must have deleted the auto-delete and exclu
 then, deliveries in flight from a leader are still relayed, as if they had been in the socket.
 
 connection.close also waits for the commands that precede it. A single broker has executed those,
-but in a cluster they may be deferred behind a command that runs on another node.
+but in a cluster they may be deferred behind a command that runs on another node. If that takes too
+long, deferred publishes outlive the connection, as they do after a disconnect (flow/read_ahead.py).
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ from pamqp.base import Frame
 
 from amqbroker.runtime import log
 from amqbroker.runtime.scheduler import MustWait, Signal
+from amqbroker.sessions.flow.read_ahead import has_deferred_publishes, on_input_closed
 from amqbroker.sessions.remote import remote_sessions
 from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S, Barrier
 from amqbroker.sessions.remote.settlement_waits import SettlementWait
+from amqbroker.wire import shared_frames
 
 if TYPE_CHECKING:
     from amqbroker.sessions.channel import Channel
@@ -63,18 +66,27 @@ class EarlierCommands(Barrier):
         super().__init__(client.broker, 0)
         self.deadline = client.broker.now + BARRIER_TIMEOUT_S
         self.ended = Signal()
-        self._name = client.name
+        self._client = client
+        # Whether close-ok has been sent before the end of this wait.
+        self.is_answered = False
         for channel in client.channels.values():
             if channel.wait is not None and not channel.is_committing():
                 self.expect()
                 channel.defer(LastCommand(channel, self))
 
     def on_timer(self, kind: int, now: float) -> None:
+        client = self._client
+        if has_deferred_publishes(client) and not client.proxy_for:
+            self.is_answered = True
+            client.send(0, shared_frames.CONNECTION_CLOSE_OK)
+            if not client.is_draining():
+                on_input_closed(client, [], has_socket=True)
+            return
         self._broker.log(
             log.WARNING,
-            f"connection {self._name} is closing, and a command has had no answer for "
-            f"{BARRIER_TIMEOUT_S:.0f} s: its channel's later commands and publishes are discarded",
-            connection=self._name,
+            f"connection {client.name} is closing, and a command has had no answer for "
+            f"{BARRIER_TIMEOUT_S:.0f} s: its channel's later commands are discarded",
+            connection=client.name,
         )
         super().on_timer(kind, now)
 
@@ -165,7 +177,11 @@ class Closes:
         while self._unanswered_closes > 0 and not self._barriers:
             self._unanswered_closes -= 1
             remote_sessions.close_sessions(client)
-            client.send_close_ok()
+            earlier = self._earlier_commands
+            if earlier is not None and earlier.is_answered:
+                client.finish()
+            else:
+                client.send_close_ok()
 
     def cancel(self) -> None:
         """Abandon all replies, because the socket or the broker has closed the connection."""

@@ -1,10 +1,11 @@
 """Definition changes that were uncommitted when their controller was replaced."""
 
 import pytest
-from pamqp.commands import Basic, Exchange, Queue, Tx
+from pamqp.commands import Basic, Connection, Exchange, Queue, Tx
 
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.session import Session
+from amqbroker.sessions.remote.barriers import BARRIER_TIMEOUT_S
 from amqbroker.wire import methods
 from tests.support.cluster import at_rest
 from tests.support.cluster.access import broker, channel, queue
@@ -101,6 +102,44 @@ def test_a_client_notices_nothing_of_a_lost_change(sequence, is_lost):
         own = queue(cluster, "a", "own")
         assert own.ready_count() == commands.count(None)
         assert len(own.consumers.all) == commands.count(CONSUME)
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["received", "lost"])
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_repeated_declaration_leaves_one_server_named_queue(exclusive, is_lost):
+    cluster = running_for_long()
+    ch, other = channel(cluster, "a"), channel(cluster, "a")
+    both_ways = {("b", "a"), ("a", "b")}
+    cluster.late = both_ways if is_lost else {("b", "a")}
+    ch.send(Queue.Declare(exclusive=exclusive))
+    cluster.late = both_ways
+    other.send(DECLARATIONS["exchange"])
+    replace_controller(cluster)
+    name = ch.expect(Queue.DeclareOk).queue
+    assert [list(broker(cluster, each).vhosts["/"].queues) for each in "abc"] == [[name]] * 3
+
+
+@pytest.mark.parametrize("hangs_up", [False, True])
+@pytest.mark.parametrize("node", "ac")
+def test_publishes_behind_a_slow_declaration_outlive_their_connection(node, hangs_up):
+    cluster = MemoryCluster()
+    ch = channel(cluster, node)
+    ch.declare_queue("old")
+    cluster.register_is_away, cluster.hung = True, {"b"}
+    ch.send(Queue.Declare(queue="new", durable=True, nowait=True))
+    ch.publish(b"m", key="old")
+    ch.peer.send(0, Connection.Close(200, "", 0, 0))
+    cluster.advance(BARRIER_TIMEOUT_S + 0.5)
+    ch.peer.expect(Connection.CloseOk)
+    if hangs_up:
+        ch.peer.drop()
+    cluster.register_is_away = False
+    cluster.wake()
+    cluster.advance(3.0)
+    assert not list(broker(cluster, node).local_clients())
+    assert not ch.peer.waiting()
+    assert channel(cluster, node).get_bodies("old") == [b"m"]
+    at_rest.check_nothing_is_under_way(cluster)
 
 
 def test_a_controller_that_wakes_up_replaced_makes_no_change_of_its_own():
