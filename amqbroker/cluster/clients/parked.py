@@ -1,8 +1,10 @@
 """Limits the publishes that are buffered for a silent node, and reroutes them if it stays dead.
 
 A publish is *parked* while it waits for the node, or is kept for it (outgoing.py). Once a node's
-buffer is full, the connections that have filled it are held at their next publish for that node
-(sessions/flow/read_ahead.py). The others, such as an RPC server with one reply, use a reserve.
+buffer is full, the connections that have filled it *spill* their publishes for that node to disk
+(spill.py). The others, such as an RPC server with one reply, use a reserve. Spilled publishes are
+*released* into the buffer when that has room. If the disk cannot take them, their connections are
+held instead (sessions/flow/read_ahead.py), and so they are until a node that is back has caught up.
 
 A parked publish whose queue is deleted becomes an *orphan*. It goes to the queues that a hash or
 alternate exchange now selects instead, or to a new queue of the same name. Clients declare and
@@ -25,16 +27,18 @@ from amqbroker.cluster.clients.outgoing import (
     Served,
     added_bytes,
 )
+from amqbroker.cluster.clients.spill import Spill, SpilledPublish
 from amqbroker.core.broker import Broker
-from amqbroker.core.cluster_api import PublishGate, is_unavailable
+from amqbroker.core.cluster_api import ClusterApi, Publisher, PublishGate, Spoolable, is_unavailable
 from amqbroker.core.vhost import RoutingResult
 from amqbroker.exchanges.base import Exchange, Table
 from amqbroker.exchanges.registry import CONSISTENT_HASH, FANOUT, MODULUS_HASH
 from amqbroker.message import MANDATORY, Message
 from amqbroker.queues.queue import Queue
+from amqbroker.queues.replication.placement import REMOTE_LEADER
 from amqbroker.queues.statistics import reasons
 from amqbroker.queues.statistics.ledger import record
-from amqbroker.runtime.scheduler import METHOD_WORK, Budget, Job
+from amqbroker.runtime.scheduler import BYTES_PER_UNIT, METHOD_WORK, Budget, Job
 from amqbroker.wire.addresses import split_address
 from amqbroker.wire.properties import expiration_ms, headers_of
 
@@ -45,6 +49,10 @@ RESERVE_END_BYTES: Final = BUFFERED_BYTES_MAX + PARKED_BYTES_MAX // 2
 # A connection that parks no more than this, such as a few replies, may go beyond that end.
 TINY_BYTES_MAX: Final = LIGHT_BYTES_MAX // 16
 TINY_RESERVE_BYTES: Final = PARKED_BYTES_MAX // 2
+# Publishers are held once the spill uses this much memory.
+SPILL_BYTES_MAX: Final = PARKED_BYTES_MAX // 2
+# Spilled publishes are released while their buffer has less than this.
+RELEASED_BYTES_MAX: Final = PARKED_BYTES_MAX // 4
 GRACE_S: Final = 3.0
 
 
@@ -149,19 +157,31 @@ class ParkedPublishes(PublishGate):
         broker: Broker,
         buffers: dict[str, PublishBuffer],
         publish: Callable[[Queue, Message], None],
+        unspill: Callable[[Queue, SpilledPublish, bool], None],
     ) -> None:
         super().__init__()
         self._broker = broker
         self._buffers = buffers
         self._publish = publish
+        self._unspill = unspill
+        self._spill = Spill()
         self._bytes_by_client: dict[int, int] = {}
+        # The clients that are held for a full buffer, and those whose messages can be rerouted.
+        self._held_clients: dict[int, None] = {}
+        self._rerouted_clients: dict[int, None] = {}
+        # The deleted queues that have spilled publishes, each with the end of its grace period.
+        self._lost: dict[Queue, float] = {}
+        self._lost_keys: dict[tuple[str, str], None] = {}
+        # Whether another queue has taken any of their messages.
+        self._is_rerouting_lost = False
         self._last_parked: PendingPublish | None = None
         self._routing: Routing | None = None
         # Messages with the same route share one set, which can have thousands of queues.
         self._queue_sets: dict[frozenset[Queue], frozenset[Queue]] = {}
         self._orphans: dict[tuple[str, str], _Orphans] = {}
-        # Whether a queue's deletion may have left orphans that have not been routed yet.
-        self._has_new_orphans = False
+        # Whether a queue with parked publishes was deleted since the last tick, and whether
+        # orphans from a buffer have yet to be routed.
+        self._has_new_deletions = self._has_new_orphans = False
         self._job = _Rerouting(broker, self)
 
     def routing_of(self, queue: Queue, message: Message) -> Routing:
@@ -173,17 +193,24 @@ class ParkedPublishes(PublishGate):
     def add(self, buffer: PublishBuffer, pending: PendingPublish, *, is_kept: bool) -> None:
         """Park a buffered publish."""
         client_id = 0 if pending.publisher is None else pending.publisher.client_id
-        size = int(added_bytes(self._last_parked, pending))
-        self._bytes_by_client[client_id] = self._bytes_by_client.get(client_id, 0) + size
+        self._charge(client_id, int(added_bytes(self._last_parked, pending)))
         self._last_parked = pending
         if not pending.queue.durable:
-            routing = self.routing_of(pending.queue, pending.message)
-            if routing.served is None:
-                routing.served = self._new_served(routing.queues, routing)
-            pending.served = routing.served
+            pending.served = self._served(client_id, pending.queue, pending.message)
         buffer.park(pending, is_kept)
+
+    def _charge(self, client_id: int, size: int) -> None:
+        self._bytes_by_client[client_id] = self._bytes_by_client.get(client_id, 0) + size
         assert self._broker.cluster is not None
         self._broker.cluster.gate = self
+
+    def _served(self, client_id: int, queue: Queue, message: Message) -> Served:
+        routing = self.routing_of(queue, message)
+        if routing.served is None:
+            routing.served = self._new_served(routing.queues, routing)
+        if routing.has_substitutes:
+            self._rerouted_clients[client_id] = None
+        return routing.served
 
     def _new_served(self, routed: list[Queue], routing: Routing) -> Served:
         queues = frozenset(routed)
@@ -201,33 +228,146 @@ class ParkedPublishes(PublishGate):
         """Return whether the reserve is full too."""
         return self._parked_bytes(queue) >= RESERVE_END_BYTES
 
+    def _bytes_max(self, client_id: int, message: Message) -> int:
+        """Return the size of a buffer at which it takes no more of a client's publishes."""
+        size = self._bytes_by_client.get(client_id, 0)
+        bytes_max = PARKED_BYTES_MAX if size > LIGHT_BYTES_MAX else RESERVE_END_BYTES
+        is_tiny = size + int(message.cost) <= TINY_BYTES_MAX
+        return bytes_max + TINY_RESERVE_BYTES if is_tiny else bytes_max
+
     def must_hold(self, client_id: int, message: Message, queues: list[Queue]) -> bool:
         size, cluster = self._bytes_by_client.get(client_id, 0), self._broker.cluster
         assert cluster is not None
-        is_heavy = size > LIGHT_BYTES_MAX
         # Later publishes must not overtake orphans, or be dropped just before their queue returns.
-        is_at_risk = is_heavy or (not queues and message.bits & MANDATORY == 0)
-        if size > 0 and (self._has_new_orphans or (is_at_risk and bool(self._orphans))):
+        is_unroutable = not queues and message.bits & MANDATORY == 0
+        is_at_risk = is_unroutable or client_id in self._held_clients
+        is_routing = self._has_new_deletions or self._has_new_orphans
+        if size > 0 and (is_routing or (is_at_risk and bool(self._orphans or self._lost))):
             return True
-        bytes_max = PARKED_BYTES_MAX if is_heavy else RESERVE_END_BYTES
-        if size + int(message.cost) <= TINY_BYTES_MAX:
-            bytes_max += TINY_RESERVE_BYTES
+        if self._is_rerouting_lost and client_id in self._rerouted_clients:
+            return True
+        bytes_max = self._bytes_max(client_id, message)
         for queue in queues:
-            if self._parked_bytes(queue) >= bytes_max and not is_unavailable(cluster, queue):
+            if self._lacks_room(cluster, queue, bytes_max, size > LIGHT_BYTES_MAX):
+                self._held_clients[client_id] = None
                 return True
-            if self._orphans and self._is_due(_key_of(queue)):
+            if (self._orphans or self._lost_keys) and self._is_due(_key_of(queue)):
                 return True
+        self._held_clients.pop(client_id, None)
         return False
+
+    def _lacks_room(
+        self, cluster: ClusterApi, queue: Queue, bytes_max: int, is_heavy: bool
+    ) -> bool:
+        size, spill = int(self._parked_bytes(queue)), self._spill
+        if queue in spill.cursors:
+            if cluster.is_member(queue.leader) and (is_heavy or queue.role != REMOTE_LEADER):
+                return True
+            size += spill.memory_bytes
+        if size < bytes_max or is_unavailable(cluster, queue):
+            return False
+        can_spill = queue.placement is None and not cluster.is_member(queue.leader)
+        return not can_spill or spill.memory_bytes >= SPILL_BYTES_MAX
+
+    # The spill.
+
+    def has_spilled(self, queue: Queue) -> bool:
+        return queue in self._spill.cursors
+
+    def spilled_nodes(self) -> set[str]:
+        return {each.leader for each in self._spill.cursors if not each.deleted}
+
+    def unspooled(self) -> deque[Spoolable]:
+        return self._spill.unspooled()
+
+    def must_spill(self, queue: Queue, message: Message, publisher: Publisher | None) -> bool:
+        """Return whether a client's publish to a silent node's queue belongs in the spill."""
+        if publisher is None or publisher.client_id == 0:
+            return False
+        if self.has_spilled(queue):
+            return True
+        is_full = self._parked_bytes(queue) >= self._bytes_max(publisher.client_id, message)
+        return is_full and queue.placement is None
+
+    def must_follow_spilled(self, queue: Queue, publisher: Publisher | None) -> bool:
+        """Return whether a publish to a node that is back could overtake a spilled one."""
+        if publisher is None or publisher.client_id == 0 or not self.has_spilled(queue):
+            return False
+        return not (queue.deleted or (queue.durable and publisher.is_transactional()))
+
+    def spill(
+        self,
+        queue: Queue,
+        message: Message,
+        flags: i64,
+        publisher: Publisher | None,
+        sequence: i64,
+        is_kept: bool,
+    ) -> i64:
+        """Spill a publish, and return 0, because its confirm waits for no journal position."""
+        assert publisher is not None, queue.name
+        record = self._spill.record_for(queue, message, publisher, sequence, flags)
+        if not (record.kept or record.waiting):
+            self._charge(publisher.client_id, int(message.cost))
+        if not queue.durable:
+            record.served = self._served(publisher.client_id, queue, message)
+        (record.kept if is_kept else record.waiting).append(queue)
+        if sequence != 0 and not is_kept:
+            publisher.defer_confirm(sequence)
+        return 0
+
+    def _has_room(self, queue: Queue) -> bool:
+        """Return whether a queue's spilled publishes may be released."""
+        if queue.deleted:
+            return not self._has_new_deletions and _key_of(queue) not in self._orphans
+        return self._parked_bytes(queue) < RELEASED_BYTES_MAX
+
+    def release(self, budget: Budget) -> bool:
+        """Release some spilled publishes, and return whether there were any."""
+        self._lost = {each: at for each, at in self._lost.items() if self._has_orphans(each)}
+        self._lost_keys = dict.fromkeys([_key_of(each) for each in self._lost])
+        self._is_rerouting_lost = self._is_rerouting_lost and bool(self._lost)
+        queues = [each for each in self._spill.cursors if self._has_room(each)]
+        budget.charge(len(self._spill.cursors))
+        if queues:
+            self._spill.release(queues, self._release_one)
+            # These orphans hold only the publishers that could overtake them.
+            self._has_new_orphans = False
+        return bool(queues)
+
+    def _has_orphans(self, queue: Queue) -> bool:
+        return self.has_spilled(queue) or _key_of(queue) in self._orphans
+
+    def _release_one(self, record: SpilledPublish) -> bool:
+        for queue in record.kept:
+            self._unspill(queue, record, True)
+        for queue in record.waiting:
+            self._unspill(queue, record, False)
+        budget = self._broker.budget
+        budget.charge(1 + len(record.kept) + len(record.waiting))
+        budget.charge(record.message.cost // BYTES_PER_UNIT)
+        return not budget.is_spent()
+
+    def schedule(self) -> bool:
+        """Continue with the spilled publishes and the orphans, and return whether there are any."""
+        has_work = bool(self._orphans or self._spill.cursors or self._lost)
+        if has_work:
+            self._job.schedule()
+        return has_work
 
     # Orphans.
 
     def queue_deleted(self, queue: Queue) -> None:
-        self._has_new_orphans = self._has_new_orphans or self._parked_bytes(queue) > 0
+        if self.has_spilled(queue):
+            self._lost[queue] = self._broker.now + GRACE_S
+            self._lost_keys[_key_of(queue)] = None
+        if self.has_spilled(queue) or self._parked_bytes(queue) > 0:
+            self._has_new_deletions = True
 
     def add_orphan(self, pending: PendingPublish) -> None:
         key = _key_of(pending.queue)
         if key not in self._orphans:
-            self._orphans[key] = _Orphans(self._broker.now + GRACE_S)
+            self._orphans[key] = _Orphans(self._lost.get(pending.queue, self._broker.now + GRACE_S))
         self._orphans[key].due.append(pending)
         self._has_new_orphans = True
 
@@ -245,14 +385,12 @@ class ParkedPublishes(PublishGate):
         """Continue once the buffers have given up the publishes of deleted queues."""
         cluster = self._broker.cluster
         self._routing = self._last_parked = None
+        self._has_new_deletions = False
         if cluster is None or cluster.gate is None:
             return
-        if self._orphans:
-            self._job.schedule()
-        else:
-            self._has_new_orphans = False
-            if not any(each.parked_count > 0 for each in self._buffers.values()):
-                cluster.gate, self._bytes_by_client, self._queue_sets = None, {}, {}
+        if not (self.schedule() or any(e.parked_count > 0 for e in self._buffers.values())):
+            cluster.gate, self._bytes_by_client, self._queue_sets = None, {}, {}
+            self._held_clients, self._rerouted_clients = {}, {}
         self.changed.notify()
 
     def _successor(self, key: tuple[str, str]) -> tuple[int, int]:
@@ -264,8 +402,8 @@ class ParkedPublishes(PublishGate):
 
     def _is_due(self, key: tuple[str, str]) -> bool:
         orphans = self._orphans.get(key)
-        if orphans is None:
-            return False
+        if orphans is None or key in self._lost_keys:
+            return key in self._lost_keys
         return bool(orphans.due) or orphans.searched_for != self._successor(key)
 
     def reroute(self, budget: Budget) -> bool:
@@ -307,6 +445,7 @@ class ParkedPublishes(PublishGate):
             if queue in served.routed or _has_expired(queue, pending.message, age_ms):
                 continue
             is_replaced = True
+            self._is_rerouting_lost = self._is_rerouting_lost or pending.queue in self._lost
             if queue not in served.rerouted:
                 served.rerouted[queue] = None
                 self._publish(queue, pending.message)
@@ -321,4 +460,6 @@ class _Rerouting(Job):
         self._parked = parked
 
     def step(self, budget: Budget) -> bool:
-        return not self._broker.context.is_cut_off and self._parked.reroute(budget)
+        if self._broker.context.is_cut_off:
+            return False
+        return self._parked.reroute(budget) or self._parked.release(budget)

@@ -117,6 +117,9 @@ class Departure:
 
     def advance(self) -> bool:
         """Advance once the clients are closed, and return whether the node may stop."""
+        if self._stage == CLOSING and self._forwarding.is_releasing():
+            self._request_position = 0
+            return False
         if self._stage == CLOSING and self._flush() and not self._claims.has_unacked_settlements():
             self._enter(QUIET)
         if self._stage == FLUSHED and self._handovers.has_active_leader():

@@ -4,5 +4,6 @@ Output that may have to wait is put into a `Backlog` (backlog.py), and leaves it
 output budget (core/resources/output_budget.py) runs short, the `Spool` (spool.py) writes the oldest
 backlogs to unlinked, encrypted files (files.py). A receiver therefore waits only for its own socket
 and for the disk. link_bodies.py applies this to the messages that links keep for a resend. The
-same files take the input of held publishers (sessions/flow/read_ahead.py).
+same files take the publishes for a silent node (cluster/clients/spill.py), and the input of held
+publishers (sessions/flow/read_ahead.py).
 """

@@ -13,12 +13,14 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.core.resources.alarms import Condition, format_megabytes
+from amqbroker.errors import DiskError
 from amqbroker.management.findings import kinds
 from amqbroker.server.spool.backlog import Backlog, Chunk
-from amqbroker.server.spool.files import Extent, SpoolFiles
+from amqbroker.server.spool.files import CHUNKS_PER_WRITE, Extent, SpoolFiles
 from amqbroker.server.spool.link_bodies import store_link_bodies
 
 if TYPE_CHECKING:
+    from amqbroker.core.cluster_api import PublishGate
     from amqbroker.server.loop.runner import Runner
     from amqbroker.sessions.flow.read_ahead import ReadAhead
     from amqbroker.wire.outbox import Piece
@@ -28,6 +30,7 @@ THREADS: Final = 4
 WRITE_BYTES: Final = 4 * 1024 * 1024
 RETRY_S: Final = 1.0
 NAMED_RECEIVERS_MAX: Final = 5
+SPILLED: Final = "the publishes for an unreachable node"
 
 
 logger = logging.getLogger("amqbroker")
@@ -101,26 +104,44 @@ class Spool:
         self._resume()
 
     def store_input(self, buffer: ReadAhead) -> None:
-        """Begin to move a held connection's input to disk.
-
-        The event loop itself reads it back, a slice at a time and normally from the page cache.
-        """
+        """Begin to move a held connection's input to disk."""
         chunks = [] if self._is_busy else buffer.unspooled_chunks(WRITE_BYTES)
-        if not chunks:
+
+        def on_stored(extents: list[Extent]) -> None:
+            for chunk, (file, offset, length) in zip(chunks, extents, strict=True):
+                buffer.mark_spooled(chunk, partial(file.read, offset, length))
+
+        self._store("the input of held publishers", [[each.data] for each in chunks], on_stored)
+
+    def store_spilled(self, gate: PublishGate) -> None:
+        """Begin to move the publishes that wait behind a silent node's buffer to disk."""
+        parts = [] if self._is_busy else list(islice(gate.unspooled(), CHUNKS_PER_WRITE))
+
+        def on_stored(extents: list[Extent]) -> None:
+            for part, extent in zip(parts, extents, strict=True):
+                part.mark_spooled(partial(_read_spilled, extent))
+            gate.unspooled()
+            gate.changed.notify()
+
+        self._store(SPILLED, [[each.load()] for each in parts], on_stored)
+
+    def _store(
+        self, what: str, pieces: list[list[Piece]], on_stored: Callable[[list[Extent]], None]
+    ) -> None:
+        """Write input that the event loop itself reads back, normally from the page cache."""
+        if not pieces:
             return
 
         def end_write(result: list[Extent] | str) -> None:
             if isinstance(result, str):
-                logger.warning("cannot move the input of held publishers to disk: %s", result)
+                logger.warning("cannot move %s to disk: %s", what, result)
                 self._runner.loop.call_later(RETRY_S, self._resume)
                 return
-            for chunk, (file, offset, length) in zip(chunks, result, strict=True):
-                buffer.mark_spooled(chunk, partial(file.read, offset, length))
+            on_stored(result)
             self._broker.alarms.record_disk_write(sum(extent.length for extent in result))
             self._resume()
 
         self._is_busy, alarms = True, self._broker.alarms
-        pieces: list[list[Piece]] = [[each.data] for each in chunks]
         reserved_bytes = alarms.disk_free_limit + alarms.disk_pending_bytes
         self._run(partial(self._files.write, pieces, reserved_bytes), end_write)
 
@@ -174,6 +195,14 @@ class Spool:
             names = ", ".join(f"{name} ({format_megabytes(size)})" for name, size in largest)
             text = f"unsent output cannot be moved to disk: {self._problem}. It is held for {names}"
             yield kinds.OUTPUT_BLOCKED, "spool", text
+
+
+def _read_spilled(extent: Extent) -> bytes:
+    """Read spilled publishes. An error stops the node, whose clients then learn of the loss."""
+    try:
+        return extent.file.read(extent.offset, extent.length)
+    except OSError as error:
+        raise DiskError(f"cannot read {SPILLED} from the spool: {error.strerror}") from error
 
 
 def _close_later(

@@ -9,57 +9,30 @@ from amqbroker.cluster.clients import parked
 from amqbroker.cluster.clients.parked import GRACE_S
 from amqbroker.management.findings.kinds import LOSS_KINDS
 from amqbroker.management.listings.connections import blocked_reason, connection_state
-from amqbroker.queues.statistics import reasons
+from tests.cluster.clients.floods import (
+    EXHAUSTED,
+    FULL,
+    LARGE,
+    buffered_bytes,
+    confirming,
+    flood,
+    lost_count,
+    shrink_buffers,
+    subscribe,
+)
 from tests.support.cluster.absences import declare_dead, pause, seen, wake
 from tests.support.cluster.access import broker, channel, queue
 from tests.support.cluster.disk_faults import has_logged
 from tests.support.cluster.versions import PREVIOUS_VERSION, run_version
 from tests.support.interpreted import needs_interpreted
-from tests.support.messages import PERSISTENT
 from tests.support.peer import Peer
-
-# The number of large messages that fill a buffer, and its reserve.
-FULL, EXHAUSTED = 4, 10
-LARGE = 10_000
 
 pytestmark = needs_interpreted
 
 
 @pytest.fixture(autouse=True)
-def small_buffers(monkeypatch, cluster):
-    limits = {"LIGHT_BYTES_MAX": 0.25, "PARKED_BYTES_MAX": FULL, "RESERVE_END_BYTES": EXHAUSTED}
-    limits |= {"TINY_BYTES_MAX": 0.1, "TINY_RESERVE_BYTES": 0.5}
-    for name, count in limits.items():
-        monkeypatch.setattr(parked, name, int(count * LARGE))
-
-
-def subscribe(cluster, node="b", name="q", exchange="amq.fanout", key="", **options):
-    ch = channel(cluster, node)
-    ch.declare_queue(name, **options)
-    ch.bind(name, exchange, key)
-    ch.consume(name, no_ack=True)
-    return ch
-
-
-def confirming(cluster):
-    ch = channel(cluster, "c")
-    ch.confirm()
-    return ch
-
-
-def flood(ch, count=3 * FULL, key="q"):
-    bodies = [(b"%d" % number).ljust(LARGE) for number in range(count)]
-    for body in bodies:
-        ch.publish(body, key=key, properties=PERSISTENT)
-    return bodies
-
-
-def lost_count(cluster):
-    return broker(cluster, "c").context.ledger.totals.count(reasons.NODE_LOST)
-
-
-def buffered_bytes(cluster):
-    return broker(cluster, "c").cluster.forwarding._buffers["b"].bytes
+def small_buffers_without_a_spill(monkeypatch, cluster):
+    shrink_buffers(monkeypatch, spill_count=0)
 
 
 # Backpressure.

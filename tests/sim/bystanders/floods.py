@@ -1,7 +1,8 @@
 """Before the deadline, nothing is dropped or deleted, however much is published to a silent node.
 
-If the node stays dead, a message reaches the queue that takes its place, or its publisher is told,
-or it is listed as a loss.
+Unless their disks are full, publishers and healthy subscribers do not wait for it either. If the
+node stays dead, a message reaches the queue that takes its place, or its publisher is told, or it
+is listed as a loss.
 """
 
 from msgspec.structs import replace
@@ -20,6 +21,8 @@ FLOW_COUNT = 8
 BACKLOG_COUNT = 20
 # The number and size of the messages that a heavy and a light publisher send during the silence.
 HEAVY, LIGHT = (60, 400_000), (12, 100)
+# With this many more, a publisher also exceeds what may be in flight before the node is removed.
+EXCESS_COUNT = 30
 ROUTES = ("queue", "queue", "fanout", "headers", "hash", "alternate", "dead letters", "delayed")
 LIFETIMES = ({"durable": True}, {}, {"auto_delete": True}, {"exclusive": True})
 MODES = ("plain", "plain", "hangs up", "confirms", "confirms", "transaction")
@@ -101,6 +104,8 @@ class Flow:
 
     def begin_silence(self):
         self.count_max += (HEAVY if self.is_heavy else LIGHT)[0]
+        if self.is_heavy and not self.is_indirect:
+            self.count_max += EXCESS_COUNT
 
     def step(self):
         is_committing = self.mode == "transaction" and len(self.commits()) < self.count
@@ -126,6 +131,10 @@ class Flow:
     def commits(self):
         return self.publisher.got(Tx.CommitOk)
 
+    def spare_count(self):
+        queue = self._node.broker.vhosts[VHOST].queues[f"{self.name}.spare"]
+        return queue.unclaimed_count() + queue.unacked_count
+
     def declare_again(self):
         self.successor = Reader(self._node, *self._frames)
 
@@ -148,7 +157,9 @@ class Run(runs.Run):
         cluster, random = self.cluster, self.random
         self.faults, self.victim = Faults(self), random.choice(cluster.up())
         small_memory(cluster)
+        self.has_spool = seed % 3 != 0
         for node in cluster.up():
+            node.spool_is_full = not self.has_spool
             limits = node.broker.config.limits
             limits = replace(limits, publish_buffer_bytes_max=random.choice((1 << 20, 1 << 25)))
             node.broker.config = replace(node.broker.config, limits=limits)
@@ -173,9 +184,14 @@ class Run(runs.Run):
                 flow.begin_silence()
         yield from self.faults.wait(seconds - 9.0)
         for flow in self.flows:
-            if flow.mode == "confirms" and flow.is_subscription() and not flow.is_heavy:
+            if flow.is_heavy and not self.has_spool:
+                continue
+            if flow.mode == "confirms" and flow.is_subscription():
                 confirmed = flow.publisher.answers()[Basic.Ack]
                 assert len(confirmed) >= flow.count - 1, f"{flow}: its publisher is stalled"
+            if flow.mode != "transaction" and flow.route in ("fanout", "headers"):
+                count = flow.spare_count()
+                assert count >= flow.count - 1, f"{flow}: its sibling has only {count} messages"
 
     def read_all(self):
         readers = [each for flow in self.flows for each in flow.readers()]

@@ -8,6 +8,7 @@ import gc
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from amqbroker.cluster.clients.outgoing import PendingPublish, PublishBuffer
+from amqbroker.cluster.clients.spill import SpilledPublish
 from amqbroker.cluster.leadership.claims import RECENT_ACK_AGE_MAX_S
 from amqbroker.cluster.leadership.handover import Handover, Resignation
 from amqbroker.cluster.leadership.new_leader import Takeover
@@ -16,6 +17,7 @@ from amqbroker.cluster.replication.catch_up import CatchUp
 from amqbroker.cluster.replication.policies import ReplicaSpec, configured_replicas
 from amqbroker.cluster.transport.messages.claim import RemoteClaim
 from amqbroker.cluster.transport.messages.settle import Settlement
+from amqbroker.core.cluster_api import Spoolable
 from amqbroker.message import ENTRY_OVERHEAD_BYTES, ON_REMOTE_NODE
 from amqbroker.queues.dead_letters.discard import DiscardBatch
 from amqbroker.queues.entry import QueueEntry
@@ -30,6 +32,8 @@ OPAQUE = (type, ModuleType, FunctionType, BuiltinFunctionType, str, bytes, int, 
 # Each of these types represents an operation in progress.
 UNDER_WAY = (
     PendingPublish,
+    SpilledPublish,
+    Spoolable,
     Settlement,
     RemoteClaim,
     Claim,
@@ -43,9 +47,9 @@ UNDER_WAY = (
 )
 
 
-def reachable(node, *omitted):
+def reachable(node):
     """Yield every object reachable from a node, with the path that leads to it."""
-    seen = {id(each) for each in (node, *omitted)}
+    seen = {id(node)}
     wave = [(node, "node")]
     while wave:
         yield from wave
@@ -154,10 +158,11 @@ def check_placements(cluster, gone=frozenset()):
 def check_nothing_is_under_way(cluster):
     """Check that no node has an operation in progress."""
     for node in cluster.up():
-        # These acks are finished, and only wait for their expiry.
-        recent = node.node.broker.cluster.claims._recent_acks
-        assert all(node.node.broker.now - at <= RECENT_ACK_AGE_MAX_S + 1 for at, _ in recent)
-        for thing, path in reachable(node.node, recent):
+        # Finished acks are kept for a while, and must be gone after that.
+        claims, now = node.node.broker.cluster.claims, node.node.broker.now
+        assert all(now - at <= RECENT_ACK_AGE_MAX_S + 1 for at, _ in claims._recent_acks)
+        claims.tick(now + RECENT_ACK_AGE_MAX_S + 1)
+        for thing, path in reachable(node.node):
             assert not isinstance(thing, UNDER_WAY), f"{node.name}: {path}"
             if isinstance(thing, PublishBuffer):
                 assert (thing.bytes, thing._detached_count) == (0, 0), f"{node.name}: {path}"
