@@ -10,7 +10,6 @@ from collections import deque
 from typing import Final, final
 
 from mypy_extensions import i64
-from pamqp.base import Frame
 
 from amqbroker.cluster.clients.session_messages import RemoteSessions
 from amqbroker.core.broker import Broker
@@ -94,7 +93,7 @@ class UncommittedChanges:
             if channel.wait is not wait or channel.client.is_closing():
                 continue
             if self.may_be_undone and wait.frames:
-                channel.deferred_commands[:0] = _repeats(channel, wait.frames)
+                channel.deferred_commands[:0] = _repeats(wait)
                 wait.reply = wait.change.notifications()
                 channel.resume(wait)
             else:
@@ -119,8 +118,9 @@ class UncommittedChanges:
         return ""
 
 
-def _repeats(channel: Channel, frames: list[Frame]) -> list[Method]:
-    """Return the commands that repeat these. A server-named queue that has survived is reused."""
+def _repeats(wait: InDoubt) -> list[Method]:
+    """Return the commands to repeat. A server-named queue that has survived is reused."""
+    channel, frames = wait.channel, wait.frames
     repeats = [Method(channel.number, each) for each in frames]
     for index in reversed(range(len(frames))):
         frame = frames[index]
