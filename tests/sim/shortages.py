@@ -1,7 +1,7 @@
 """A queue that has too few in-sync replicas drops no publish whose publisher cannot be told.
 
 Two nodes stop, and one returns with a slow disk. Meanwhile, the clients of every running node
-publish, with and without confirms.
+publish, with and without confirms, and through queues whose overflow is dead-lettered.
 """
 
 from random import Random
@@ -14,19 +14,24 @@ from tests.support.cluster.replicas import QUORUM, in_sync
 from tests.support.messages import PERSISTENT
 
 ARGUMENTS = ({}, QUORUM, {"x-max-priority": 3}, {"x-max-length": 10**6})
+MODES = ("plain", "confirms", "drop-head", "reject-publish-dlx")
+OVERFLOWING = {"x-max-length": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
 
 
 class Publisher:
-    def __init__(self, cluster, node, has_confirms):
+    def __init__(self, cluster, node, mode):
         self.channel = channel(cluster, node)
-        self.name = f"{node}{has_confirms:d}".encode()
+        self.name, self.key = f"{node} {mode}".encode(), "q"
         self.sent = []
-        if has_confirms:
+        if mode == "confirms":
             self.channel.confirm()
+        elif mode != "plain":
+            self.key = self.name.decode()
+            self.channel.declare_queue(self.key, arguments={**OVERFLOWING, "x-overflow": mode})
 
     def publish(self):
         self.sent.append(b"%s %d" % (self.name, len(self.sent)))
-        self.channel.publish(self.sent[-1], key="q", properties=PERSISTENT)
+        self.channel.publish(self.sent[-1], key=self.key, properties=PERSISTENT)
 
     def accepted(self):
         """Return the bodies without a nack."""
@@ -47,7 +52,7 @@ def play(seed):
     cluster.advance(3.0)
     stopped = random.sample(in_sync(cluster), 2)
     running = [node for node in "abcd" if node not in stopped]
-    publishers = [Publisher(cluster, node, flag) for node in running for flag in (False, True)]
+    publishers = [Publisher(cluster, node, mode) for node in running for mode in MODES]
 
     def publish_for(seconds):
         for _ in range(int(seconds * 5)):
