@@ -59,6 +59,7 @@ class ShovelRewriter(Rewriter):
         self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
         self._address = self._exchange + self._routing_key
         self._addresses_queue = exchange == "" and routing_key is not None
+        self.follows_messages = not (has_queue or self._addresses_queue)
         self._history_entry = (
             b"" if history_entry is None else bytes([TABLE]) + encode_table(history_entry)
         )

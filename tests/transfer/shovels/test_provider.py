@@ -169,6 +169,20 @@ def test_a_message_waits_for_the_destinations_queue_of_the_same_name(sites):
     assert sites.far.get_bodies("in") == numbers(3)
 
 
+@pytest.mark.parametrize("pause_s", [0.0, 2.2])
+def test_a_message_for_that_queue_neither_blocks_nor_repeats_those_for_an_exchange(sites, pause_s):
+    sites.far.declare_queue("out")
+    sites.far.bind("out", "amq.fanout")
+    sites.push(dest_uri=FAR, dest_queue=None)
+    sites.here.bind("in", "amq.fanout")
+    sites.send(sites.here, numbers(5), exchange="amq.fanout")
+    sites.here.publish(b"direct", key="in")
+    sites.advance(pause_s)
+    sites.send(sites.here, numbers(5), exchange="amq.fanout")
+    sites.advance(3.3)
+    assert (sites.far.get_bodies("out"), sites.status.dropped) == (numbers(5) * 2, 1)
+
+
 def test_a_vanished_server_named_queue_does_not_block_a_shovel(sites):
     sites.push(dest_queue=None, dest_exchange="", dest_exchange_key="amq.gen-gone")
     sites.send(sites.here, numbers(3))
