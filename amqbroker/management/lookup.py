@@ -43,6 +43,14 @@ def check_short_string(label: str, text: str) -> None:
         )
 
 
+def check_utf8(label: str, text: str) -> None:
+    """Reject a name with bytes that are not UTF-8, which no AMQP method may contain."""
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise ManagementError(BAD_ARGUMENT, f"the {label} {text!r} is not UTF-8") from None
+
+
 def check_tags(tags: Sequence[str]) -> None:
     """Reject tags that are not valid names."""
     for tag in tags:

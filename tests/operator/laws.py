@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
+import re
 from base64 import b64decode, b64encode
 from collections import Counter
 
@@ -30,7 +31,9 @@ def violations(world, call, before, after):
         effect = rules.LOOKS
     if call.outcome == BROKEN:
         yield 4, f"an internal error: {str(call.output)[:300]}"
-    if after != before and (call.outcome == REFUSED or effect is rules.LOOKS):
+    if stopped := re.search(r"moved so far: ([1-9]\d*)", str(call.output)):
+        yield from _stopped_move(int(stopped[1]), before, after)
+    elif after != before and (call.outcome == REFUSED or effect is rules.LOOKS):
         difference = changes(before.facts(), after.facts())
         law, cause = (1, "looking") if call.outcome == OK else (4, "a refusal")
         yield law, f"{cause} changed: {difference}"
@@ -46,6 +49,13 @@ def violations(world, call, before, after):
         yield from _cut_bodies(world, call, lost)
     if wrong := [each for each in lost if not _may_destroy(call, effect, each, after)]:
         yield 5, f"destroyed {len(wrong)} messages, such as {wrong[0]}"
+
+
+def _stopped_move(count, before, after):
+    """A move that stops is no refusal, but must have changed exactly what it reports."""
+    left = {each[:3] for each in before.messages} - {each[:3] for each in after.messages}
+    if len(left) != count or before.definitions != after.definitions:
+        yield 4, f"a move reported {count} messages: {changes(before.facts(), after.facts())}"
 
 
 def _takes(call):

@@ -127,6 +127,10 @@ class RoundTrips:
             path += "/" + quoted(item["properties_key"])
         outcome, output = request(self._world, "DELETE", path)
         gone = before.definitions.keys() - self._world.snapshot().definitions.keys()
+        if item.get("protected_from_deletion"):
+            if outcome == OK or gone:
+                yield 4, "a protected virtual host was deleted"
+            return
         is_gone = item["name"] in [key[2] for key in gone] if "name" in item else gone
         if outcome != OK or not (is_gone or item.get("component") == "vhost-limits"):
             yield 2, f"cannot be deleted by its listed name: {outcome} {output}"

@@ -124,6 +124,14 @@ def test_a_refused_request_changes_nothing(world):
     assert world.snapshot() == before
 
 
+def test_a_queue_name_that_is_not_utf8_is_refused(world):
+    before, step = world.snapshot(), ["declare_queue", {"vhost": PROD, "name": "\udcff"}]
+    for command in step, ["plan", {"steps": [step]}]:
+        outcome, error = control(world, *command)
+        assert (outcome, error["text"]) == (REFUSED, "the queue name '\\udcff' is not UTF-8")
+    assert world.snapshot() == before
+
+
 def test_an_unchanged_file_is_skipped_on_request(world):
     text = json.dumps({"queues": [{"vhost": PROD, "name": "new"}]}).encode()
     for expected in 200, 404:
