@@ -30,6 +30,7 @@ class CancelledConsumer:
         self._consumer = consumer
         self._tags = tags
         self._replicator = queue.replicator
+        self._stored_count = -1
         # A consumer tag can be used again, so the name includes a delivery tag.
         self._name = f"{channel.next_delivery_tag}.{tags[0] if consumer is None else consumer.tag}"
 
@@ -45,6 +46,9 @@ class CancelledConsumer:
             tags.pop()
         count = len(tags) if self._consumer is None else int(self._consumer.unacked)
         count = min(count, int(channel.unacked.count))
+        if count == self._stored_count:
+            return True
+        self._stored_count = count
         node = channel.client.proxy_for or queue.leader
         record = ConsumerRecord(
             node, channel.client.id, channel.number, self._name, False, 0, "", count
