@@ -26,8 +26,6 @@ class Rewriter:
 
     def __init__(self, is_mandatory: bool) -> None:
         self.is_mandatory = is_mandatory
-        # Whether messages keep their own addresses. One is then not kept if it would block others.
-        self.follows_messages = False
 
     def keeps(self, exchange: str, routing_key: str) -> bool:
         """Return whether a message that was returned from this address must be sent again."""

@@ -30,7 +30,6 @@ from amqbroker.transfer.relay.rewriter import Rewriter
 from amqbroker.transfer.relay.screening import Screening
 from amqbroker.transfer.relay.stream_position import StreamPosition, landmark_digest
 from amqbroker.transfer.relay.traffic import MESSAGE_CHANNEL, OUTBOX_BYTES_MAX, Traffic
-from amqbroker.wire.addresses import encode_address
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.escaped_headers import unescape_headers
 from amqbroker.wire.outbox import Outbox
@@ -350,17 +349,10 @@ class Window(Traffic):
 
     def accept_return(self, exchange: str, routing_key: str) -> bool:
         # A confirm follows, which must not be mistaken for success.
-        if self.rewriter.keeps(exchange, routing_key) and not self._blocks(exchange, routing_key):
+        if self.rewriter.keeps(exchange, routing_key):
             return False
         self.unconfirmed_returns += 1
         return True
-
-    def _blocks(self, exchange: str, routing_key: str) -> bool:
-        """Return whether waiting for this address would delay messages that have another."""
-        address = encode_address(exchange, routing_key)
-        return self.rewriter.follows_messages and any(
-            slot.state != DONE and slot.delivery.address != address for slot in self._slots
-        )
 
     def _is_unanswered(self, sequence: i64) -> bool:
         # A message that was rejected and sent again appears twice in `_published`.

@@ -12,6 +12,7 @@ from amqbroker.queues.context import QueueContext
 from amqbroker.queues.deduplication.link_ids import LinkIdGenerator
 from amqbroker.transfer.relay.rewriter import Rewriter, with_renamed_cc
 from amqbroker.wire import properties
+from amqbroker.wire.addresses import encode_address
 from amqbroker.wire.commands import Delivery
 from amqbroker.wire.tables import ARRAY, TABLE, checked_value_end, encode_table
 
@@ -53,13 +54,13 @@ class ShovelRewriter(Rewriter):
         """
         super().__init__(True)
         self._has_queue = has_queue
-        self._source_queue = source_queue
+        # The address of the source's namesake, until a message has had another one.
+        self._only_address = encode_address("", source_queue)
         # The encoded values are empty if they do not apply.
         self._exchange = b"" if exchange is None else encode_short_string(exchange)
         self._routing_key = b"" if routing_key is None else encode_short_string(routing_key)
         self._address = self._exchange + self._routing_key
         self._addresses_queue = exchange == "" and routing_key is not None
-        self.follows_messages = not (has_queue or self._addresses_queue)
         self._history_entry = (
             b"" if history_entry is None else bytes([TABLE]) + encode_table(history_entry)
         )
@@ -76,12 +77,14 @@ class ShovelRewriter(Rewriter):
 
     def keeps(self, exchange: str, routing_key: str) -> bool:
         # If each message names another queue, waiting for one would stop all the others.
-        is_only_queue = self._addresses_queue or routing_key == self._source_queue
+        is_only_queue = self._addresses_queue or len(self._only_address) > 0
         return self._has_queue or (is_only_queue and names_a_lasting_queue(exchange, routing_key))
 
     def rewrite(self, delivery: Delivery) -> bool:
         if len(self._address) > 0:
             delivery.address = self._new_address(delivery.address)
+        if delivery.address != self._only_address:
+            self._only_address = b""
         if self._addresses_queue:
             delivery.header = with_renamed_cc(delivery.header)
         if self._edits_header:

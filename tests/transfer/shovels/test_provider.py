@@ -169,18 +169,18 @@ def test_a_message_waits_for_the_destinations_queue_of_the_same_name(sites):
     assert sites.far.get_bodies("in") == numbers(3)
 
 
-@pytest.mark.parametrize("pause_s", [0.0, 2.2])
-def test_a_message_for_that_queue_neither_blocks_nor_repeats_those_for_an_exchange(sites, pause_s):
+@pytest.mark.parametrize(("earlier", "prefetch"), [(0, 1000), (5, 1000), (5, 1)])
+def test_a_message_for_that_queue_blocks_none_for_an_exchange(sites, earlier, prefetch):
     sites.far.declare_queue("out")
     sites.far.bind("out", "amq.fanout")
-    sites.push(dest_uri=FAR, dest_queue=None)
+    sites.push(dest_uri=FAR, dest_queue=None, src_prefetch_count=prefetch)
     sites.here.bind("in", "amq.fanout")
-    sites.send(sites.here, numbers(5), exchange="amq.fanout")
+    sites.send(sites.here, numbers(earlier), exchange="amq.fanout")
     sites.here.publish(b"direct", key="in")
-    sites.advance(pause_s)
+    sites.advance(2.2)
     sites.send(sites.here, numbers(5), exchange="amq.fanout")
     sites.advance(3.3)
-    assert (sites.far.get_bodies("out"), sites.status.dropped) == (numbers(5) * 2, 1)
+    assert (sites.far.get_bodies("out"), sites.status.dropped) == (numbers(earlier) + numbers(5), 1)
 
 
 def test_a_vanished_server_named_queue_does_not_block_a_shovel(sites):
