@@ -4,9 +4,19 @@ import argparse
 import logging
 import sys
 import time
+import traceback
 from itertools import count
 
-from tests.operator.run import run
+from tests.operator.run import Violation, run
+
+
+def violations_of(seed, options):
+    """Yield the violations of a run. A crash of the run is one, so that the search continues."""
+    try:
+        yield from run(seed, options.steps, options.cluster)
+    except Exception as error:
+        traceback.print_exc()
+        yield Violation(4, "the run", repr(error), -1, "")
 
 
 def main():
@@ -23,7 +33,7 @@ def main():
     logging.getLogger("amqbroker").propagate = False
     end, seen = time.monotonic() + 60 * options.minutes, set()
     for seed in count(options.first):
-        for each in run(seed, options.steps, options.cluster):
+        for each in violations_of(seed, options):
             # One example of each kind is enough.
             if (kind := (each.law, each.operation, each.text[:24])) not in seen:
                 seen.add(kind)

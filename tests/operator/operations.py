@@ -144,7 +144,9 @@ class Operations:
             plan = ("plan", {"steps": [[name, given]]})
             if name == "apply_definitions" and given.get("allow_message_loss") is True:
                 plan = (name, given | {"dry_run": True})
-            forecast = self._forecast(*control(self._world, *plan))
+            outcome, answer = control(self._world, *plan)
+            assert outcome != BROKEN, f"{plan!a}: {answer}"
+            forecast = self._forecast(outcome, answer)
         outcome, output = control(self._world, name, given)
         vhost, is_dry_run = given.get("vhost") or None, given.get("dry_run") is True
         text = f"{name} {given!r}"

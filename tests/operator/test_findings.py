@@ -15,6 +15,7 @@ PROD, STAGE = VHOSTS
 LARGE = "a/b ü%2F#?"
 GET = {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"}
 LONG = "ü" * 128
+STREAM = {"durable": True, "arguments": {"x-queue-type": "stream"}}
 
 
 @pytest.fixture(scope="module")
@@ -130,6 +131,13 @@ def test_a_queue_name_that_is_not_utf8_is_refused(world):
         outcome, error = control(world, *command)
         assert (outcome, error["text"]) == (REFUSED, "the queue name '\\udcff' is not UTF-8")
     assert world.snapshot() == before
+
+
+def test_the_deletion_of_a_stream_that_must_be_empty_has_a_plan(world):
+    assert world.http("PUT", quoted("queues", PROD, "new"), STREAM)[0] == 201
+    for name, expected in ("new", OK), ("stream", REFUSED):
+        step = ["delete_queue", {"vhost": PROD, "name": name, "if_empty": True}]
+        assert control(world, "plan", {"steps": [step]})[0] == expected
 
 
 def test_an_unchanged_file_is_skipped_on_request(world):
