@@ -16,6 +16,7 @@ from amqbroker.cluster.clients.definition_waits import confirmable_up_to
 from amqbroker.cluster.clients.fates import ClientFates
 from amqbroker.cluster.clients.forwarding import Forwarding
 from amqbroker.cluster.clients.session_messages import RemoteSessions
+from amqbroker.cluster.clients.stored_publishes import StoredPublishes
 from amqbroker.cluster.clients.uncommitted import UncommittedChanges
 from amqbroker.cluster.control_channel import ControlChannel
 from amqbroker.cluster.definitions.deletions import Deletions
@@ -94,6 +95,7 @@ class ClusterComponents(ClusterApi):
         sessions = self.sessions = RemoteSessions(broker, nodes)
         self.forwarding = Forwarding(broker, nodes, led, self.publish_numbers, self.sessions)
         led.replica_count_listener = self.forwarding
+        self.stored_publishes = StoredPublishes(broker, self.forwarding)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)

@@ -1,7 +1,8 @@
 """A queue that has too few in-sync replicas drops no publish whose publisher cannot be told.
 
 Two nodes stop, and one returns with a slow disk. Meanwhile, the clients of every running node
-publish, with and without confirms, and through queues whose overflow is dead-lettered.
+publish, with and without confirms, and through queues whose overflow is dead-lettered. At the
+end, a node is cut off, and is stopped before its last publishes are replicated.
 """
 
 from random import Random
@@ -37,11 +38,35 @@ class Publisher:
         """Return the bodies without a nack."""
         refused, answered = set(), set()
         for _, answer in self.channel.peer.waiting():
+            if not isinstance(answer, Basic.Ack | Basic.Nack):
+                continue
             tag = answer.delivery_tag
             tags = (set(range(1, tag + 1)) if answer.multiple else {tag}) - answered
             answered |= tags
             refused |= tags if isinstance(answer, Basic.Nack) else set()
         return [body for tag, body in enumerate(self.sent, 1) if tag not in refused]
+
+
+def _restart_while_cut_off(cluster, random, publishers):
+    node = random.choice(list("abcd"))
+    publisher = Publisher(cluster, node, "plain")
+    publisher.name += b" cut off"
+    publishers.append(publisher)
+    cluster.cuts = {frozenset((node, other)) for other in "abcd" if other != node}
+    for _ in range(5):
+        publisher.publish()
+        cluster.advance(0.1)
+    cluster.advance(random.choice((0.0, 4.0)))
+    # A real node gives up on its peers too.
+    stopping = cluster.nodes[node]
+    stopping.node.shut_down("shutdown", cluster.now)
+    cluster.advance(random.choice((0.1, 5.0)))
+    stopping.node.stop(cluster.now)
+    cluster.run()
+    stopping.stop()
+    cluster.cuts = set()
+    cluster.nodes[node].start()
+    cluster.advance(5.0)
 
 
 def play(seed):
@@ -75,6 +100,7 @@ def play(seed):
     publish_for(4)
     cluster.nodes[stopped[1]].start()
     cluster.advance(3.0)
+    _restart_while_cut_off(cluster, random, publishers)
     arrived = channel(cluster, queue(cluster, running[0]).leader).get_bodies("q")
     for each in publishers:
         accepted = each.accepted()
