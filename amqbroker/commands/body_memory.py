@@ -1,4 +1,5 @@
-"""Refuses a `get`, `peek` or lease whose response would exceed the memory of the machine.
+"""Refuses a `get`, `peek` or lease whose response would exceed the memory of the machine, and
+a `get` or `peek` of a body whose conversion would pause the node.
 
 The check precedes the request, because even a requeue changes a message. A request that is not
 evidently small therefore reads its messages twice.
@@ -33,6 +34,10 @@ UNMEASURED_BYTES_MAX: Final = 2 * 1024 * 1024
 WORKING_COPIES: Final = 2
 # This fraction of the free memory is left for other work, and for the allocator's overhead.
 MARGIN_DIVISOR: Final = 8
+# A body is converted to JSON in one turn. This is also RabbitMQ 4's default limit for a message.
+SHOWN_BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+# In place of the size of a row whose body exceeds that.
+TOO_LARGE: Final = -1
 
 
 @final
@@ -55,6 +60,15 @@ class _Sizes(FirstMatches):
     def add(self, match: Match) -> None:
         self.by_position[match.position] = self._size_of(match.message)
         super().add(match._replace(message=RELEASED_MESSAGE, entry=None))
+
+
+def too_large_error(queue_name: str) -> ManagementError:
+    return ManagementError(
+        REFUSED,
+        f"a message of queue '{queue_name}' has more than {SHOWN_BODY_BYTES_MAX} bytes, which is "
+        "too much for a response. Nothing was removed: truncate the bodies, or use "
+        "`amqbroker ctl export_messages` or an AMQP client",
+    )
 
 
 def row_bytes(row: list[object]) -> int:
@@ -80,15 +94,17 @@ class BodyMemory:
     ) -> Claim:
         """Claim the memory for the first `count` selected messages, or raise ManagementError.
 
-        `body_bytes_max` is an upper bound for the total size of their bodies.
+        `body_bytes_max` is an upper bound for the total size of their bodies. `size_of` may return
+        TOO_LARGE.
         """
         if body_bytes_max <= UNMEASURED_BYTES_MAX or body_bytes_max <= self.unmeasured_bytes():
             return Claim(0)
         first = _Sizes(count, size_of)
         await run_search(self._runner, Search(self._runner.node.broker, queue, selection, first))
-        return await self.claim_sizes(
-            queue, [first.by_position[each.position] for each in first.matches]
-        )
+        sizes = [first.by_position[each.position] for each in first.matches]
+        if TOO_LARGE in sizes:
+            raise too_large_error(queue.name)
+        return await self.claim_sizes(queue, sizes)
 
     async def claim_sizes(self, queue: Queue, sizes: list[int]) -> Claim:
         """Claim the memory for rows of these sizes, or raise ManagementError."""
@@ -112,7 +128,8 @@ class BodyMemory:
     def unmeasured_bytes(self) -> int:
         """Return the total size of messages that fits, whatever they contain."""
         expansion = (1 + WORKING_COPIES) * EXPANSION_MAX
-        return max(UNMEASURED_BYTES_MAX, self._free_bytes() // MARGIN_DIVISOR // expansion)
+        fitting = self._free_bytes() // MARGIN_DIVISOR // expansion
+        return max(UNMEASURED_BYTES_MAX, min(fitting, SHOWN_BODY_BYTES_MAX))
 
     def _free_bytes(self) -> int:
         used = (resident_bytes() or 0) + sum(each.size for each in self._claims)

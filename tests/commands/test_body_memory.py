@@ -6,6 +6,7 @@ import pytest
 
 from amqbroker import testing
 from amqbroker.commands import body_memory
+from amqbroker.commands.handlers import queues
 from amqbroker.console.client import ControlClient
 from amqbroker.management import actions
 from tests.support.peer import Peer
@@ -68,3 +69,12 @@ def test_a_small_peek_converts_each_message_once(ask, monkeypatch):
     monkeypatch.setattr(actions, "message_row", record)
     rows, _ = ask("peek", count=1000, body_bytes_max=10_000)
     assert (len(rows), rows) == (COUNT, converted)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_body_that_would_pause_the_node_is_returned_only_in_part(ask, monkeypatch, command):
+    monkeypatch.setattr(queues, "SHOWN_BODY_BYTES_MAX", SIZE - 1)
+    monkeypatch.setattr(body_memory, "UNMEASURED_BYTES_MAX", SIZE - 1)
+    rows, response = ask(command)
+    assert (rows, "Nothing was removed: truncate the bodies" in response) == ([], True)
+    assert len(ask(command, count=1000, body_bytes_max=10)[0]) == COUNT

@@ -9,12 +9,20 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from typing import Annotated, Final, final
 
 import anyio
 
 from amqbroker.commands.audit import Subject
-from amqbroker.commands.body_memory import BodyMemory, Claim, row_bytes
+from amqbroker.commands.body_memory import (
+    SHOWN_BODY_BYTES_MAX,
+    TOO_LARGE,
+    BodyMemory,
+    Claim,
+    row_bytes,
+    too_large_error,
+)
 from amqbroker.commands.body_output import WHOLE_BODY
 from amqbroker.commands.cleanup import wait_for_cleanup, wait_for_deletion, wait_for_requeues
 from amqbroker.commands.confirms import NACK_ERROR_TEXT, wait_for_confirms
@@ -239,7 +247,7 @@ class QueueCommands:
                 _READY_MESSAGES,
                 count,
                 min(queue.ready_bytes(), body_bytes_max) if count == 1 else queue.ready_bytes(),
-                lambda message: copies * rows.size_of(message) + len(message.body),
+                partial(rows.shown_size_of, held_copies=copies),
             )
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         is_complete = False
@@ -299,6 +307,8 @@ class QueueCommands:
         queue, rows = actions.find_queue(broker, vhost, name), MessageRows(body_bytes_max, base64)
         if offset is not None or (queue.type.has_offsets and not where):
             found = await self._peek_stream(vhost, name, offset or 0, checked_count(count))
+            if any(rows.is_too_large(each[0]) for each in found):
+                raise too_large_error(name)
             return rows.of(found if state in ("", READY) else [])
         if "state" in where and state:
             raise ManagementError(BAD_ARGUMENT, "give the state either in the filter or beside it")
@@ -307,7 +317,8 @@ class QueueCommands:
         await run_search(self._runner, search := Search(broker, queue, selection, first))
         if first.is_over_size():
             first.matches.clear()
-            rows.claim = await self._memory.claim(queue, selection, count, states.ALL, rows.size_of)
+            size_of = rows.shown_size_of
+            rows.claim = await self._memory.claim(queue, selection, count, states.ALL, size_of)
             first = Excerpts(count, body_bytes_max)
             await run_search(self._runner, search := Search(broker, queue, selection, first))
         # A peek promises only some matches, so the filter's doubts matter only if it finds none.
@@ -368,6 +379,16 @@ class MessageRows:
 
     def size_of(self, message: Message) -> int:
         return row_bytes(self.row((message, False, 0, len(message.body))))
+
+    def is_too_large(self, message: Message) -> bool:
+        return min(len(message.body), self._limit) > SHOWN_BODY_BYTES_MAX
+
+    def shown_size_of(self, message: Message, held_copies: int = 0) -> int:
+        """Return the memory for a message in a peek, or in a get that holds copies of its row."""
+        if self.is_too_large(message):
+            return TOO_LARGE
+        size = self.size_of(message)
+        return held_copies * size + len(message.body) if held_copies else size
 
     def of(self, messages: list[ShownMessage]) -> Rows:
         """Empty `messages` as the rows are taken, so that each body is freed once it is text."""
