@@ -20,8 +20,10 @@ from amqbroker.store.disk import NO_INODES
 
 MEMORY: Final = "memory"
 DISK: Final = "disk"
-# The memory alarm clears once usage has fallen 5% (1/20) below the watermark.
+# The memory alarm clears once usage has fallen 5% (1/20) below the watermark. Paging may be
+# unable to free that much, so it also clears after this many measurements within the watermark.
 MEMORY_HYSTERESIS_DIVISOR: Final = 20
+MEMORY_HYSTERESIS_MEASUREMENTS: Final = 5
 # The alarm's log line blames deduplication ids if they use more than 1/10 of the watermark.
 DEDUPLICATION_SHARE_DIVISOR: Final = 10
 # The disk alarm clears once free space exceeds the limit by 1/10 of the limit.
@@ -60,6 +62,8 @@ class Alarms:
         # The memory and swap space of the machine or container.
         self.memory_total_bytes: i64 = 1 << 60
         self.memory_is_low = False
+        # The number of consecutive measurements that did not exceed the watermark.
+        self._measurements_within: i64 = 0
         # The memory used by the deduplication ids of all queues.
         self.deduplication_bytes: i64 = 0
         # The queue whose deduplication ids use the most memory.
@@ -104,13 +108,15 @@ class Alarms:
         self.accounted_memory_bytes = accounted_bytes
         self.retained_memory_bytes = max(0, resident_bytes - used)
         watermark = self.memory_watermark
+        self._measurements_within = 0 if used > watermark else self._measurements_within + 1
+        has_settled = self._measurements_within >= MEMORY_HYSTERESIS_MEASUREMENTS
         if MEMORY in self.forced_alarms:
             self.memory_is_low = True
         elif watermark == NO_WATERMARK:
             self.memory_is_low = False
         elif used > watermark:
             self.memory_is_low = True
-        elif self.would_clear_without(0):
+        elif has_settled or self.would_clear_without(0):
             self.memory_is_low = False
 
     def used_bytes(self, resident_bytes: i64, accounted_bytes: i64) -> i64:

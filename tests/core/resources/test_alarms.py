@@ -39,6 +39,14 @@ def test_the_memory_alarm_clears_with_hysteresis(alarms: Alarms) -> None:
     assert not alarms.reason()
 
 
+def test_the_memory_alarm_does_not_last_while_the_usage_stays_within_the_watermark(alarms):
+    for resident in 1001, 990, 990, 990, 990, 1001, 990, 990, 990, 990:
+        alarms.measure_memory(resident, 500)
+        assert alarms.reason()
+    alarms.measure_memory(990, 500)
+    assert not alarms.reason()
+
+
 @pytest.mark.parametrize(("free", "reason"), [(GIB, ""), (1000, ""), (999, "low on disk")])
 def test_the_disk_alarm_is_set_below_the_free_space_limit(
     alarms: Alarms, free: int, reason: str
