@@ -95,7 +95,7 @@ class ClusterComponents(ClusterApi):
         sessions = self.sessions = RemoteSessions(broker, nodes)
         self.forwarding = Forwarding(broker, nodes, led, self.publish_numbers, self.sessions)
         led.replica_count_listener = self.forwarding
-        self.stored_publishes = StoredPublishes(broker, self.forwarding)
+        self.stored_publishes = StoredPublishes(broker, nodes, self.forwarding)
         self.commit_checks = CommitChecks(broker, nodes, self.sessions)
         self.capacity_checks = CapacityChecks(broker, self.commit_checks, self.forwarding)
         self.uncommitted_changes = UncommittedChanges(broker, self.sessions)

@@ -73,8 +73,7 @@ class Ticker(TimerTarget):
             # Every deletion that this node has applied is final.
             components.new_leader.orphaned_claims.clear()
             components.uncommitted_changes.resolve()
-            if not (components.is_cut_off() or components.nodes.is_leaving):
-                components.stored_publishes.resend()
+        components.stored_publishes.resend()
         components.lost_writes.tick()
         if self._broker.journal.state.is_seal_revoked:
             report_revoked_seal(components.nodes)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final, final
 
 from amqbroker.cluster.clients.forwarding import Forwarding
+from amqbroker.cluster.membership.nodes import Nodes
 from amqbroker.cluster.transport.packing import Packer, Unpacker
 from amqbroker.core.broker import Broker
 from amqbroker.message import Message
@@ -25,8 +26,9 @@ MESSAGES_PER_RECORD: Final = 1024
 
 @final
 class StoredPublishes:
-    def __init__(self, broker: Broker, forwarding: Forwarding) -> None:
+    def __init__(self, broker: Broker, nodes: Nodes, forwarding: Forwarding) -> None:
         self._broker = broker
+        self._nodes = nodes
         self._forwarding = forwarding
         names = broker.journal.state.by_queue.get(WHOLE_NODE, {})
         own = [each for each in names if each.startswith(RECORD_PREFIX)]
@@ -56,24 +58,21 @@ class StoredPublishes:
             self._broker.log(INFO, text)
 
     def resend(self) -> None:
-        """Resend the next record of each queue that can have a leader. Call this in every tick
-        while the node is in the cluster.
+        """Resend the publishes whose queues can have a leader. That normally precedes the first
+        client, so that no new publish overtakes them.
         """
-        broker, remaining = self._broker, []
-        seen_ids: set[int] = set()
+        broker, nodes, remaining = self._broker, self._nodes, []
+        if not nodes.is_ready or nodes.is_leaving:
+            return
         for number in self._numbers:
             name = f"{RECORD_PREFIX}{number}"
             unpacker = Unpacker(broker.journal.state.get(WHOLE_NODE, name))
-            queue_id = unpacker.number()
-            queue = broker.queues_by_id.get(queue_id)
-            must_wait = queue is not None and not self._forwarding.can_have_leader(queue)
-            if must_wait or queue_id in seen_ids or broker.budget.is_overrun():
+            queue = broker.queues_by_id.get(unpacker.number())
+            if queue is not None and not self._forwarding.can_have_leader(queue):
                 remaining.append(number)
-            else:
-                while queue is not None and unpacker.has_more():
-                    address, header, body = unpacker.blob(), unpacker.blob(), unpacker.blob()
-                    self._forwarding.republish(queue, Message(0, address, 0, header, body, True))
-                    broker.budget.charge(1)
-                broker.journal.put_state(WHOLE_NODE, name, b"")
-            seen_ids.add(queue_id)
+                continue
+            while queue is not None and unpacker.has_more():
+                address, header, body = unpacker.blob(), unpacker.blob(), unpacker.blob()
+                self._forwarding.republish(queue, Message(0, address, 0, header, body, True))
+            broker.journal.put_state(WHOLE_NODE, name, b"")
         self._numbers = remaining
