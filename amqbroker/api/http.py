@@ -152,7 +152,7 @@ class Request:
         Raise 400 for a misspelt name or value, which would make the deletion unconditional.
         """
         for name, value in self.query.items():
-            if name in names and value.lower() not in ("true", "false"):
+            if name in names and value.lower() not in ("true", "false", "0"):
                 raise bad_request(f"{name} must be true or false, not '{value[:40]}'")
             if name not in names and name.lower().startswith("if") and value.lower() != "false":
                 known = f"use {' or '.join(names)}" if names else "this request takes none"

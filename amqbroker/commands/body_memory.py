@@ -1,5 +1,5 @@
-"""Refuses a `get`, `peek` or lease whose response would exceed the memory of the machine, and
-a `get` or `peek` of a body whose conversion would pause the node.
+"""Refuses a `get`, `peek` or lease whose response would exceed the memory of the machine, or
+has a body whose conversion would pause the node.
 
 The check precedes the request, because even a requeue changes a message. A request that is not
 evidently small therefore reads its messages twice.
@@ -101,13 +101,14 @@ class BodyMemory:
             return Claim(0)
         first = _Sizes(count, size_of)
         await run_search(self._runner, Search(self._runner.node.broker, queue, selection, first))
-        sizes = [first.by_position[each.position] for each in first.matches]
-        if TOO_LARGE in sizes:
-            raise too_large_error(queue.name)
-        return await self.claim_sizes(queue, sizes)
+        return await self.claim_sizes(
+            queue, [first.by_position[each.position] for each in first.matches]
+        )
 
     async def claim_sizes(self, queue: Queue, sizes: list[int]) -> Claim:
         """Claim the memory for rows of these sizes, or raise ManagementError."""
+        if TOO_LARGE in sizes:
+            raise too_large_error(queue.name)
         if _count_within(sizes, self._free_bytes()) < len(sizes) and (trim := find_malloc_trim()):
             await anyio.to_thread.run_sync(trim, 0)
         free = self._free_bytes()

@@ -31,7 +31,10 @@ def ask(monkeypatch, tmp_path):
         peer.drop()
 
         def ask(command, **arguments):
-            rows, arguments = [], {"vhost": "/", "name": "q", **COMMANDS[command], **arguments}
+            rows, arguments = (
+                [],
+                {"vhost": "/", "name": "q", **COMMANDS.get(command, {}), **arguments},
+            )
             return rows, str(client.ask(command, arguments, rows.extend))
 
         yield ask
@@ -71,7 +74,7 @@ def test_a_small_peek_converts_each_message_once(ask, monkeypatch):
     assert (len(rows), rows) == (COUNT, converted)
 
 
-@pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.parametrize("command", [*COMMANDS, "lease_messages"])
 def test_a_body_that_would_pause_the_node_is_returned_only_in_part(ask, monkeypatch, command):
     monkeypatch.setattr(queues, "SHOWN_BODY_BYTES_MAX", SIZE - 1)
     monkeypatch.setattr(body_memory, "UNMEASURED_BYTES_MAX", SIZE - 1)

@@ -247,7 +247,7 @@ class QueueCommands:
                 _READY_MESSAGES,
                 count,
                 min(queue.ready_bytes(), body_bytes_max) if count == 1 else queue.ready_bytes(),
-                partial(rows.shown_size_of, held_copies=copies),
+                partial(rows.size_of, held_copies=copies),
             )
         session = self._runner.administer(lambda broker: Session(broker, find_vhost(broker, vhost)))
         is_complete = False
@@ -317,8 +317,7 @@ class QueueCommands:
         await run_search(self._runner, search := Search(broker, queue, selection, first))
         if first.is_over_size():
             first.matches.clear()
-            size_of = rows.shown_size_of
-            rows.claim = await self._memory.claim(queue, selection, count, states.ALL, size_of)
+            rows.claim = await self._memory.claim(queue, selection, count, states.ALL, rows.size_of)
             first = Excerpts(count, body_bytes_max)
             await run_search(self._runner, search := Search(broker, queue, selection, first))
         # A peek promises only some matches, so the filter's doubts matter only if it finds none.
@@ -377,17 +376,14 @@ class MessageRows:
         self._base64 = base64
         self.claim: Claim | None = None
 
-    def size_of(self, message: Message) -> int:
-        return row_bytes(self.row((message, False, 0, len(message.body))))
-
     def is_too_large(self, message: Message) -> bool:
         return min(len(message.body), self._limit) > SHOWN_BODY_BYTES_MAX
 
-    def shown_size_of(self, message: Message, held_copies: int = 0) -> int:
-        """Return the memory for a message in a peek, or in a get that holds copies of its row."""
+    def size_of(self, message: Message, held_copies: int = 0) -> int:
+        """Return the memory for a message, or TOO_LARGE. A get holds copies of its row."""
         if self.is_too_large(message):
             return TOO_LARGE
-        size = self.size_of(message)
+        size = row_bytes(self.row((message, False, 0, len(message.body))))
         return held_copies * size + len(message.body) if held_copies else size
 
     def of(self, messages: list[ShownMessage]) -> Rows:
