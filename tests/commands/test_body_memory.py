@@ -14,7 +14,8 @@ from tests.support.polling import WAIT_S
 from tests.support.sockets import SocketTransport
 
 COUNT, SIZE = 30, 100_000
-COMMANDS = {"peek": {}, "get": {"ack": True}}
+COMMANDS = ("peek", "get")
+ARGUMENTS = {"peek": {}, "get": {"ack": True}, "lease_messages": {"return_after_s": 60}}
 
 
 @pytest.fixture
@@ -33,7 +34,7 @@ def ask(monkeypatch, tmp_path):
         def ask(command, **arguments):
             rows, arguments = (
                 [],
-                {"vhost": "/", "name": "q", **COMMANDS.get(command, {}), **arguments},
+                {"vhost": "/", "name": "q", **ARGUMENTS[command], **arguments},
             )
             return rows, str(client.ask(command, arguments, rows.extend))
 
@@ -74,7 +75,7 @@ def test_a_small_peek_converts_each_message_once(ask, monkeypatch):
     assert (len(rows), rows) == (COUNT, converted)
 
 
-@pytest.mark.parametrize("command", [*COMMANDS, "lease_messages"])
+@pytest.mark.parametrize("command", ARGUMENTS)
 def test_a_body_that_would_pause_the_node_is_returned_only_in_part(ask, monkeypatch, command):
     monkeypatch.setattr(queues, "SHOWN_BODY_BYTES_MAX", SIZE - 1)
     monkeypatch.setattr(body_memory, "UNMEASURED_BYTES_MAX", SIZE - 1)
