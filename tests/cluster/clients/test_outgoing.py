@@ -14,7 +14,7 @@ from amqbroker.cluster.transport.packets import Packet, PacketReader
 from amqbroker.cluster.transport.packing import PacketError
 from amqbroker.cluster.transport.peer_link import PeerLink
 from amqbroker.message import Message
-from amqbroker.queues.limits.admission import RESENT
+from amqbroker.queues.limits.admission import IGNORE_LIMITS, RESENT
 from amqbroker.sessions.remote.confirms import ChannelPublisher
 from amqbroker.sessions.transactions.buffer import Transaction
 from tests.support.node import MemoryNode
@@ -238,7 +238,8 @@ def test_a_leader_that_is_silent_for_a_second_no_longer_delays_confirms_for_othe
 def test_a_queue_with_too_few_replicas_delays_only_its_own_confirms(publishing):
     for name in "qr":
         publishing.publish(name)
-    publishing.publish("q", publisher=False)
+    # This is a dead letter that can wait in its source.
+    publishing.kept[publishing.publish("q", publisher=False)].flags = IGNORE_LIMITS
     outgoing, queue_id = publishing.outgoing, publishing.queues["q"].id
     assert [refused.number for refused in outgoing.set_too_few_replicas(queue_id, True)] == [3]
     assert outgoing.acked_up_to() == 1

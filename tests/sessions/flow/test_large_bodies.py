@@ -219,6 +219,8 @@ def test_a_sender_that_obeys_connection_blocked_is_neither_closed_nor_waited_for
     assert measure(node, 2 * WATERMARK)
     obedient, other = Sender(node, 20), Sender(node, 20)
     for _ in range(STALLED_CHECKS + 2):
+        # Without these peaks, the alarm would end by itself.
+        assert measure(node, 2 * WATERMARK)
         assert measure(node, WATERMARK - WATERMARK // 20)
         other.send()
         node.advance(1.0)
