@@ -52,7 +52,7 @@ def replicate(cluster, name):
 
 
 @pytest.mark.long
-def test_an_at_most_once_dead_letter_is_dropped_below_min_in_sync():
+def test_an_at_most_once_dead_letter_is_stored_below_min_in_sync_while_others_wait():
     cluster = MemoryCluster()
     declared(cluster, "a", "dead")
     declared(cluster, "a", "hasty", **TO_DEAD, **{"x-dead-letter-strategy": "at-most-once"})
@@ -65,7 +65,7 @@ def test_an_at_most_once_dead_letter_is_dropped_below_min_in_sync():
         ch.reject(tag, requeue=False)
     cluster.advance(3.0)
     start_b_and_c(cluster)
-    assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"q"], [])
+    assert (ch.get_bodies("dead"), ch.get_bodies("hasty")) == ([b"hasty", b"q"], [])
 
 
 def test_dead_letters_wait_for_a_leaderless_queue_with_reject_publish_dlx():
