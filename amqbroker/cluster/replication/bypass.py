@@ -1,7 +1,8 @@
 """Lets a leader confirm without one late mirror, once the register says so.
 
     late      the mirror has not stored a write in time (membership/lag.py), or is disconnected
-    record    the leader writes the mirror's id into the register, by compare-and-set
+    record    the leader writes the mirror's id into the register, by compare-and-set, and the other
+              replicas store their copies of it
     bypass    the queues that keep enough other replicas confirm and deliver without that mirror
     repay     it has kept up for HOLD_S, so confirms wait for it again
     erase     it has stored all that was confirmed without it, and the leader erases the entry
@@ -24,6 +25,7 @@ from amqbroker.cluster.membership.laggards import Laggards
 from amqbroker.cluster.membership.nodes import BYPASS_REPLICAS_MIN
 from amqbroker.cluster.membership.register import Register
 from amqbroker.cluster.replication.leader import QueueLeaders
+from amqbroker.cluster.transport import protocol
 from amqbroker.cluster.transport.unstored import UnstoredBytes
 from amqbroker.core.broker import Broker
 
@@ -60,6 +62,9 @@ class Bypass:
         self._paused_until = 0.0
         # A write that was based on this count may still succeed, and change the entry.
         self._doubtful_count = -1
+        # The positions that the other mirrors and this node must store to have the entry, or 0.
+        self._relayed_position: i64 = 0
+        self._saved_position: i64 = 0
         # The journal position at which the last bypass ended.
         self._end_position: i64 = 0
         self._began_at = 0.0
@@ -162,13 +167,31 @@ class Bypass:
         is_recorded = entry == wanted and leaders.debtor in ("", wanted) and not is_doubtful
         if leaders.bypassed_node and not (is_recorded and wanted):
             self._end(now)
-        if wanted and is_recorded and (leaders.bypassed_node or not self._may_be_replaced()):
+        if not (wanted and is_recorded):
+            self._relayed_position = 0
+        if wanted and is_recorded and (leaders.bypassed_node or self._may_begin(wanted)):
             self._omit(wanted, now)
         elif leaders.debtor and self._has_repaid(leaders.debtor):
             leaders.debtor = ""
         needed = leaders.debtor or wanted
         if entry != needed or (needed and is_doubtful):
             self._record(register, needed, now)
+
+    def _may_begin(self, late: str) -> bool:
+        """Return whether the disks that confirm without a mirror also have its entry.
+
+        Without that copy, they could not show that a reverted register has lost the entry.
+        """
+        journal, counts = self._broker.journal, self._leaders.dispensable_counts
+        links = [e for e in self._nodes.connections.values() if e.id in counts and e.id != late]
+        if self._relayed_position == 0:
+            self._relayed_position = journal.position
+            self._saved_position = journal.barrier_position()
+            for link in links:
+                link.send(protocol.STORAGE_ACK_REQUEST, b"")
+        is_relayed = all(each.peer_stored_position >= self._relayed_position for each in links)
+        is_saved = journal.synced_position >= self._saved_position
+        return is_relayed and is_saved and not self._may_be_replaced()
 
     def _may_be_replaced(self) -> bool:
         """Return whether the controller may have chosen a successor without seeing the entry."""

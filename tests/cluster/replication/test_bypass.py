@@ -66,6 +66,20 @@ def test_a_late_mirror_delays_no_confirm_and_no_delivery(fault, late, leader):
     assert max(publisher.longest_wait(since), worker.longest_wait(since)) < STALL_S
 
 
+@pytest.mark.parametrize("node", "bd")
+def test_a_bypass_begins_only_when_the_other_replicas_have_its_entry_on_disk(node):
+    """Otherwise a crash and a reverted register would let the bypassed mirror lead."""
+    cluster = Cluster()
+    cluster.late, cluster.without_register = {("b", "c")}, {"b"}
+    assert not cluster.publish()
+    cluster.slow_disks, cluster.without_register = {node}, set()
+    cluster.wait(0.4)
+    assert (len(cluster.register.bypasses), cluster.confirmed) == (1, [])
+    cluster.slow_disks = set()
+    cluster.wait(0.2)
+    assert cluster.confirmed == [0]
+
+
 @pytest.mark.long
 def test_a_controller_that_is_replaced_during_a_pause_answers_its_clients():
     cluster, _ = busy_cluster("c", "b")
