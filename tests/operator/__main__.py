@@ -15,6 +15,7 @@ def violations_of(seed, options):
     try:
         yield from run(seed, options.steps, options.cluster)
     except Exception as error:
+        # Any failure is reported, and makes the exit code 1.
         traceback.print_exc()
         yield Violation(4, "the run", repr(error), -1, "")
 

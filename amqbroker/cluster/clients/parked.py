@@ -172,7 +172,7 @@ class ParkedPublishes(PublishGate):
         # The deleted queues that have spilled publishes, each with the end of its grace period.
         self._lost: dict[Queue, float] = {}
         self._lost_keys: dict[tuple[str, str], None] = {}
-        # Whether another queue has taken any of their messages.
+        # Whether any message of a queue in `_lost` has been rerouted.
         self._is_rerouting_lost = False
         self._last_parked: PendingPublish | None = None
         self._routing: Routing | None = None

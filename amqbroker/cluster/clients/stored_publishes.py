@@ -36,7 +36,7 @@ class StoredPublishes:
         self._numbers = sorted([int(each.removeprefix(RECORD_PREFIX)) for each in own])
 
     def store(self) -> None:
-        """Store the publishes, as the node stops."""
+        """Write the unreplicated publishes to state records. Call this during a clean stop."""
         by_queue: dict[Queue, list[Message]] = {}
         for each in self._forwarding.buffered():
             has_publisher = each.publisher is not None and not each.is_refused

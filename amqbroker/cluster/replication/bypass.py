@@ -178,7 +178,7 @@ class Bypass:
             self._record(register, needed, now)
 
     def _may_begin(self, late: str) -> bool:
-        """Return whether the disks that confirm without a mirror also have its entry.
+        """Return whether the leader and its other mirrors have stored the bypass entry.
 
         Without that copy, they could not show that a reverted register has lost the entry.
         """
