@@ -128,10 +128,15 @@ class Alarms:
         has_disk_alarm = self.is_disk_low_or_full() or bool(self.nodes_low_on_disk)
         return self.memory_is_low and MEMORY not in self.forced_alarms and not has_disk_alarm
 
+    def excess_memory_bytes(self) -> i64:
+        """Return by how much the latest measurement exceeds the watermark."""
+        used = self.used_bytes(self.memory_bytes, self.accounted_memory_bytes)
+        return used - self.memory_watermark
+
     def would_clear_without(self, size: i64) -> bool:
-        """Return whether freeing `size` bytes would end the memory alarm."""
-        used = self.used_bytes(self.memory_bytes, self.accounted_memory_bytes) - size
-        return used <= self.memory_watermark - self.memory_watermark // MEMORY_HYSTERESIS_DIVISOR
+        """Return whether freeing `size` bytes would end the memory alarm at once."""
+        margin = self.memory_watermark // MEMORY_HYSTERESIS_DIVISOR
+        return self.excess_memory_bytes() + margin <= size
 
     def record_freed_garbage(self, size: i64) -> None:
         """Count the memory of collected garbage as retained by the allocator."""

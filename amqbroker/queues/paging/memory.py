@@ -202,6 +202,8 @@ class Memory:
         self.is_evicting_unacked = False
         # Set during a memory alarm, and while a large body lacks memory (flow/large_bodies.py).
         self.is_scarce = False
+        # Set during a memory alarm that would end without the messages.
+        self.sustains_alarm = False
         self.is_disk_low = False  # If set, `spilling_lines` wait, and free nothing.
         self.huge_read_count = 0  # The reads from disk during which large uploads pause.
         # The lines to page out next: the estimated number of held messages, by line id.
@@ -303,6 +305,8 @@ class Memory:
         that they must leave while memory is scarce.
         """
         size = self.bytes - self.writing_bytes - self.unacked_writing_bytes
+        if self.sustains_alarm:
+            return size + self.bytes_max
         return size + self.bytes_max * 3 // 4 if self.is_scarce else size
 
     def needs_paging(self) -> bool:
