@@ -250,17 +250,27 @@ def a_leader_loses_its_mirror_in_the_turn_of_a_publish(_seed=0):
     assert found == [b"1"] or not is_confirmed, "confirmed and lost"
 
 
-def a_deposed_controller_reads_a_declaration(_seed=0):
-    """Controller `a` resumes after a freeze, and reads a declaration before the register."""
-    cluster = MemoryCluster()
-    ch = channel(cluster, "a")
-    cluster.hung = {"a"}
-    cluster.advance(6.0)
-    ch.peer.send(ch.number, commands.Queue.Declare(queue="q", durable=True))
-    cluster.wake()
-    cluster.advance(6.0)
-    is_declared = has_received(ch, commands.Queue.DeclareOk)
-    assert channel(cluster, "b").queue_exists("q") or not is_declared, "declared and gone"
+def a_controller_is_deposed_during_a_declaration(_seed=0):
+    """Controller `a` reads a declaration just before a freeze, or after it but before the register.
+
+    A controller that has just woken makes no change, so only the first leaves one uncommitted.
+    """
+    for is_read_before in True, False:
+        cluster = MemoryCluster()
+        ch = channel(cluster, "a")
+        declaration = commands.Queue.Declare(queue="q", durable=True)
+        if is_read_before:
+            cluster.late = {("a", "b"), ("a", "c")}
+            ch.send(declaration)
+        cluster.hung = {"a"}
+        cluster.advance(6.0)
+        if not is_read_before:
+            ch.peer.send(ch.number, declaration)
+        cluster.late = set()
+        cluster.wake()
+        cluster.advance(6.0)
+        is_declared = has_received(ch, commands.Queue.DeclareOk)
+        assert channel(cluster, "b").queue_exists("q") or not is_declared, "declared and gone"
 
 
 # Each break (breaks.py), with the scripted run that detects it.
@@ -275,5 +285,5 @@ SCRIPTED = {
     "take-gaps": a_new_leader_starts_between_two_publishes,
     "forget-recent-origins": a_leader_dies_while_a_mirror_gets_messages_that_were_in_flight,
     "lose-a-turn": a_leader_loses_its_mirror_in_the_turn_of_a_publish,
-    "promise-uncommitted": a_deposed_controller_reads_a_declaration,
+    "promise-uncommitted": a_controller_is_deposed_during_a_declaration,
 }
