@@ -62,7 +62,8 @@ class Bypass:
         self._paused_until = 0.0
         # A write that was based on this count may still succeed, and change the entry.
         self._doubtful_count = -1
-        # The positions that the other mirrors and this node must store to have the entry, or 0.
+        # The journal positions that the other mirrors and this node must sync before a bypass
+        # begins. `_relayed_position` is 0 while no bypass is pending.
         self._relayed_position: i64 = 0
         self._saved_position: i64 = 0
         # The journal position at which the last bypass ended.
@@ -180,7 +181,7 @@ class Bypass:
     def _may_begin(self, late: str) -> bool:
         """Return whether the leader and its other mirrors have stored the bypass entry.
 
-        Without that copy, they could not show that a reverted register has lost the entry.
+        If ZooKeeper is later restored to an older state, their copies reveal the missing entry.
         """
         journal, counts = self._broker.journal, self._leaders.dispensable_counts
         links = [e for e in self._nodes.connections.values() if e.id in counts and e.id != late]

@@ -380,7 +380,7 @@ class MessageRows:
         return min(len(message.body), self._limit) > SHOWN_BODY_BYTES_MAX
 
     def size_of(self, message: Message, held_copies: int = 0) -> int:
-        """Return the bytes of memory needed to return a message, or TOO_LARGE."""
+        """Return the memory that a message needs in a response, in bytes, or TOO_LARGE."""
         if self.is_too_large(message):
             return TOO_LARGE
         size = row_bytes(self.row((message, False, 0, len(message.body))))

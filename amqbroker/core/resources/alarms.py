@@ -129,12 +129,12 @@ class Alarms:
         return self.memory_is_low and MEMORY not in self.forced_alarms and not has_disk_alarm
 
     def excess_memory_bytes(self) -> i64:
-        """Return by how much the latest measurement exceeds the watermark."""
+        """Return the memory in use minus the watermark. It is negative below the watermark."""
         used = self.used_bytes(self.memory_bytes, self.accounted_memory_bytes)
         return used - self.memory_watermark
 
     def would_clear_without(self, size: i64) -> bool:
-        """Return whether freeing `size` bytes would end the memory alarm at once."""
+        """Return whether freeing `size` bytes would clear the memory alarm immediately."""
         margin = self.memory_watermark // MEMORY_HYSTERESIS_DIVISOR
         return self.excess_memory_bytes() + margin <= size
 

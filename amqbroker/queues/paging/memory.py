@@ -202,7 +202,7 @@ class Memory:
         self.is_evicting_unacked = False
         # Set during a memory alarm, and while a large body lacks memory (flow/large_bodies.py).
         self.is_scarce = False
-        # Set during a memory alarm that would end without the messages.
+        # Whether paging out all messages would clear the current memory alarm.
         self.sustains_alarm = False
         self.is_disk_low = False  # If set, `spilling_lines` wait, and free nothing.
         self.huge_read_count = 0  # The reads from disk during which large uploads pause.
