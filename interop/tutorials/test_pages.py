@@ -89,7 +89,8 @@ def test_a_job_that_always_fails_blocks_no_other_and_is_kept(library, tmp_path):
             for body in (b"\xff", b"good"):
                 channel.basic_publish("", "jobs", body)
         worker.expect("finished good")
-        wait_until(lambda: broker.messages("jobs.failed"), "the job is dead-lettered", WAIT_S)
+        # A dead letter leaves its queue only when the target has stored it.
+        wait_until(lambda: broker.queues()["jobs"] == 0, "the job is dead-lettered", WAIT_S)
         assert broker.queues() == {"jobs": 0, "jobs.failed": 1}
         assert worker.process.poll() is None
 
