@@ -323,13 +323,15 @@ def bindings(run: Run, count: int) -> None:
 
 
 def partitions(run: Run, count: int) -> None:
-    """Delete an exchange with full partitions, and one to which many bindings lead."""
+    """Fill and delete a partitioned exchange, and delete one to which many bindings lead."""
     client = run.client
     arguments = {"x-partitions": 1000}
     partitioned = Exchange.Declare(0, "p", "x-consistent-hash", durable=True, arguments=arguments)
     run.measure("declare 1,000 partitions", lambda: client.call(partitioned))
     keyed = [message(str(i), "p") for i in range(count)]
     run.measure("publish with distinct keys", lambda: send(client, keyed))
+    purges = (Queue.Purge(0, f"p-{i}", True) for i in range(arguments["x-partitions"]))
+    run.measure("purge the partitions", lambda: send(client, purges))
     run.measure("delete the partitions", lambda: client.call(Exchange.Delete(0, "p")))
     send(client, [Exchange.Declare(0, "x", durable=True, nowait=True)])
     binds = (Exchange.Bind(0, "x", "amq.direct", f"k{i}", True) for i in range(count))
