@@ -44,6 +44,8 @@ TERM_BITS: Final = 40
 
 # The number of body bytes that the checksum in a message's ref covers (transfer/selection.py).
 REF_BODY_BYTES: Final = 4096
+# From this size, glibc maps each allocation separately. It accepts no higher threshold.
+HUGE_BODY_BYTES: Final = 32 * 1024 * 1024
 
 # Per-object memory overhead, measured on CPython 3.11 with compiled classes.
 MESSAGE_OVERHEAD_BYTES: Final = 190

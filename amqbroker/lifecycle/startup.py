@@ -73,6 +73,7 @@ from amqbroker.lifecycle.reload import ConfigReader, ConfigReloader
 from amqbroker.lifecycle.reload_commands import ConfigCommands
 from amqbroker.lifecycle.shutdown import CLOSE_TIMEOUT_S, stop_serving
 from amqbroker.lifecycle.startup_checks import pause_links_of_a_copy, warn_about_guest
+from amqbroker.message import HUGE_BODY_BYTES
 from amqbroker.node import Node
 from amqbroker.queues.paging.memory import THREADED_READ_BYTES
 from amqbroker.server import installation, logs
@@ -128,8 +129,6 @@ M_ARENA_MAX: Final = -8
 # and half for 16 MiB messages. server/resources/monitor.py still returns unused memory within
 # seconds.
 TRIM_THRESHOLD_BYTES: Final = 64 * 1024 * 1024
-# The largest mmap threshold that glibc accepts.
-MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
 
 
 def run(
@@ -538,7 +537,7 @@ def keep_freed_memory() -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
     if mallopt is not None:
         mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)
-        mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        mallopt(M_MMAP_THRESHOLD, HUGE_BODY_BYTES)
         mallopt(M_ARENA_MAX, 1)
 
 

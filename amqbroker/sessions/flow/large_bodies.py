@@ -22,10 +22,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, final
 
 from amqbroker.errors import RESOURCE_ERROR, ConnectionException
-from amqbroker.message import Message
+from amqbroker.message import HUGE_BODY_BYTES, Message
 from amqbroker.runtime.timers import Timer, TimerTarget
 from amqbroker.sessions.flow.blocking import block_publisher
-from amqbroker.wire.parser import HUGE_BODY_BYTES
 
 if TYPE_CHECKING:
     from amqbroker.core.broker import Broker
@@ -45,7 +44,7 @@ STALLED_CHECKS: Final = 10
 # Credit exceeds the reservation by this factor, because other channels may interleave messages.
 CREDIT_FACTOR: Final = 2
 # The copies of a body that exist while it is joined or recovered from the journal, or while it is
-# encrypted. A read from a segment needs one less, which leaves room for later queues.
+# encrypted. Reading a huge body from a segment needs one less, which leaves room for later queues.
 COPIES: Final = 2
 ENCRYPTED_COPIES: Final = 3
 # Reservations and reads from disk leave this fraction of the machine's memory free.

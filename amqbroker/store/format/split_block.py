@@ -11,8 +11,11 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import Final, final
 
-# Smaller blocks are not split.
-SPLIT_BYTES_MIN: Final = 4 * 1024 * 1024
+from amqbroker.message import HUGE_BODY_BYTES
+
+# A smaller block is in the heap. Shrinking it there would leave a hole that is slightly too small
+# for the next block, so that the process would grow with each read.
+SPLIT_BYTES_MIN: Final = HUGE_BODY_BYTES
 # The body must begin within this many bytes.
 HEAD_BYTES_MAX: Final = 1024 * 1024
 

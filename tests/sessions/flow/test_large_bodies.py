@@ -10,6 +10,7 @@ from pamqp import body, commands, header
 from pamqp.frame import marshal
 
 from amqbroker.core.resources.memory_usage import MemoryUsage
+from amqbroker.message import HUGE_BODY_BYTES
 from amqbroker.server.resources import monitor
 from amqbroker.server.resources.monitor import with_swap_bytes
 from amqbroker.sessions.flow.large_bodies import (
@@ -18,7 +19,7 @@ from amqbroker.sessions.flow.large_bodies import (
     READ_WAIT_S_MAX,
     STALLED_CHECKS,
 )
-from amqbroker.wire.parser import HUGE_BODY_BYTES, Parser
+from amqbroker.wire.parser import Parser
 from tests.support.client import publish
 from tests.support.links.sites import LOCAL, Sites
 from tests.support.queues.paging import PagingNode
