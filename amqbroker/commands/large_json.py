@@ -18,11 +18,12 @@ from amqbroker.server.loop.time_slices import collect
 # A shorter document is parsed at once, in a few milliseconds.
 LARGE_BYTES_MIN: Final = 256 * 1024
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
-# Matches JSON that may have a lone surrogate, but not the pair that stands for an emoji.
-_UNPAIRED_SURROGATE: Final = re.compile(
+# These match JSON that may have a lone surrogate, but not the pair that stands for an emoji. As one
+# pattern, they would have no literal prefix, which makes a search six times slower.
+_ESCAPED_SURROGATE: Final = re.compile(
     rb"\\u[dD](?:[89abAB]..(?!\\u[dD][c-fC-F])|[c-fC-F](?<!\\u[dD][89abAB]..\\u..))"
-    rb"|\xed[\xa0-\xbf]"
 )
+_ENCODED_SURROGATE: Final = re.compile(rb"\xed[\xa0-\xbf]")
 _DECODER: Final = json.JSONDecoder()
 
 # A parser that yields where it may be interrupted, and returns a value and the position after it.
@@ -39,7 +40,7 @@ def parse_small_json(data: bytes) -> object:
 
 
 def _encodable(value: object, data: bytes) -> object:
-    if _UNPAIRED_SURROGATE.search(data):
+    if _ESCAPED_SURROGATE.search(data) or _ENCODED_SURROGATE.search(data):
         try:
             json.dumps(value, ensure_ascii=False).encode("utf-8", "surrogateescape")
         except UnicodeEncodeError:

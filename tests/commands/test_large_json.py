@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.commands import large_json
-from amqbroker.commands.large_json import parse_json
+from amqbroker.commands.large_json import LoneSurrogateError, parse_json
 from amqbroker.server.loop import time_slices
 
 NAMES = st.sampled_from(["", "a", "é", '"]}', "\\"])
@@ -45,6 +45,17 @@ def test_a_valid_document_has_its_value(value, indent, encoding):
 def test_an_invalid_document_is_refused_with_a_position(text):
     with pytest.raises(ValueError, match=r"line 1 column \d+"):
         parse(text)
+
+
+@pytest.mark.parametrize("is_escaped", [False, True])
+def test_a_lone_surrogate_is_refused_but_an_emoji_is_text(is_escaped):
+    def parsed(value):
+        text = json.dumps([value], ensure_ascii=is_escaped)
+        return anyio.run(parse_json, text.encode("utf-8", "surrogatepass"))
+
+    assert parsed("한 😀") == ["한 😀"]
+    with pytest.raises(LoneSurrogateError):
+        parsed("a\ud800")
 
 
 def test_other_tasks_run_between_the_elements_of_a_nested_array(monkeypatch):
