@@ -844,12 +844,13 @@ def test_a_node_with_an_incompatible_protocol_version_is_refused(pair, watched):
 
 
 def test_a_node_with_a_duplicate_name_is_refused_and_exits(pair, watched):
-    start = len(watched.lines)
     double = pair.start("a again", node="a", wait=False)
     assert double.wait() == 1
     (line,) = [each for each in double.lines if "there are two nodes with the name 'a'" in each]
     assert "cluster.node must be unique" in line
-    watched.expect_log("refused: there are two nodes with the name 'a'", start)
+    # It exits at the first refusal, which may come from either member.
+    refusal = "refused: there are two nodes with the name 'a'"
+    wait_until(lambda: any(pair.nodes[each].find_log(refusal) for each in "ab"), "it is logged")
 
 
 def test_a_node_with_the_wrong_secret_logs_one_refusal(pair, watched):
