@@ -18,8 +18,8 @@ from amqbroker.server.loop.time_slices import collect
 # A shorter document is parsed at once, in a few milliseconds.
 LARGE_BYTES_MIN: Final = 256 * 1024
 _WHITESPACE: Final = re.compile(r"[ \t\n\r]*")
-# These match JSON that may have a lone surrogate, but not the pair that stands for an emoji. As one
-# pattern, they would have no literal prefix, which makes a search six times slower.
+# Possible lone surrogates, as JSON escapes and as UTF-8. Valid escaped pairs do not match.
+# Keep the patterns separate: `re` searches much faster for a pattern with a literal prefix.
 _ESCAPED_SURROGATE: Final = re.compile(
     rb"\\u[dD](?:[89abAB]..(?!\\u[dD][c-fC-F])|[c-fC-F](?<!\\u[dD][89abAB]..\\u..))"
 )
