@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, final
 from amqbroker.bench.connections import BenchError, Connection
 from amqbroker.bench.traffic import Arrivals, Consumer, Meter, Publisher
 from amqbroker.message import MESSAGE_OVERHEAD_BYTES
+from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.relay.scripts import Script, check_queue
 from amqbroker.transfer.relay.spec import Peer
 from amqbroker.transfer.relay.traffic import OUTBOX_BYTES_MAX, Traffic
@@ -242,12 +243,20 @@ class Run:
         await self._close_all()
 
     def _declare(self) -> Script[None]:
-        arguments: FieldTable = {"x-queue-type": self.load.queue_type}
+        """Declare the queue. Its arguments override the policies that would connect it to others.
+
+        Neither amqbroker nor RabbitMQ federates a queue that has an internal purpose.
+        """
+        arguments: FieldTable = {"x-queue-type": self.load.queue_type, INTERNAL_PURPOSE: "bench"}
         if self.load.queue_type == "stream":
             arguments["x-max-length-bytes"] = 2 * BACKLOG_BYTES_MAX
             arguments["x-stream-max-segment-size-bytes"] = 32 * MIB
         else:
             arguments["x-expires"] = int(1000 * (self.load.seconds + EXPIRY_S))
+            # A dead letter that returns to its queue is dropped as a cycle. An unroutable one could
+            # reach an alternate exchange.
+            arguments["x-dead-letter-exchange"] = ""
+            arguments["x-dead-letter-routing-key"] = self.queue
         yield m.QueueDeclare(queue=self.queue, durable=True, arguments=arguments)
 
     def _consume(self) -> Script[None]:
