@@ -6,11 +6,13 @@ write, which this command can see, and where the backup consists of hard links.
 
 from __future__ import annotations
 
+import fcntl
+import os
 import shutil
 import signal
 import tarfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from gzip import GzipFile
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -20,7 +22,7 @@ from amqbroker import presence
 from amqbroker.console.exits import interrupted_by
 from amqbroker.console.progress import Progress
 from amqbroker.store.format.records import journal_number
-from amqbroker.store.io.backup import TEMPORARY_PREFIX
+from amqbroker.store.io.backup import LOCK_SUFFIX, TEMPORARY_PREFIX
 from amqbroker.text.formats import format_size
 
 TOP_DIRECTORY: Final = "backup"
@@ -30,13 +32,23 @@ COMPRESSION_LEVEL: Final = 1
 
 @contextmanager
 def temporary_backup(data_dir: Path) -> Iterator[Path]:
-    """Yield the path for a backup, which is deleted even if a signal ends the command."""
+    """Yield the path for a backup, which is deleted even if a signal ends the command.
+
+    After SIGKILL, the broker deletes it, because its lock is free.
+    """
     directory = data_dir / f"{TEMPORARY_PREFIX}{uuid4().hex}"
-    with interrupted_by(signal.SIGTERM, signal.SIGHUP):
-        try:
-            yield directory
-        finally:
-            shutil.rmtree(directory, ignore_errors=True)
+    lock = directory.with_suffix(LOCK_SUFFIX)
+    with interrupted_by(signal.SIGTERM, signal.SIGHUP), ExitStack() as cleanup:
+        # A backup must succeed even if the disk is too full for the lock.
+        with suppress(OSError), ExitStack() as locking:
+            file = locking.enter_context(lock.open("xb"))
+            locking.callback(lock.unlink, missing_ok=True)
+            fcntl.flock(file, fcntl.LOCK_EX)
+            # The broker may run as another user.
+            os.fchmod(file.fileno(), 0o644)
+            cleanup.push(locking.pop_all())
+        cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
+        yield directory
 
 
 def write_archive(directory: Path, file_count: int, output: BinaryIO) -> None:

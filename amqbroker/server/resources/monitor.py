@@ -297,6 +297,8 @@ class ResourceMonitor:
             tasks.start_soon(self._watch_for_pauses)
             while True:
                 await self.measure()
+                if self._directory.may_have_temporary_backups:
+                    tasks.start_soon(self._directory.remove_abandoned_backups)
                 await anyio.sleep(INTERVAL_S)
 
     async def _watch_for_pauses(self) -> None:
