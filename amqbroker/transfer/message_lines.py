@@ -7,22 +7,26 @@ Writing and reading a message reproduces its bytes, also after a pass through `j
 keeps numbers as doubles, prints 2.0 as 2, and has no NaN, no invalid UTF-8 and no repeated keys. A
 header value is therefore plain JSON only if it survives all that, and is otherwise an object whose
 only key names its type.
+
+The reader also takes the messages that `get`, `peek` and `tail` show, also those of RabbitMQ.
+They have further fields, plain header values only, and possibly a truncated body.
 """
 
 from __future__ import annotations
 
+import json
 import struct
 from binascii import a2b_base64, b2a_base64
-from collections.abc import Iterator
 from decimal import Decimal
 from math import isfinite
-from typing import Final, final
+from typing import Any, Final, TextIO, final
 
 import msgspec
 from librt.strings import BytesWriter, read_f64_be, read_i32_be, write_i32_be, write_i64_be
 from mypy_extensions import i32, i64
 
 from amqbroker.message import Message
+from amqbroker.transfer.json_values import FIELDS_BYTES_MAX, FIELDS_ERROR, JsonValues
 from amqbroker.transfer.packed_messages import pack_prefix, packed_size, unpack_at
 from amqbroker.wire import properties, tables
 from amqbroker.wire.frames import CLASS_BASIC
@@ -57,9 +61,20 @@ EXACT_MAX: Final = 1 << 53
 DEPTH_MAX: Final = 40
 # The size after which a batch ends.
 BATCH_BYTES: Final = 1024 * 1024
+# A line may have this size, or twice that of the broker's largest body.
+LINE_BYTES_MAX: Final = 256 * 1024 * 1024
+# Escapes take up to six bytes. A body of this size is in base64 if they would make it much longer.
+LONG_BODY_BYTES: Final = 16 * 1024 * 1024
+TOO_DEEP: Final = f"nested too deeply: the limit for a header is {tables.DEPTH_MAX} levels"
+# How `get` shows a string that is not UTF-8.
+NOT_UTF_8: Final = "Not UTF-8, base64 is: "
 
 _ENCODER: Final = msgspec.json.Encoder()
 _DECODER: Final = msgspec.json.Decoder()
+_PAYLOAD_DECODER: Final[Any] = msgspec.json.Decoder(
+    msgspec.defstruct("Payload", [("payload", msgspec.Raw, msgspec.Raw())])
+)
+_UNESCAPED: Final = bytes([code for code in range(32, 256) if code not in b'"\\'])
 
 
 # Writing.
@@ -85,9 +100,8 @@ _EMPTY: Final[dict[str, object]] = {}
 
 def _message_json(message: Message, decoded: dict[str, object]) -> dict[str, object]:
     end: i64 = 1 + i64(message.address[0])
-    try:
-        payload, encoding = message.body.decode(), "string"
-    except UnicodeDecodeError:
+    payload, encoding = _as_text(message.body), "string"
+    if payload is None:
         payload, encoding = _base64(message.body), "base64"
     return {
         "exchange": _string_json(message.address[1:end]),
@@ -96,6 +110,19 @@ def _message_json(message: Message, decoded: dict[str, object]) -> dict[str, obj
         "payload": payload,
         "payload_encoding": encoding,
     }
+
+
+def _as_text(body: bytes) -> str | None:
+    if len(body) > LONG_BODY_BYTES:
+        escaped = body.translate(None, _UNESCAPED)
+        # These take two bytes, and the others six.
+        added = len(escaped) + 4 * len(escaped.translate(None, b'"\\\b\f\n\r\t'))
+        if added > len(body) * 3 // 4:
+            return None
+    try:
+        return body.decode()
+    except UnicodeDecodeError:
+        return None
 
 
 def _properties_json(header: bytes) -> dict[str, object]:
@@ -224,78 +251,157 @@ class Batch:
 
 @final
 class LineReader:
-    """Reads the messages from the line `first_number` onward."""
+    """Reads the messages from the line `first_number` onward. In an array, each is one line."""
 
-    def __init__(self, lines: Iterator[str], queue: str, first_number: int) -> None:
+    def __init__(
+        self, file: TextIO, queue: str, first_number: int, body_bytes_max: int = 0
+    ) -> None:
         """A message without a routing key gets the name of `queue`."""
         # The number of the last line that was read.
         self.number = 0
         self.is_done = False
-        self._lines = lines
+        self._values = JsonValues(file, max(LINE_BYTES_MAX, 2 * body_bytes_max))
+        self._texts = self._values.texts()
         self._queue = queue
         self._first_number = first_number
 
+    def unit(self) -> str:
+        """Return the noun for what `number` counts."""
+        return "line" if self._values.has_lines else "message"
+
     def next_batch(self) -> Batch:
         """Read about BATCH_BYTES. An invalid line is the last one."""
-        batch, out = Batch(), BytesWriter()
-        self.is_done = True
-        for line in self._lines:
+        batch, size = Batch(), 0
+        pieces: list[bytes] = []
+        while size < BATCH_BYTES:
             self.number += 1
-            # Files that were concatenated may have several byte order marks.
-            text = line.lstrip("\ufeff \t\r\n")
-            if not text or self.number < self._first_number:
-                continue
             try:
-                _write_message(out, _parse(text), self._queue)
+                text = next(self._texts, None)
+                if text is None:
+                    self.number -= 1
+                    break
+                if not text or self.number < self._first_number:
+                    continue
+                prefix, body = _encode_message(_parse(text), self._queue)
             except ValueError as error:
-                batch.error = str(error)
+                is_surrogate = isinstance(error, UnicodeEncodeError)
+                batch.error = (
+                    "a string has half of a surrogate pair" if is_surrogate else str(error)
+                )
                 break
+            pieces += [prefix, body]
+            size += len(prefix) + len(body)
             batch.line_numbers.append(self.number)
-            if len(out) >= BATCH_BYTES:
-                self.is_done = False
-                break
-        batch.packed = out.getvalue()
+        self.is_done = size < BATCH_BYTES
+        batch.packed = b"".join(pieces)
         return batch
 
 
-def _parse(text: str) -> dict[str, object]:
+def _parse(text: str | bytearray) -> dict[str, object]:
     try:
-        found: object = _DECODER.decode(text)
-    except UnicodeEncodeError:
-        if text.startswith("\x1f"):
-            raise ValueError("it is compressed: pipe the file in through `zcat`") from None
-        raise ValueError("it is not UTF-8 text: save the file as UTF-8") from None
+        if len(text) > FIELDS_BYTES_MAX:
+            _check_fields_size(text)
+        found = _decode(text)
+    except (UnicodeError, msgspec.DecodeError, json.JSONDecodeError) as error:
+        raise ValueError(_why_not_json(text, error)) from None
     except RecursionError:
-        raise ValueError("it is nested too deeply") from None
-    except msgspec.DecodeError as error:
-        if text.rstrip() in ("{", "["):
-            raise ValueError("each message must be on one line, as `jq -c` writes it") from None
-        cause = "" if text.endswith("\n") else ", so the file may be truncated"
-        raise ValueError(f"it is not valid JSON{cause}: {error}") from None
+        raise ValueError(f"it is {TOO_DEEP}") from None
     if not isinstance(found, dict):
         raise ValueError("each line must be one JSON object, as `export_messages` writes it")
+    if not isinstance(text, str):
+        # A large body has enough other copies.
+        text.clear()
     return found
 
 
-def _write_message(out: BytesWriter, fields: dict[str, object], queue: str) -> None:
-    """Append a packed message. Raises ValueError, and has then written nothing."""
-    for name in fields:
-        if name not in FIELDS:
-            raise ValueError(f"unknown field '{name[:64]}': the fields are {', '.join(FIELDS)}")
-    payload, encoding = fields.get("payload"), fields.get("payload_encoding", "string")
+def _decode(text: str | bytearray) -> object:
+    try:
+        return _DECODER.decode(text)
+    except msgspec.DecodeError as error:
+        # `get` shows the bytes of a name that are not UTF-8 as lone surrogates.
+        if "surrogate" not in str(error):
+            raise
+    return json.loads(text)
+
+
+def _check_fields_size(text: str | bytearray) -> None:
+    if len(text) - len(_PAYLOAD_DECODER.decode(text).payload) > FIELDS_BYTES_MAX:
+        raise ValueError(FIELDS_ERROR)
+
+
+def _why_not_json(text: str | bytearray, error: Exception) -> str:
+    if text[:1] in ("\x1f", b"\x1f"):
+        return "it is compressed: pipe the file in through `zcat`"
+    if isinstance(error, UnicodeError):
+        return "it is not UTF-8 text: save the file as UTF-8"
+    if text == "Message 1\n":
+        return "it is not JSON: save messages with --json"
+    cause = "" if text[-1:] in ("\n", b"\n", b"}") else ", so the file may be truncated"
+    return f"it is not valid JSON{cause}: {error}"
+
+
+def _encode_message(fields: dict[str, object], queue: str) -> tuple[bytes, bytes]:
+    """Return a packed message in two parts, of which the second is the body. Raises ValueError."""
+    given = fields.get("properties")
+    if "payload_bytes" in fields or "redelivered" in fields:
+        given = _shown_properties(given)
+    else:
+        for name in fields:
+            if name not in FIELDS:
+                raise ValueError(f"unknown field '{name[:64]}': the fields are {', '.join(FIELDS)}")
+    payload, encoding = fields.pop("payload", None), fields.get("payload_encoding", "string")
     if not isinstance(payload, str):
         raise ValueError("'payload' must be a string; in jq, `tojson` makes one of a JSON value")
     if encoding not in ("string", "base64"):
         raise ValueError('\'payload_encoding\' must be "string" or "base64"')
     body = payload.encode() if encoding == "string" else _from_base64(payload, "payload")
+    if fields.get("payload_bytes", len(body)) != len(body):
+        raise ValueError(
+            f"the body is truncated or was edited: it has {len(body):,} bytes, but 'payload_bytes' "
+            f"is {str(fields['payload_bytes'])[:64]}. Save whole bodies with `export_messages`, or "
+            "correct that field after an edit"
+        )
     address = _short_string(fields.get("exchange", ""), "exchange")
     address += _short_string(fields.get("routing_key", queue), "routing_key")
-    out.write(pack_prefix(address, _header(fields.get("properties"), len(body)), len(body)))
-    out.write(body)
+    return pack_prefix(address, _header(given, len(body)), len(body)), body
+
+
+def _shown_properties(given: object) -> object:
+    """Convert the properties that `get` shows to those of an export."""
+    if not isinstance(given, dict):
+        return given
+    headers = given.get("headers")
+    deaths = headers.get("x-death") if isinstance(headers, dict) else None
+    converted = {name: _shown_value(value, -1) for name, value in given.items()}
+    if isinstance(deaths, list):
+        # Clients rely on the types that a broker gives these fields.
+        _restore_death_types(converted["headers"])
+    return converted
+
+
+def _restore_death_types(headers: Any) -> None:
+    for death in headers["x-death"]:
+        for name, tag in ("count", "$int64"), ("time", "$timestamp"):
+            if isinstance(death, dict) and type(death.get(name)) is int and death[name] >= 0:
+                death[name] = {tag: death[name]}
+
+
+def _shown_value(value: object, depth: int) -> object:
+    if isinstance(value, str) and value.startswith(NOT_UTF_8):
+        return {STRING: value.removeprefix(NOT_UTF_8)}
+    if depth > tables.DEPTH_MAX:
+        return value
+    if isinstance(value, list):
+        return [_shown_value(item, depth + 1) for item in value]
+    if not isinstance(value, dict):
+        return value
+    table = {name: _shown_value(item, depth + 1) for name, item in value.items()}
+    return {TABLE: [[name, item] for name, item in table.items()]} if _tag_of(table) else table
 
 
 def _header(given: object, body_bytes: int) -> bytes:
-    if given is None:
+    # RabbitMQ and PHP write an empty object as [].
+    if given is None or given == []:
         given = _EMPTY
     if not isinstance(given, dict):
         raise ValueError("'properties' must be an object")
@@ -315,6 +421,7 @@ def _header(given: object, body_bytes: int) -> bytes:
             continue
         value = given[name]
         if flag == properties.HEADERS:
+            value = _EMPTY if value == [] else value
             if not isinstance(value, dict) or _tag_of(value) not in ("", TABLE):
                 raise ValueError(f"'headers' must be an object of names and values, or a {TABLE}")
             _write_table(out, b"", value, name, 0)
@@ -346,7 +453,7 @@ def _write_table(
 def _write_value(out: BytesWriter, value: object, name: str, depth: int) -> None:
     """Write a type code and a value. `name` is that of the header, for errors."""
     if depth > tables.DEPTH_MAX:
-        raise ValueError(f"'{name}' is nested too deeply")
+        raise ValueError(f"'{name}' is {TOO_DEEP}")
     if isinstance(value, str):
         write_sized(out, b"S", value.encode())
     elif value is None:

@@ -39,6 +39,18 @@ def unpack_at(data: bytes, start: i64) -> Message:
     return Message(0, data[address:header], 0, data[header:body], data[body:end], False)
 
 
+def last_message(data: bytes) -> tuple[int, int, int]:
+    """Return the start, the start of the body and the end of the last message whose sizes the data
+    has. The last two may be beyond the data.
+    """
+    start = body = end = 0
+    while end + SIZES_BYTES <= len(data):
+        address_bytes, header_bytes, body_bytes = SIZES.unpack_from(data, end)
+        start, body = end, end + SIZES_BYTES + address_bytes + header_bytes
+        end = body + body_bytes
+    return start, body, end
+
+
 def packed_size(message: Message) -> i64:
     return SIZES_BYTES + i64(len(message.address) + len(message.header) + len(message.body))
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from amqbroker.text.decoding import text_lines
-from amqbroker.transfer import message_lines
+from amqbroker.transfer import json_values, message_lines
 from amqbroker.transfer.message_lines import LineReader, lines_of
 from amqbroker.transfer.packed_messages import pack_prefix, unpack
 from amqbroker.wire.properties import FLAGS, decode_properties
@@ -148,17 +148,24 @@ def with_header(value):
     ("line", "error"),
     [
         (b'{"payload":"a', "may be truncated"),
-        (b"{\n", "jq -c"),
-        (b"[]", "one JSON object"),
+        (b"{\n", "may be truncated"),
+        (b"[", "the array has no end"),
+        (b'[{"payload":"a\\', "may be truncated"),
+        (b"[1]", "one JSON object"),
+        (b"[[]]", "one JSON object"),
+        (b"1", "one JSON object"),
+        (b"Message 1\n", "--json"),
+        (b'[{"payload":"\xfc"}]', "UTF-8"),
         (b'{"payload":"\xfc"}', "UTF-8"),
         (b"\x1f\x8b\x08", "zcat"),
-        (b'{"payload":"\\udc80"}', "not valid JSON"),
+        (b'{"payload":"\\udc80"}', "surrogate"),
         (b'{"payload":{}}', "tojson"),
-        (b'{"payload":"a","payload_bytes":9}', "unknown field 'payload_bytes'"),
+        (b'{"payload":"a","payload_bytes":9}', "truncated"),
+        (b'{"payload":"a","priority":9}', "unknown field 'priority'"),
         (b'{"payload":"a!","payload_encoding":"base64"}', "'payload' is not valid base64"),
         (b'{"payload":"a","payload_encoding":"hex"}', "payload_encoding"),
         (b'{"payload":"","routing_key":"%s"}' % (b"k" * 256), "longer than 255"),
-        (b'{"payload":"","properties":[]}', "'properties' must be"),
+        (b'{"payload":"","properties":[1]}', "'properties' must be"),
         (b'{"payload":"","properties":{"colour":1}}', "unknown property 'colour'"),
         (b'{"payload":"","properties":{"priority":256}}', "'priority' cannot be 256"),
         (b'{"payload":"","properties":{"expiration":5}}', "'expiration' must be a string"),
@@ -185,6 +192,66 @@ def test_an_invalid_line_ends_the_batch(line, error):
 
 def test_batches_are_bounded_and_skipped_lines_are_not_parsed():
     line = '{"payload":"%s"}\n' % ("x" * (message_lines.BATCH_BYTES // 2))
-    reader = LineReader(iter(["broken\n", line, line, line]), "q", 2)
+    reader = LineReader(io.StringIO("broken\n" + 3 * line), "q", 2)
     assert (reader.next_batch().line_numbers, reader.is_done) == ([2, 3], False)
     assert (reader.next_batch().line_numbers, reader.is_done) == ([4], True)
+
+
+# From the HTTP API of RabbitMQ 3.13.7.
+RABBITMQ_GET = (
+    b'[{"payload_bytes":1,"redelivered":false,"exchange":"","routing_key":"q","message_count":1,'
+    b'"properties":[],"payload":"a","payload_encoding":"string"},{"payload_bytes":2,'
+    b'"redelivered":false,"exchange":"","routing_key":"q","message_count":0,"properties":'
+    b'{"headers":{"raw":"Not UTF-8, base64 is: /wA="}},"payload":"/wA=",'
+    b'"payload_encoding":"base64"}]'
+)
+
+
+def test_the_response_of_rabbitmq_is_read():
+    first, second = unpack(read(RABBITMQ_GET).packed)
+    assert (first.body, decode_properties(first.header), second.body) == (b"a", {}, b"\xff\0")
+    assert b"\3rawS" + sized(b"\xff\0") in second.header
+
+
+@given(
+    st.lists(st.lists(st.text('"\\[]{},\n ü', max_size=5), max_size=3), min_size=1, max_size=3),
+    st.sampled_from([None, 2]),
+    st.integers(2, 40),
+)
+def test_arrays_are_read_in_any_layout_and_any_pieces(arrays, indent, piece):
+    text = "".join(json.dumps([{"payload": each} for each in one], indent=indent) for one in arrays)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(json_values, "PIECE_CHARACTERS", piece)
+        batch = read(text.encode())
+    payloads = [each for one in arrays for each in one]
+    assert [each.body.decode() for each in unpack(batch.packed)] == payloads
+    assert (batch.error, batch.line_numbers) == ("", list(range(1, len(payloads) + 1)))
+
+
+@pytest.mark.parametrize("start", ['{"payload":"', '[{"payload":"'])
+def test_an_endless_line_is_refused_at_the_limit(start):
+    file = io.StringIO(start + "x" * 9_000_000)
+    with pytest.raises(ValueError, match="longer than the limit of 2,000,000 bytes"):
+        next(json_values.JsonValues(file, 2_000_000).texts())
+    assert file.read(1)
+
+
+@pytest.mark.long
+def test_only_the_payload_may_be_long():
+    long = b"x" * (json_values.FIELDS_BYTES_MAX + 1)
+    assert unpack(read(b'{"payload":"%s"}' % long).packed)[0].body == long
+    assert "apart from its payload" in read(with_header(b'"%s"' % long)).error
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("unit", [b"\0", b'"', b"a\n"])
+def test_a_long_body_takes_less_than_twice_its_size(unit):
+    body = unit * (message_lines.LONG_BODY_BYTES // len(unit) + 1)
+    line = lines_of(packed(header_with(b"", body), body))
+    assert len(line) < 2 * len(body)
+    assert unpack(read(line).packed)[0].body == body
+
+
+def test_a_routing_key_that_get_has_escaped_is_restored():
+    (message,) = unpack(read(rb'{"routing_key":"caf\udce9","payload":"","payload_bytes":0}').packed)
+    assert message.address == b"\0\4caf\xe9"

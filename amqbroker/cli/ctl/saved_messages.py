@@ -5,6 +5,7 @@ Both convert one batch while the broker works on another.
 
 from __future__ import annotations
 
+import itertools
 import os
 import secrets
 import signal
@@ -70,11 +71,13 @@ def export_messages(vhost: str, where: Filter, headers: list[str], name: str, fi
         raise click.UsageError("an export is always JSON Lines")
     export = _Export(vhost, name, combine_filters(where, headers))
     is_file = file != "-" and _is_regular(file)
-    written = file + PARTIAL_SUFFIX if is_file else file
+    written = _unused_partial_name(file) if is_file else file
     try:
         with interrupted_by(signal.SIGTERM, signal.SIGHUP), _output(written, is_file) as output:
             export.run(output)
         code, problems = EXIT_UNAVAILABLE, export.problems()
+        if is_file and not problems and os.path.exists(file) and os.path.getsize(file):
+            code, problems = EXIT_USAGE, [f"{file} was created during the export"]
         if is_file and not problems:
             _rename_durably(Path(written), Path(file))
     except BrokerError as error:
@@ -109,13 +112,23 @@ def _is_regular(file: str) -> bool:
     return stat.S_ISREG(found.st_mode)
 
 
+def _unused_partial_name(file: str) -> str:
+    """An earlier partial export may have the only copy of messages."""
+    name, numbers = file + PARTIAL_SUFFIX, itertools.count(2)
+    while os.path.lexists(name):
+        name = f"{file}.{next(numbers)}{PARTIAL_SUFFIX}"
+    return name
+
+
 @contextmanager
 def _output(file: str, is_regular: bool) -> Iterator[BinaryIO]:
     if file == "-":
         yield sys.stdout.buffer
         return
     try:
-        descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        descriptor = os.open(
+            file, os.O_WRONLY | (os.O_CREAT | os.O_EXCL if is_regular else 0), 0o600
+        )
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be written: {error.strerror}")
     with open(descriptor, "wb") as output:
@@ -204,8 +217,9 @@ class _Export:
 def import_messages(vhost: str, from_line: int, name: str, file: str) -> None:
     """Publish the messages that export_messages has saved.
 
-    Reads FILE or standard input, and publishes to QUEUE only, with confirms. It stops at an invalid
-    line (exit code 65) or a full queue (69), and says how to continue.
+    Reads FILE or standard input, and publishes to QUEUE only, with confirms. It also reads the JSON
+    of get, peek and tail. It stops at an invalid line (exit code 65) or a full queue (69), and says
+    how to continue. It also exits with 69 if it has skipped a duplicate.
     """
     if file == "-" and standard_input("give a FILE").isatty():
         raise click.UsageError("give a FILE, or pipe the messages in")
@@ -214,13 +228,16 @@ def import_messages(vhost: str, from_line: int, name: str, file: str) -> None:
     except OSError as error:
         fail(EXIT_USAGE, f"{file}: cannot be read: {error.strerror}")
     with source as stream:
-        request("import_messages", vhost=vhost, name=name)
-        _Import(vhost, name, from_line).run(stream)
+        limits: dict[str, Any] = request("import_messages", vhost=vhost, name=name)
+        _Import(vhost, name, from_line, limits.get("body_bytes_max", 0)).run(stream)
 
 
 @final
 class _Import:
-    def __init__(self, vhost: str, name: str, first_line: int) -> None:
+    def __init__(self, vhost: str, name: str, first_line: int, body_bytes_max: int) -> None:
+        self._body_bytes_max = body_bytes_max
+        # "line", or "message" in an array.
+        self._unit = "line"
         self._vhost = vhost
         self._name = name
         self._first_line = first_line
@@ -248,13 +265,18 @@ class _Import:
                 self._wait()
                 self._failure = self._failure or (EXIT_DATA, f"the input cannot be read: {error}")
         print_info(f"{format_count(self._count, 'message')} imported")
+        skipped = []
         if self._duplicate_count:
             lines = ", ".join(map(str, self._duplicate_lines))
             more = ", ..." if self._duplicate_count > DUPLICATES_NAMED_MAX else ""
-            dropped = format_count(self._duplicate_count, "duplicate")
-            click.echo(f"warning: the queue dropped {dropped}, at line {lines}{more}", err=True)
+            skipped.append(
+                f"skipped {format_count(self._duplicate_count, 'duplicate')}, at {self._unit} "
+                f"{lines}{more}: the queue has or remembers the same id. Keep the file"
+            )
         if self._failure is not None:
-            self._fail(*self._failure)
+            self._fail(self._failure[0], *skipped, self._failure[1])
+        if skipped:
+            fail(EXIT_UNAVAILABLE, *skipped)
 
     def _send_all(self, stream: Any) -> None:
         from amqbroker.transfer.message_lines import LineReader
@@ -264,17 +286,18 @@ class _Import:
             size = os.fstat(stream.fileno()).st_size if stream.seekable() else 0
         bar = Progress("Importing", size, unit=format_size) if size else Progress("Importing")
         with text_lines(stream) as lines, bar:
-            reader = LineReader(lines, self._name, self._first_line)
+            reader = LineReader(lines, self._name, self._first_line, self._body_bytes_max)
             while not reader.is_done:
                 batch = reader.next_batch()
                 self._wait()
                 if self._failure is not None:
                     return
+                self._unit = reader.unit()
                 self._pending = in_background(partial(self._send, batch, reader.number))
                 bar.advance(stream.tell() - bar.done if size else len(batch.line_numbers))
             self._wait()
         if reader.number + 1 < self._first_line:
-            raise click.UsageError(f"the input has only {format_count(reader.number, 'line')}")
+            raise click.UsageError(f"the input has only {format_count(reader.number, self._unit)}")
 
     def _wait(self) -> None:
         if self._pending is not None:
@@ -300,12 +323,12 @@ class _Import:
                 doubtful = numbers[confirmed : confirmed + result["unconfirmed"]]
                 self._sent_line = max(doubtful, default=0)
                 code = EXIT_DATA if result["is_invalid"] else EXIT_UNAVAILABLE
-                self._failure = code, f"line {self._next_line}: {result['error']}"
+                self._failure = code, f"{self._unit} {self._next_line}: {result['error']}"
                 return
         self._next_line = max(self._next_line, last_line if batch.error else last_line + 1)
         self._sent_line = 0
         if batch.error:
-            self._failure = EXIT_DATA, f"line {last_line}: {batch.error}"
+            self._failure = EXIT_DATA, f"{self._unit} {last_line}: {batch.error}"
 
     def _upload(self, packed: bytes) -> dict[str, Any]:
         upload, result = secrets.token_hex(8), {}
@@ -321,11 +344,11 @@ class _Import:
             )
         return result
 
-    def _fail(self, code: int, reason: str) -> NoReturn:
-        lines = [reason]
+    def _fail(self, code: int, *reasons: str) -> NoReturn:
+        lines = list(reasons)
         if self._sent_line:
             lines.append(
-                f"lines {self._next_line} to {self._sent_line} were sent but not confirmed, so "
-                "continuing may duplicate them"
+                f"{self._unit}s {self._next_line} to {self._sent_line} were sent but not "
+                "confirmed, so continuing may duplicate them"
             )
         fail(code, *lines, f"to continue, repeat the command with --from-line {self._next_line}")

@@ -85,6 +85,9 @@ class ExportBatch(Collector):
         self._bytes += match.message.cost
         if self._bytes > self._bytes_max and len(self._messages) > 1:
             self._trim()
+        elif match.message.cost > BATCH_BYTES and position < self._too_new:
+            # The search must not read another message, which may be as large.
+            self.bound, self._next = (*position[:2], ALL), (position[0], position[1] + 1, 0)
 
     def _trim(self) -> None:
         positions = sorted(self._messages)
@@ -110,7 +113,7 @@ class ExportBatch(Collector):
         """Yield the packed messages in small pieces, and free them meanwhile."""
         piece = bytearray()
         for position in sorted(self._messages):
-            message = self._messages.pop(position)
+            message = self._messages[position]
             body = message.body
             piece += pack_prefix(message.address, visible_header(message), len(body))
             for start in range(0, len(body) or 1, PIECE_BYTES):
@@ -118,4 +121,5 @@ class ExportBatch(Collector):
                 if len(piece) >= PIECE_BYTES:
                     yield bytes(piece)
                     piece.clear()
+            del self._messages[position], message, body
         yield bytes(piece)

@@ -11,6 +11,7 @@ could, so a sender that does not use its reservation while others wait is discon
 
 A reservation also waits while it would not fit into the machine beside the memory that is in use.
 The queues page out meanwhile. A huge read from disk waits in the same way, and goes first.
+So does an import (transfer/imports.py), which has no connection, and asks for one body at a time.
 
 A memory alarm must not stop the messages that cause it. A reservation that precedes the alarm
 therefore comes with *credit*, the bytes that the connection may publish during the alarm. If
@@ -102,6 +103,8 @@ class LargeBodies(TimerTarget):
         self._reserved_bytes = 0
         self._admitted: dict[Client, Upload] = {}
         self._waiting: dict[Client, Upload] = {}
+        # The bodies of imports, which wait in this order until they have a reservation.
+        self._imports: list[Upload] = []
         self._timer: Timer | None = None
 
     def limit_to(self, free_bytes: int, is_encrypted: bool) -> None:
@@ -189,12 +192,8 @@ class LargeBodies(TimerTarget):
     def _admit(self) -> None:
         while self._waiting:
             client = next(iter(self._waiting))
-            broker, total = client.broker, self._reserved_bytes + _size_to_reserve(client)
-            limit: int = broker.alarms.memory_watermark // RESERVED_DIVISOR
-            if len(self._admitted) < RESERVATIONS_MIN:
-                limit = self.capacity_bytes
-            is_full = self._has_waiting_read or (self._admitted and total > limit)
-            if is_full or self._awaits_memory(client):
+            broker = client.broker
+            if self._next_import() is not None or not self._fits(broker, _size_to_reserve(client)):
                 self._schedule_check(broker)
                 return
             upload = self._waiting[client]
@@ -202,15 +201,50 @@ class LargeBodies(TimerTarget):
             if not broker.alarm_reason:
                 client.alarm_credit = CREDIT_FACTOR * upload.reserved
 
-    def _awaits_memory(self, client: Client) -> bool:
-        broker, alarms = client.broker, client.broker.alarms
-        sizes = [each.reserved for each in self._admitted.values()]
+    def reserve_for_import(self, broker: Broker, upload: Upload) -> bool:
+        """Try to reserve `upload.size_max` bytes. Ask again until it is True, or `end_import`."""
+        if upload not in self._imports:
+            self._imports.append(upload)
+        if upload is not self._next_import() or not self._fits(broker, upload.size_max):
+            self._schedule_check(broker)
+            return False
+        self._idle_measurements = 0
+        upload.reserved = upload.size_max
+        self._reserved_bytes += upload.reserved
+        return True
+
+    def end_import(self, upload: Upload) -> None:
+        if upload in self._imports:
+            self._imports.remove(upload)
+            self._reserved_bytes -= upload.reserved
+            self._completed_bytes = upload.reserved or self._completed_bytes
+            self._admit()
+
+    def _next_import(self) -> Upload | None:
+        return next((each for each in self._imports if each.reserved == 0), None)
+
+    def _has_waiting(self) -> bool:
+        return bool(self._waiting) or self._next_import() is not None
+
+    def _fits(self, broker: Broker, size: int) -> bool:
+        """Return whether a reservation can be granted now."""
+        uploads = [*self._admitted.values(), *self._imports]
+        sizes = [each.reserved for each in uploads if each.reserved > 0]
+        limit: int = broker.alarms.memory_watermark // RESERVED_DIVISOR
+        if len(sizes) < RESERVATIONS_MIN:
+            limit = self.capacity_bytes
+        if self._has_waiting_read or (sizes and self._reserved_bytes + size > limit):
+            return False
+        return not self._awaits_memory(broker, sizes, size)
+
+    def _awaits_memory(self, broker: Broker, reserved: list[int], wanted: int) -> bool:
+        alarms = broker.alarms
         needed = int(broker.memory.bytes) + self._pooled_bytes
-        for size in [*sizes, self._completed_bytes, _size_to_reserve(client)]:
+        for size in [*reserved, self._completed_bytes, wanted]:
             is_copied = size < HUGE_BODY_BYTES or self._copies > COPIES
             needed += size * self._copies if is_copied else size
         # Memory that was freed after the measurement may still be resident.
-        growth = max(needed - self._measured_bytes, _size_to_reserve(client))
+        growth = max(needed - self._measured_bytes, wanted)
         total = int(alarms.memory_total_bytes)
         if int(alarms.memory_bytes) + growth <= total - total // MARGIN_DIVISOR:
             return False
@@ -228,7 +262,7 @@ class LargeBodies(TimerTarget):
         is_short = needed > total - total // MARGIN_DIVISOR
         memory.is_scarce |= is_short
         is_writing = broker.is_disk_behind() and not broker.journal.broken
-        may_free = bool(self._admitted) or is_writing or broker.output_budgets.must_spool()
+        may_free = self._reserved_bytes > 0 or is_writing or broker.output_budgets.must_spool()
         may_free &= waited_s < READ_WAIT_S_MAX and not memory.is_disk_low
         # It waits at least once, so that paging can begin and the heap is trimmed.
         self._has_waiting_read = is_short and (may_free or waited_s == 0)
@@ -238,9 +272,11 @@ class LargeBodies(TimerTarget):
         """Grant the reservations that fit now."""
         memory = broker.memory
         self._measured_bytes, self._completed_bytes = int(memory.bytes) + self.received_bytes, 0
-        memory.is_scarce &= bool(self._waiting or self._admitted or self._has_waiting_read)
+        memory.is_scarce &= (
+            self._has_waiting() or self._reserved_bytes > 0 or self._has_waiting_read
+        )
         is_paging = memory.blocks_publishers() and not broker.journal.broken
-        is_idle = bool(self._waiting) and not (self._admitted or is_paging)
+        is_idle = self._has_waiting() and not (self._reserved_bytes > 0 or is_paging)
         self._idle_measurements = self._idle_measurements + 1 if is_idle else 0
         self._admit()
 
@@ -290,14 +326,14 @@ class LargeBodies(TimerTarget):
         for client in self._waiting:
             _block_during_alarm(client)
         # An alarm alone closes only a sender that sends nothing at all.
-        progress_min = LARGE_BYTES if self._waiting else 1
+        progress_min = LARGE_BYTES if self._has_waiting() else 1
         for client, upload in list(self._admitted.items()):
             if client.parser.partial_bytes < upload.size:
                 # Its channel has closed.
                 self._remove(client)
             elif upload.size - upload.checked_size >= progress_min:
                 upload.checked_size, upload.slow_checks = upload.size, 0
-            elif (self._waiting or self._sustains_alarm) and not _is_held_back(client):
+            elif (self._has_waiting() or self._sustains_alarm) and not _is_held_back(client):
                 upload.slow_checks += 1
                 if upload.slow_checks >= STALLED_CHECKS:
                     text = "stalled in a large message while other publishers wait for its memory"

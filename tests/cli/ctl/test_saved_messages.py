@@ -3,6 +3,9 @@
 import json
 import os
 import shlex
+import shutil
+import subprocess
+import sys
 from base64 import b64encode
 from itertools import islice
 
@@ -11,18 +14,22 @@ import pytest
 
 from amqbroker import testing
 from amqbroker.cli.ctl import saved_messages
+from amqbroker.commands.searching import parse_selection
 from amqbroker.management.errors import ManagementError
 from amqbroker.management.search import export as batches
+from amqbroker.management.search.walk import Search
 from amqbroker.transfer import message_lines
 from amqbroker.transfer.packed_messages import pack_prefix
 from amqbroker.wire.properties import encode_header
 from tests.support.admin.ctl import invoke
 from tests.support.documents import ROOT, blocks
 from tests.support.odd_headers import LATIN_1, header_with, nested
+from tests.support.polling import WAIT_S, wait_until
 from tests.support.queues.paging import page_out_everything
 
 QUORUM = {"x-queue-type": "quorum"}
 DEDUPLICATING = {"x-message-deduplication": True, "x-deduplication-header": "id"}
+UNIQUE = DEDUPLICATING | {"x-deduplication-mode": "until-finished"}
 
 
 @pytest.fixture
@@ -103,29 +110,31 @@ def test_a_consumer_receives_the_same_message_from_a_copy(running, channel, tmp_
     assert (again.exit_code, "never overwrites" in again.stderr) == (64, True)
 
 
-@pytest.mark.parametrize("arguments", [{}, DEDUPLICATING], ids=["plain", "deduplicating"])
-def test_the_manual_repairs_a_message_that_then_fails_again(
-    running, channel, tmp_path, monkeypatch, arguments
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("jq"), reason="needs jq")
+@pytest.mark.parametrize(
+    "arguments", [{}, DEDUPLICATING, UNIQUE], ids=["plain", "window", "unique"]
+)
+def test_the_manual_returns_a_repaired_copy_to_each_subscriber(
+    running, channel, tmp_path, arguments
 ):
-    def fail_waiting_orders():
-        method, properties, body = channel.basic_get("orders", auto_ack=True)
-        if method is not None:
-            channel.basic_publish("", "failed", body, properties)
-
-    monkeypatch.chdir(tmp_path)
+    subscribers = ("orders", "shipping")
     channel.queue_declare("failed", durable=True)
-    channel.queue_declare("orders", durable=True, arguments=arguments)
-    channel.basic_publish("", "orders", b"EURO", pika.BasicProperties(headers={"id": "order-42"}))
-    fail_waiting_orders()
+    for name in subscribers:
+        to_failed = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}
+        channel.queue_declare(name, durable=True, arguments=arguments | to_failed)
+        channel.queue_bind(name, "amq.fanout")
+    properties = pika.BasicProperties(headers={"id": "order-42"})
+    channel.basic_publish("amq.fanout", "", b"EURO", properties)
+    for name in subscribers:
+        channel.basic_reject(channel.basic_get(name)[0].delivery_tag, requeue=False)
+    wait_until(lambda: running.queues()["failed"] == 2, "the dead letters")
     (recipe,) = [each for each in blocks(ROOT / "docs/MESSAGES.md", "") if "bad.jsonl" in each]
-    for words in map(shlex.split, recipe.split("&&")):
-        if words[0] == "jq":
-            repaired = (tmp_path / "bad.jsonl").read_text().replace("EURO", "EUR")
-            (tmp_path / "good.jsonl").write_text(repaired)
-        else:
-            assert invoke(running, *words[2:]).exit_code == 0
-        fail_waiting_orders()
-    assert payloads(export(running, "failed")) == ["EUR"]
+    ctl = shlex.join([sys.executable, "-m", "amqbroker", "ctl", "--data-dir", f"{tmp_path}/data"])
+    script = recipe.replace("amqbroker ctl", ctl)
+    subprocess.run(["sh", "-c", script], cwd=tmp_path, check=True, timeout=WAIT_S)
+    found = [payloads(export(running, name)) for name in (*subscribers, "failed")]
+    assert found == [["EUR"], ["EUR"], []]
 
 
 @pytest.mark.parametrize("entries", [LATIN_1, nested(100), b"\1aV\1aV"], ids=len)
@@ -237,12 +246,95 @@ def test_an_invalid_line_is_named_after_the_earlier_ones_are_imported(
     assert running.queues() == {"q": 1}
 
 
-@pytest.mark.parametrize("mode", [{}, {"x-deduplication-mode": "until-finished"}])
-def test_duplicates_are_reported(running, channel, mode):
-    channel.queue_declare("once", arguments=DEDUPLICATING | mode | {"x-max-length": 2})
+@pytest.mark.parametrize("arguments", [DEDUPLICATING, UNIQUE], ids=["window", "unique"])
+def test_export_purge_and_import_restore_a_deduplicating_queue(running, channel, arguments):
+    def publish_all():
+        for each in "abc":
+            channel.basic_publish("", "once", each, pika.BasicProperties(headers={"id": each}))
+
+    channel.queue_declare("once", arguments=arguments)
+    publish_all()
+    saved = export(running, "once")
+    channel.queue_purge("once")
+    assert load(running, "once", saved).exit_code == 0
+    publish_all()
+    assert export(running, "once") == saved
+
+
+def test_a_skipped_unique_job_fails_the_import_but_does_not_end_it(running, channel):
+    channel.queue_declare("once", arguments=UNIQUE | {"x-max-length": 2})
     done = load(running, "once", "".join(lines(each, headers={"id": each}) for each in "aaba"))
-    assert (done.exit_code, done.stdout) == (0, "2 messages imported\n")
-    assert done.stderr == "warning: the queue dropped 2 duplicates, at line 2, 4\n"
+    assert (done.exit_code, done.stdout) == (69, "2 messages imported\n")
+    assert "skipped 2 duplicates, at line 2, 4" in done.stderr
+
+
+@pytest.mark.parametrize("words", [["get", "--count", "9"], ["get", "--ack"], ["peek"]], ids=str)
+@pytest.mark.parametrize("is_array", [True, False])
+def test_the_output_of_get_and_peek_is_imported(running, channel, words, is_array):
+    to_q = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
+    channel.queue_declare("work", arguments=to_q)
+    headers = {"schema": {"$ref": "a"}, "n": 1, "raw": {"$string": "/wA="}}
+    load(
+        running,
+        "work",
+        lines("ü", headers=headers, expiration="0", delivery_mode=2).replace(
+            '{"$ref": "a"}', '{"$table": [["$ref", "a"]]}'
+        ),
+    )
+    wait_until(lambda: running.queues()["q"], "the dead letter")
+    original, shown = export(running, "q"), invoke(running, *words, "q", "--json").stdout
+    channel.queue_declare("copy")
+    done = load(running, "copy", shown if is_array else json.dumps(json.loads(shown)[0]))
+    assert (done.exit_code, done.stderr) == (0, "")
+    assert export(running, "copy") == original
+
+
+def test_an_array_names_a_truncated_message_and_can_continue(running, channel):
+    shown = [{"payload": "a", "payload_bytes": size} for size in (1, 2, 1)]
+    done = load(running, "q", json.dumps(shown, indent=2))
+    assert (done.exit_code, done.stdout) == (65, "1 message imported\n")
+    assert "message 2: the body is truncated" in done.stderr
+    assert load(running, "q", json.dumps(shown), "--from-line", "3").exit_code == 0
+    assert running.queues() == {"q": 2}
+
+
+def test_an_export_replaces_no_file(running, channel, small_batches, monkeypatch, tmp_path):
+    load(running, "q", lines(*"abcdefgh"))
+    (tmp_path / "out.partial").write_text("earlier")
+    between_batches(monkeypatch, lambda: (tmp_path / "out").write_text("concurrent"))
+    done = invoke(running, "export_messages", "q", str(tmp_path / "out"))
+    assert (done.exit_code, "out.2.partial" in done.stderr) == (64, True)
+    assert (tmp_path / "out.partial").read_text() == "earlier"
+    assert (tmp_path / "out").read_text() == "concurrent"
+    assert (tmp_path / "out.2.partial").stat().st_mode & 0o777 == 0o600
+
+
+LARGE = "x" * (3 * saved_messages.PART_BYTES)
+
+
+def large_bodies(running):
+    return running._require_thread().runner.node.large_bodies
+
+
+def test_a_body_that_the_machine_cannot_hold_is_refused(running, channel):
+    running._require_thread().call(lambda: large_bodies(running).limit_to(len(LARGE), False))
+    done = load(running, "q", lines("a", LARGE, "b"))
+    assert (done.exit_code, done.stdout) == (65, "1 message imported\n")
+    assert f"line 2: the body has {len(LARGE):,} bytes, but the limit is" in done.stderr
+
+
+def test_a_large_body_has_a_reservation_until_it_is_published(running, channel, monkeypatch):
+    send, reserved = saved_messages.request_long_running, []
+
+    def request(*words, **arguments):
+        result = send(*words, **arguments)
+        reserved.append(large_bodies(running)._reserved_bytes)
+        return result
+
+    monkeypatch.setattr(saved_messages, "request_long_running", request)
+    assert load(running, "q", lines("a", LARGE)).exit_code == 0
+    assert reserved == [len(LARGE)] * 3 + [0]
+    assert payloads(export(running, "q")) == ["a", LARGE]
 
 
 def test_an_import_is_refused_where_it_could_not_keep_messages(running, channel):
@@ -318,10 +410,22 @@ def test_another_node_imports_and_exports_across_a_failover(small_batches, monke
     with testing.cluster() as cluster:
         entry = cluster._nodes[2]
         with pika.BlockingConnection(pika.URLParameters(cluster.urls[0])) as connection:
-            arguments = QUORUM | DEDUPLICATING | {"x-max-length": 7}
+            arguments = QUORUM | UNIQUE | {"x-max-length": 7}
             connection.channel().queue_declare("q", durable=True, arguments=arguments)
         done = load(entry, "q", "".join(lines(each, headers={"id": each}) for each in "abacdefgh"))
         assert done.stdout == "7 messages imported\n"
-        assert "1 duplicate, at line 3\namqbroker: line 9: queue 'q' is full" in done.stderr
+        assert "1 duplicate, at line 3" in done.stderr
+        assert "line 9: queue 'q' is full" in done.stderr
         between_batches(monkeypatch, lambda: cluster.stop(0))
         assert payloads(export(entry, "q")) == list("abcdefg")
+
+
+def test_an_export_reads_nothing_after_a_large_message(running, channel, small_batches):
+    load(running, "q", lines("x" * 1000, "y" * 1000))
+    (start,) = running._query("export_messages", "/", name="q")
+    thread = running._require_thread()
+    queue = thread.runner.node.broker.vhosts["/"].queues["q"]
+    batch = batches.ExportBatch(batches.parse_cursor(start["cursor"])[1][0])
+    search = Search(thread.runner.node.broker, queue, parse_selection({}), batch)
+    assert thread.call(search.resume) is None
+    assert (search.decoded_count, batch.count()) == (1, 1)

@@ -18,6 +18,7 @@ from amqbroker.sessions.flow.large_bodies import (
     LARGE_BYTES,
     READ_WAIT_S_MAX,
     STALLED_CHECKS,
+    Upload,
 )
 from amqbroker.wire.parser import Parser
 from tests.support.client import publish
@@ -399,3 +400,15 @@ def test_queues_page_out_below_their_limit_during_a_memory_alarm():
     assert node.broker.memory.bytes < SIZE // 2
     assert not measure(node, SIZE)
     assert not node.broker.memory.is_scarce
+
+
+def test_an_import_takes_the_next_reservation(node):
+    first, _, waiting = crowd(node)
+    bodies, upload = node.node.large_bodies, Upload(SIZE)
+    assert not bodies.reserve_for_import(node.broker, upload)
+    assert first.send()
+    assert bodies.reserve_for_import(node.broker, upload)
+    assert not waiting.send()
+    bodies.end_import(upload)
+    node.settle()
+    assert waiting.send()
