@@ -155,6 +155,26 @@ def filtered_replay(page: Page, api: Api) -> None:
         assert api.ask("GET", f"queues/%2F/{name}").document["messages_ready"] == ready, name
 
 
+def replay_without_a_queue(page: Page, api: Api) -> None:
+    """The count and the result of a replay say that the dead letters' queue is gone."""
+    dead_letter = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "orphans"}
+    api.put("queues/%2F/orphans", {})
+    api.put("queues/%2F/retired", {"arguments": dead_letter})
+    for _ in range(5):
+        publish(api, "retired", "m")
+    take(api, "retired", 5, "reject")
+    page.show("queues/%2F/orphans")
+    api.ask("DELETE", "queues/%2F/retired")
+    page.press("Move or replay")
+    page.confirm(
+        "0 dead letters will be replayed. 5 dead letters will stay, because the original queue is "
+        "gone ('retired').",
+        "Move",
+    )
+    page.see("5 dead letters were not moved, because the original queue is gone ('retired')", "td")
+    page.see("Incomplete", "td")
+
+
 def trend_label(page: Page, api: Api) -> None:
     """A sparkline's label gives the minimum, the maximum and the current value."""
     api.put("queues/%2F/flat", {})
@@ -182,6 +202,7 @@ SCENARIOS: Final[tuple[Callable[[Page, Api], None], ...]] = (
     dead_celery_task,
     requeued_celery_task,
     filtered_replay,
+    replay_without_a_queue,
     trend_label,
     unusual_messages,
 )

@@ -318,6 +318,7 @@ ACTION_RESULT: Final = named(
     messages=integer("The messages that were deleted or delivered."),
     in_flight=integer("The matches that remain, because they are held or being routed."),
     warning=_WARNING,
+    is_note=flag("Present if the warning does not mean that a message was skipped."),
     ids=texts("If the filter has `ref`: the task, message or correlation ids of up to ten."),
 )
 _SKIPPED: Final = integer("The messages without an original queue to return to.")

@@ -11,6 +11,7 @@ from amqbroker.cli.ctl.command import ctl_command
 from amqbroker.cli.ctl.lists import complete_queue, vhost_option
 from amqbroker.cli.ctl.messages import Filter, combine_filters, filter_options
 from amqbroker.console.client import (
+    EXIT_UNAVAILABLE,
     BrokerError,
     Response,
     request,
@@ -52,7 +53,8 @@ def move_messages(
     """Move messages to another queue.
 
     Moves the messages waiting in QUEUE to DESTINATION. With --back, returns dead letters to the
-    queues that dead-lettered them instead. Ctrl-C cancels the move.
+    queues that dead-lettered them instead. Ctrl-C cancels the move. Exits with 69 if a selected
+    message may have been left behind.
     """
     if back == bool(destination):
         raise click.UsageError("give either a DESTINATION or --back")
@@ -73,8 +75,10 @@ def move_messages(
         cancel_interrupted(vhost, name, _print_move_result)
     if no_wait:
         print_info("move started: list_moves shows its progress")
-    else:
-        _print_move_result(result)
+        return
+    _print_move_result(result)
+    if result.get("skipped") or result.get("warning"):
+        fail(EXIT_UNAVAILABLE, "the move is incomplete")
 
 
 def show_move_progress(command: str, label: str, vhost: str, name: str, limit: int = 0) -> None:

@@ -164,7 +164,7 @@ def _fail_if_incomplete(problems: list[str]) -> None:
 @click.option(
     "--fail-if-remaining",
     is_flag=True,
-    help="Exit with 69 if a match was not deleted, or a message could not be examined.",
+    help="Search again afterwards, and exit with 69 if there is a match.",
 )
 @click.argument("where", metavar="FILTER", callback=read_filter)
 def delete_messages(
@@ -173,7 +173,8 @@ def delete_messages(
     """Delete the messages that match a filter.
 
     Deletes waiting messages from --queue, or cancels scheduled messages in --exchange. Messages
-    that a consumer holds are not deleted. Try the filter with search_messages first.
+    that a consumer holds are not deleted, and the exit code is then 69. Try the filter with
+    search_messages first.
     """
     show_move_progress("delete_messages", "Deleting", vhost, queue)
     try:
@@ -185,12 +186,13 @@ def delete_messages(
     _print_result(result, "deleted")
     if queue and result["in_flight"]:
         click.echo(HELD_ADVICE, err=True)
+    _fail_if_skipped(result, "deleted")
     if fail_if_remaining:
         # Search again, because a consumer may have received a match during the deletion.
         scope = {"vhost": vhost, "name": queue, "exchange": exchange, "where": where}
         problems: list[str] = []
         pages = _pages("search_messages", {**scope, "count": 1, "body_bytes_max": 0}, problems)
-        if result["in_flight"] or any(page["messages"] for page in pages):
+        if any(page["messages"] for page in pages):
             fail(EXIT_UNAVAILABLE, "not all matching messages were deleted")
         _fail_if_incomplete(problems)
 
@@ -202,10 +204,17 @@ def deliver_now(vhost: str, queue: str, exchange: str, where: Filter) -> None:
     """End the delay of the messages that match a filter.
 
     Acts on the delayed retries and scheduled messages of --queue, or on the scheduled messages of
-    --exchange. A Celery worker still holds a task until its ETA.
+    --exchange. A Celery worker still holds a task until its ETA. Exits with 69 if a match may have
+    kept its delay.
     """
     result = _act("deliver_now", "deliver_scheduled", vhost, queue, exchange, where)
     _print_result(result, "released")
+    _fail_if_skipped(result, "released")
+
+
+def _fail_if_skipped(result: dict[str, Any], verb: str) -> None:
+    if result["in_flight"] or (result["warning"] and not result.get("is_note")):
+        fail(EXIT_UNAVAILABLE, f"not all matching messages were {verb}")
 
 
 def _act(

@@ -54,7 +54,8 @@ def tail(
     """Print messages as they enter a queue or pass an exchange.
 
     Runs until Ctrl-C, and changes nothing for any client. Messages that arrive faster than they can
-    be printed are skipped and counted. --json prints one object per line.
+    be printed are skipped and counted, and the exit code is then 69, as after a gap. --json prints
+    one object per line.
     """
     if bool(name) == (exchange is not None):
         raise click.UsageError("give either a QUEUE or --exchange")
@@ -77,6 +78,8 @@ def tail(
             watch.close()
     if not is_quiet():
         _note(f"{format_count(shown, 'message')} shown, {watch.skipped_count:,} skipped")
+    if watch.skipped_count or watch.has_had_gap:
+        fail(EXIT_UNAVAILABLE)
 
 
 def _note(text: str) -> None:
@@ -95,6 +98,7 @@ class _Watch:
             f"queue '{self._queue}'" if self._queue else f"exchange '{arguments['exchange']}'"
         )
         self.skipped_count = 0
+        self.has_had_gap = False
         # The queue's leader according to each node, at the last response.
         self._leaders: set[str] = set()
         self._gaps: list[str] = []
@@ -147,6 +151,7 @@ class _Watch:
         if self._gaps and not gaps:
             _note(f"the gap has ended: watching {self.subject}")
         self._gaps = gaps
+        self.has_had_gap |= bool(gaps)
         return [row for row in rows if row["is_open"]]
 
     def _find_gaps(self, rows: list[NodeRow], missing: set[str]) -> list[str]:

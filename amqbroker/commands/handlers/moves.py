@@ -60,6 +60,7 @@ from amqbroker.queues.stored_state import owns_state
 from amqbroker.server.auth.checks import SERVICE_FAILED
 from amqbroker.server.loop.runner import Runner
 from amqbroker.sessions.access.permissions import locked_error
+from amqbroker.text.formats import format_count
 from amqbroker.transfer.moves import (
     DELETE,
     DELIVER_NOW,
@@ -101,6 +102,9 @@ INTERRUPTED_TEXT: Final = (
     "the node crashed, so the counts may be low, and some messages may be in both queues: start "
     "the move again"
 )
+
+# Marks a result whose warning is not about messages that were skipped.
+ONLY_NOTE: Final[Result] = {"is_note": True}
 
 INTERNAL_ERROR_TEXT: Final = "an internal error aborted a move: please report this as a bug"
 COLUMNS: Final = (
@@ -161,6 +165,17 @@ class MoveProgress:
         own = self.move.warning()
         others = [text for text in self.search_problems if text not in own]
         return "; ".join(filter(None, [*others, own]))
+
+    def left_undone(self, extent: Extent | None) -> str:
+        """Describe what else a finished move was asked to do, for the caller that has waited."""
+        if self.move.moved_count >= self.message_limit:
+            return ""
+        if self.cancel_requested.is_set():
+            return f"cancelled: the other messages stay in queue '{self.name}'"
+        if extent is not None and extent.in_flight_count:
+            count = format_count(extent.in_flight_count, "matching message")
+            return f"{count} in flight could not be moved"
+        return ""
 
     def result(self) -> Result:
         """Return the counters for the response to `move_messages` or `cancel_move`."""
@@ -251,6 +266,8 @@ class MoveCommands:
         else:
             self._runner.start(self._run_in_background, progress)
         result = progress.result()
+        if wait and (left := progress.left_undone(extent)):
+            result["warning"] = "; ".join(filter(None, [progress.warning(), left]))
         if progress.suspended is not None:
             rest: Any = await self._resume(progress.suspended, wait=True)
             warning = "; ".join(filter(None, dict.fromkeys([progress.warning(), rest["warning"]])))
@@ -354,14 +371,15 @@ class MoveCommands:
             if schedule is not None and retry.count > 0 and owns_state(search.queue):
                 self._runner.administer(lambda _: schedule.save_released())
         warnings = list(search.problems)
-        if retry.has_early_task:
-            warnings.append("a Celery worker holds a task until its ETA, even if it arrives early")
         if retry.has_found_no_room:
             warnings.append(f"queue '{name}' is full, so some messages keep their delay")
         if retry.count == 0 and is_for_delays(search.queue):
             warnings.append(f"queue '{name}' delays messages by their TTL, which cannot be ended")
-        result: Result = {"messages": retry.count, "in_flight": 0, "warning": "; ".join(warnings)}
-        return {**result, **_named(where, retry.ids)}
+        result: Result = {"messages": retry.count, "in_flight": 0}
+        if retry.has_early_task:
+            result |= {} if warnings else ONLY_NOTE
+            warnings.append("a Celery worker holds a task until its ETA, even if it arrives early")
+        return {**result, "warning": "; ".join(warnings), **_named(where, retry.ids)}
 
     async def delete_scheduled(
         self, vhost: str, exchange: str, where: Mapping[str, object]
@@ -394,7 +412,7 @@ class MoveCommands:
         """
         check_is_delayed(self._runner.node.broker, vhost, exchange)
         arguments = {"vhost": vhost, "where": where, "deliver": deliver}
-        total, warnings, ids = 0, [], []
+        total, warnings, ids, are_notes = 0, [], [], []
         for _ in range(SCHEDULED_PASSES_MAX):
             place, in_flight, is_complete = Place(False, exchange, -ALL), 0, True
             while True:
@@ -409,14 +427,17 @@ class MoveCommands:
                 ids += result.get("ids", [])
                 in_flight += result["in_flight"]
                 is_complete = is_complete and not result["in_flight"] and not result["missed"]
-                warnings += [result["warning"]] if result["warning"] else []
+                if result["warning"]:
+                    warnings.append(result["warning"])
+                    are_notes.append("is_note" in result)
             if is_complete:
                 break
             position = self._runner.administer(lambda broker: broker.journal.barrier_position())
             await self._runner.wait_durable(position)
             await pause(self._runner)
         warning = "; ".join(dict.fromkeys(warnings))
-        return {"messages": total, "in_flight": in_flight, "warning": warning, **_named(where, ids)}
+        result = {"messages": total, "in_flight": in_flight, "warning": warning}
+        return {**result, **(ONLY_NOTE if warning and all(are_notes) else {}), **_named(where, ids)}
 
     async def _take(self, request: MoveRequest, queue: Queue) -> Result:
         """Delete or deliver the selected messages of a queue, and wait until that is durable."""
@@ -430,11 +451,14 @@ class MoveCommands:
             progress = self._runner.administer(partial(self._register_move, request, queue, extent))
             await self._run(progress, may_wait=False)
             count, warning = progress.move.moved_count, progress.warning()
+            if progress.cancel_requested.is_set():
+                warning = "; ".join(filter(None, [warning, progress.left_undone(None)]))
+        result: Result = {"messages": count, "in_flight": extent.in_flight_count}
         is_by_age = request.action == DELETE and request.where.keys() & {"older_than", "newer_than"}
         if is_by_age and extent.future_count:
             text = f"the matches include {extent.future_count:,} scheduled for the future"
+            result |= {} if warning else ONLY_NOTE
             warning = f"{warning}; {text}" if warning else text
-        result: Result = {"messages": count, "in_flight": extent.in_flight_count}
         if queue.is_delay_queue:
             # The number of matches that have left between the search and the move.
             result["missed"] = max(extent.waiting_count - count, 0)

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import subprocess
+import sys
 
 import pika
 import pytest
 
 from amqbroker.testing import Broker
 from tests.support.admin.ctl import invoke
+from tests.support.polling import WAIT_S, wait_until
 
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
@@ -43,6 +46,29 @@ def test_move_messages_back_returns_dead_letters_to_their_queues(running: Broker
         "1 message moved\n"
         "skipped 2 messages: only a dead letter whose original queue exists can be returned\n"
     )
+    gone = "2 dead letters were not moved, because the original queue is gone ('second')"
+    assert (done.exit_code, gone in done.stderr) == (69, True)
+    assert gone in invoke(running, "list_moves", "--json").stdout
+
+
+def test_a_move_fails_if_a_consumer_holds_the_selected_message(running: Broker) -> None:
+    with pika.BlockingConnection(pika.URLParameters(running.url)) as connection:
+        assert connection.channel().basic_get("dead")[2] == b"a"
+        done = invoke(running, "move_messages", "dead", "first", "--where", "body:a")
+    assert (done.exit_code, done.stdout) == (69, "1 message moved\n")
+    assert "1 matching message in flight could not be moved" in done.stderr
+
+
+@pytest.mark.long
+def test_a_move_fails_if_another_command_cancels_it(running: Broker) -> None:
+    ctl = [sys.executable, "-m", "amqbroker", "ctl", "--data-dir", running.config.data_dir]
+    for _ in range(100):
+        invoke(running, "publish", "dead", "more")
+    command = [*ctl, "move_messages", "dead", "first", "--rate", "1"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as move:
+        wait_until(lambda: invoke(running, "cancel_move", "dead").exit_code == 0, "the move")
+        assert "cancelled" in move.communicate(timeout=WAIT_S)[1]
+    assert move.returncode == 69
 
 
 def test_messages_move_to_another_queue(running: Broker) -> None:

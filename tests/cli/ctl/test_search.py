@@ -49,7 +49,7 @@ def test_delete_messages_reports_the_messages_that_it_cannot_delete(running):
     done = invoke(running, "delete_messages", "--queue", "q", "body-")
     assert done.stdout == "4 messages deleted\n"
     assert "1 matching message in flight could not be deleted" in done.stderr
-    assert (done.exit_code, "pause the queue" in done.stderr) == (0, True)
+    assert (done.exit_code, "pause the queue" in done.stderr) == (69, True)
 
 
 def test_delete_messages_can_fail_if_a_match_may_remain(running, channel):

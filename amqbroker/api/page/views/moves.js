@@ -5,7 +5,7 @@ import { button, card, count, status } from "../components/elements.js";
 import { valuesOf } from "../components/forms.js";
 import { table } from "../components/table.js";
 import { perform } from "../components/toasts.js";
-import { ask, request } from "../lib/api.js";
+import { ask, get, request } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { plural } from "../lib/format.js";
 import { path } from "../lib/paths.js";
@@ -15,6 +15,8 @@ const TONES = { running: "info", waiting: "warning", done: "ok", failed: "critic
 const MOVABLE_STATES = ["ready", "blocked", "delayed", "scheduled"];
 const COUNT_MS = 1000;
 const DEBOUNCE_MS = 300;
+// The most original queues that the count looks up.
+const ORIGINS_MAX = 20;
 
 const DESTINATIONS = new Map([
   ["", "Original queues"],
@@ -26,7 +28,10 @@ const COLUMNS = [
   {
     title: "State",
     cell: (move) => [
-      status(move.state, TONES[move.state]),
+      move.state === "done" && (move.skipped || move.reason)
+        ? status("incomplete", "warning")
+        : status(move.state, TONES[move.state]),
+      move.skipped > 0 && !move.reason && h("small", {}, "Only a dead letter whose original queue exists can be replayed."),
       [move.reason, move.warning].map((text) => text && h("small", {}, text)),
     ],
   },
@@ -51,17 +56,40 @@ function filterOf({ reason, origin, headers }) {
   };
 }
 
+async function isGone(vhost, name) {
+  try {
+    await get(`queues/${path(vhost, name)}?columns=name`);
+    return false;
+  } catch (error) {
+    if (error.status === 404) return true;
+    throw error;
+  }
+}
+
+const sumOf = (groups) => groups.reduce((sum, { messages }) => sum + messages, 0);
+
+// Describe the replay of the dead letters in `groups`, and of `other` ones from unknown queues.
+async function describeReplay({ vhost, name }, groups, other, isPartial) {
+  const sorted = groups.filter(({ value }) => value && value !== name).sort((a, b) => b.messages - a.messages);
+  const checked = sorted.slice(0, ORIGINS_MAX);
+  const areGone = await Promise.all(checked.map(({ value }) => isGone(vhost, value)));
+  const gone = checked.filter((_, position) => areGone[position]);
+  const isBound = isPartial || other > 0 || sorted.length > checked.length;
+  const text = `${isBound ? "At least " : ""}${plural(sumOf(checked) - sumOf(gone), "dead letter")} will be replayed.`;
+  if (!gone.length) return text;
+  const names = gone.map(({ value }) => `'${value}'`).join(", ");
+  return `${text} ${plural(sumOf(gone), "dead letter")} will stay, because the original queue is gone (${names}).`;
+}
+
 async function describeMatches({ vhost, name }, values) {
   try {
     const where = { ...filterOf(values), state: MOVABLE_STATES };
     const page = await ask(`search/${path(vhost)}/count`, { queue: name, where, by: "died_in", time_limit_ms: COUNT_MS });
-    // A replay moves only dead letters.
-    const groups = page.groups.filter(({ value }) => values.destination || value);
-    const total = groups.reduce((sum, { messages }) => sum + messages, page.other);
+    const total = sumOf(page.groups) + page.other;
     const isPartial = page.cursor || page.problems.length > 0;
     if (isPartial && !total) return `The number of messages is unknown. ${page.problems.join(" ")}`;
-    const noun = values.destination ? "message" : "dead letter";
-    return `${isPartial ? "At least " : ""}${plural(total, noun)} will be ${values.destination ? "moved" : "replayed"}.`;
+    if (!values.destination) return await describeReplay({ vhost, name }, page.groups, page.other, isPartial);
+    return `${isPartial ? "At least " : ""}${plural(total, "message")} will be moved.`;
   } catch (error) {
     return `The number of messages is unknown: ${error.message}`;
   }
