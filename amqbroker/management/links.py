@@ -147,6 +147,7 @@ def _row(status: LinkStatus, node: str) -> Row:
             **({"offset_checksum": status.offset_checksum} if status.offset_checksum else {}),
             **({"dropped": status.dropped} if status.dropped else {}),
             **({"yielding": True} if status.is_yielding else {}),
+            **({"own_queue": status.own_queue} if status.own_queue else {}),
             **({"refused": True} if status.is_refused else {}),
         },
     }

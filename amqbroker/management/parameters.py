@@ -32,6 +32,7 @@ from amqbroker.management.values import DEPTH_MAX, is_too_deep
 from amqbroker.runtime import log
 from amqbroker.text.redaction import without_secrets
 from amqbroker.transfer.federation.upstreams import UPSTREAM
+from amqbroker.transfer.link_ends import hand_over_queue
 from amqbroker.transfer.link_providers import PROVIDERS
 from amqbroker.transfer.relay.rights import check_uri, is_administrator, is_same_user
 from amqbroker.transfer.relay.spec import InvalidLinkError
@@ -184,6 +185,7 @@ def _store(
     if old is not None:
         parameter.token, parameter.progress = old.token, old.progress
     parameter.token = parameter.token or broker.random.randbytes(8).hex()
+    hand_over_queue(broker, vhost, component, name, parameter)
     vhost.parameters[(component, name)] = parameter
     broker.link_definitions_version += 1
     event: Table = {"component": component, "name": name, "vhost": vhost.name}
@@ -208,6 +210,7 @@ def clear_parameter(broker: Broker, vhost: str, component: str, name: str) -> in
         raise ManagementError(BAD_ARGUMENT, "policies may not be cleared using this method")
     if (component, name) not in found.parameters:
         raise ManagementError(NOT_FOUND, "Parameter does not exist")
+    hand_over_queue(broker, found, component, name, None)
     return remove_parameter(broker, found, component, name)
 
 

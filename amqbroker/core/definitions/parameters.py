@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import TYPE_CHECKING, final
 
 from amqbroker.core.definitions.encoding import REQUIRED_RELEASE_FIELD, encode, parameter_key
@@ -25,8 +26,9 @@ class Parameter:
     starting it after an upgrade would take messages from the broker that they came from.
 
     `token` is random, and distinguishes the parameter from one with the same name in another
-    cluster or at another time. `progress` is written by its link (transfer/relay/progress.py). Both
-    outlast changes of the value, and are not exported.
+    cluster or at another time. `progress` is written by its link (transfer/relay/progress.py).
+    `former_bindings` has the exchanges and keys that a shovel has read before. All three outlast
+    changes of the value, and are not exported.
     """
 
     def __init__(
@@ -38,6 +40,7 @@ class Parameter:
         self.is_legacy = is_legacy
         self.token = ""
         self.progress: Table = {}
+        self.former_bindings: tuple[tuple[str, str], ...] = ()
         # What the link engine has derived from the value, which is expensive to parse.
         self.parsed: object = None
 
@@ -56,6 +59,8 @@ class Parameter:
             table["token"] = self.token
             table["progress"] = self.progress
             table[REQUIRED_RELEASE_FIELD] = LINKS_RELEASE
+        if self.former_bindings:
+            table["former_bindings"] = json.dumps(self.former_bindings)
         return encode(table)
 
 
@@ -71,6 +76,8 @@ def read_parameter(table: Table) -> Parameter:
     progress = table.get("progress")
     if isinstance(progress, dict):
         parameter.progress = progress
+    former = json.loads(str(table.get("former_bindings", "[]")))
+    parameter.former_bindings = tuple([(exchange, key) for exchange, key in former])
     return parameter
 
 

@@ -32,6 +32,7 @@ from amqbroker.queue_options import ALL_TYPES
 from amqbroker.rabbitmq_versions import MIGRATED_PARAMETER
 from amqbroker.releases import PROTECTION_FIELD, PUBLISH_LIMITS
 from amqbroker.runtime import log
+from amqbroker.transfer.link_ends import hand_over_queue
 
 MAX_CONNECTIONS: Final = "max-connections"
 MAX_QUEUES: Final = "max-queues"
@@ -151,6 +152,9 @@ def delete_vhost(broker: Broker, name: str) -> int:
     migrated = json.loads(broker.global_parameters.get(MIGRATED_PARAMETER, "{}"))
     if isinstance(migrated, dict) and migrated.pop(name, None) is not None:
         set_global_parameter(broker, MIGRATED_PARAMETER, migrated)
+    # A shovel's queue may be in another virtual host.
+    for component, parameter in vhost.parameters:
+        hand_over_queue(broker, vhost, component, parameter, None)
     VhostDeletion(broker, vhost).start()
     _log_change(broker, name, "is being deleted" if name in broker.vhosts else "was deleted")
     return int(broker.journal.position)

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
+from amqbroker.transfer.shovels.own_queue import is_shovel_queue
+
 Item = dict[str, Any]
 
 # The lowest limits with which a queue can go unread while its shovel starts or is replaced.
@@ -82,7 +84,12 @@ class QueueState:
 
     @property
     def is_temporary(self) -> bool:
-        return self.is_exclusive or self.is_auto_delete
+        return self.is_exclusive or self.is_auto_delete or self.belongs_to_shovel
+
+    @property
+    def belongs_to_shovel(self) -> bool:
+        """Whether an amqbroker shovel from an exchange has declared the queue for itself."""
+        return is_shovel_queue(self.arguments)
 
     @property
     def awaits_consumer(self) -> bool:

@@ -52,7 +52,7 @@ def routes_of(bindings: Iterable[Item]) -> set[Route]:
 
 
 def shovel_queues(queues: Queues, routes: Set[Route], links: list[Item]) -> dict[QueueKey, str]:
-    """Map the exclusive queues through which shovels read the source's exchanges to the shovels.
+    """Map the queues through which shovels read the source's exchanges to the shovels.
 
     A queue does not name its shovel, so each shovel accounts for one queue with its binding.
     """
@@ -63,7 +63,8 @@ def shovel_queues(queues: Queues, routes: Set[Route], links: list[Item]) -> dict
     found = {}
     for key, (route, *others) in _temporary_routes(queues, routes).items():
         is_anonymous = queues[key].is_exclusive and key.name.startswith("amq.gen")
-        if is_anonymous and not others and expected[route.exchange, route.key]:
+        is_own = is_anonymous or queues[key].belongs_to_shovel
+        if is_own and not others and expected[route.exchange, route.key]:
             found[key] = expected[route.exchange, route.key].pop()
     return found
 

@@ -74,11 +74,13 @@ class Plan:
         if queue.delayed_exchange:
             lacks_plugin = DELAYED_TYPE in self.missing_types
             return "RabbitMQ lacks the plugin for delayed messages" if lacks_plugin else ""
-        if queue.is_exclusive and key in self._shovel_queues:
+        if (queue.is_exclusive or queue.belongs_to_shovel) and key in self._shovel_queues:
             shovel = self._shovel_queues[key]
             return f"it is the backlog of shovel '{shovel}'; let that catch up at the source"
         if queue.is_exclusive:
             return "it is exclusive"
+        if queue.belongs_to_shovel:
+            return "it is the backlog of a shovel that is paused, or runs in another broker"
         if queue.is_auto_delete:
             return "it is auto-delete, so a shovel would delete it; let its consumers empty it"
         if not self.can_import(key):

@@ -46,10 +46,9 @@ from amqbroker.migration.planning.comparison import diverted
 from amqbroker.migration.planning.inflow import overflowing_queues
 from amqbroker.migration.planning.plan import Plan
 from amqbroker.queues.frameworks import CELERY_DELAY_PREFIX
-from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE
 from amqbroker.transfer.federation.upstreams import UPSTREAM_SET
 from amqbroker.transfer.link_providers import PROVIDERS
-from amqbroker.transfer.relay.spec import InvalidLinkError
+from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE, InvalidLinkError
 
 LIVE: Final = "live"
 OFFLINE: Final = "offline"

@@ -34,7 +34,6 @@ from amqbroker.transfer.federation.rewriters import ExchangeRewriter
 from amqbroker.transfer.federation.specs import (
     EXCHANGE,
     FEDERATION,
-    INTERNAL_PURPOSE,
     NAME_BYTES_MAX,
     FederationSpec,
     truncate,
@@ -42,6 +41,7 @@ from amqbroker.transfer.federation.specs import (
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_exchange, ensure_queue
 from amqbroker.transfer.relay.spec import (
+    INTERNAL_PURPOSE,
     REBIND_INTERVAL_S,
     LinkDriver,
     LinkSpec,

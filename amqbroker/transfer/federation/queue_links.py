@@ -27,10 +27,10 @@ from amqbroker.transfer.federation.declarations import (
     queue_exists,
 )
 from amqbroker.transfer.federation.rewriters import HomeRewriter, QueueRewriter
-from amqbroker.transfer.federation.specs import INTERNAL_PURPOSE, QUEUE, FederationSpec
+from amqbroker.transfer.federation.specs import QUEUE, FederationSpec
 from amqbroker.transfer.federation.upstreams import Upstreams
 from amqbroker.transfer.relay.scripts import RefusedError, Script, check_queue
-from amqbroker.transfer.relay.spec import LinkDriver, Peer, Subscription
+from amqbroker.transfer.relay.spec import INTERNAL_PURPOSE, LinkDriver, Peer, Subscription
 
 LINK_PRIORITY: Final = -1
 

@@ -11,8 +11,6 @@ from amqbroker.transfer.relay.uris import local_uri
 FEDERATION: Final = "federation"
 EXCHANGE: Final = "exchange"
 QUEUE: Final = "queue"
-# The argument that marks the exchanges and queues that links declare for their own use.
-INTERNAL_PURPOSE: Final = "x-internal-purpose"
 NAME_BYTES_MAX: Final = 255
 
 

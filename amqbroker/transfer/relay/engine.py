@@ -21,6 +21,7 @@ from amqbroker.core.definitions.parameters import remove_parameter
 from amqbroker.queues.queue import Queue
 from amqbroker.runtime import log
 from amqbroker.sessions.client import Client
+from amqbroker.transfer.link_ends import hand_over_queue
 from amqbroker.transfer.relay.connection import LinkConnection
 from amqbroker.transfer.relay.ends import Transports
 from amqbroker.transfer.relay.link import FINISHED, Link
@@ -69,6 +70,8 @@ class Relay:
         self._links: dict[LinkId, Link] = {}
         # The last status of each link that was paused here. It has the final counts.
         self._paused: dict[LinkId, LinkStatus] = {}
+        # The results of `LinkSpec.clean_up_before` that have yet to run, oldest first.
+        self._clean_ups: dict[LinkId, list[LinkSpec]] = {}
         self._awake: dict[Link, None] = {}
         # The routing version at the last scan, for each virtual host that has parameters.
         self._versions: dict[str, int] = {}
@@ -115,7 +118,7 @@ class Relay:
         paused = [each for each in self._paused.values() if each.spec == current.get(each.spec.id)]
         for link_id, link in self._links.items():
             spec = current.get(link_id)
-            if spec is not None and spec.is_paused:
+            if spec is not None and spec.is_paused and not link.spec.is_paused:
                 last = link.status()
                 reason = f"finishing {last.pending} messages in flight"
                 paused.append(replace(last, spec=spec, state=PAUSED, reason=reason))
@@ -248,7 +251,8 @@ class Relay:
         if self._awake:
             self._step_links()
         is_scanning = self._needs_scan or self._scan is not None
-        if not (self._versions or self._links or is_scanning or self._transports.changed):
+        has_links = self._links or self._clean_ups
+        if not (self._versions or has_links or is_scanning or self._transports.changed):
             self.is_active = False
 
     def _wait_while_cut_off(self, now: float) -> None:
@@ -333,7 +337,9 @@ class Relay:
 
     def _apply_scan(self, scan: DefinitionScan, now: float) -> None:
         before, self._versions = self._versions, scan.versions
-        self._specs = {spec.id: spec for spec in scan.specs()}
+        former, self._specs = self._specs, {spec.id: spec for spec in scan.specs()}
+        for link_id, spec in former.items():
+            self._plan_clean_up(spec, self._specs.get(link_id))
         self._paused = {
             key: last for key, last in self._paused.items() if last.spec == self._specs.get(key)
         }
@@ -352,8 +358,24 @@ class Relay:
         for link_id, link in self._links.items():
             vhost = self._broker.vhosts.get(link_id.vhost)
             if vhost is not None and link.spec.parameter not in vhost.parameters:
-                self._specs.pop(link_id, None)
+                if (spec := self._specs.pop(link_id, None)) is not None:
+                    self._plan_clean_up(spec, None)
                 link.stop(is_removed=True)
+
+    def _plan_clean_up(self, spec: LinkSpec, successor: LinkSpec | None) -> None:
+        clean_up = None if successor is spec else spec.clean_up_before(successor)
+        cluster = self._broker.cluster
+        if clean_up is not None and (cluster is None or self.node_for(spec) == cluster.node_id):
+            self._clean_ups.setdefault(spec.id, []).append(clean_up)
+
+    def _start_clean_ups(self) -> None:
+        due = [link_id for link_id in self._clean_ups if link_id not in self._links]
+        for link_id in due[: self._take(len(due))]:
+            spec = self._clean_ups[link_id].pop(0)
+            if not self._clean_ups[link_id]:
+                del self._clean_ups[link_id]
+            self._links[link_id] = Link(self._transports, spec, self._wake)
+            self._links[link_id].stop(is_removed=True)
 
     def _place_links(self) -> None:
         """Stop the links that should not run here, and start those that should."""
@@ -368,7 +390,7 @@ class Relay:
             elif not (is_wanted and link.has_given_up):
                 del self._links[link_id]
                 self._forget(link)
-                if spec and spec.is_paused:
+                if spec and spec.is_paused and not link.spec.is_paused:
                     last = link.status()
                     self._paused[link_id] = replace(
                         idle_status(spec),
@@ -379,11 +401,15 @@ class Relay:
                     )
                 if is_wanted and link.has_reached_limit():
                     self._delete(link.spec)
+        if self._clean_ups:
+            self._start_clean_ups()
         self.watchers = {}
         unstarted = [
             spec
             for link_id, spec in self._specs.items()
-            if link_id not in self._links and self._runs_on_this_node(spec)
+            if link_id not in self._links
+            and link_id not in self._clean_ups
+            and self._runs_on_this_node(spec)
         ]
         count = self._take(len(unstarted))
         self._has_unstarted_links = len(unstarted) > count
@@ -409,7 +435,9 @@ class Relay:
         if vhost is not None and any(
             provider.link_of(vhost, *spec.parameter) == spec for provider in self._providers
         ):
+            hand_over_queue(broker, vhost, *spec.parameter, None)
             remove_parameter(broker, vhost, *spec.parameter)
+            self._plan_clean_up(spec, None)
             broker.log(log.INFO, f"{spec.id} has moved its messages and is deleted")
 
     def _warn_about_legacy_parameters(self) -> None:

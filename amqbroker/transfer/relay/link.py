@@ -116,6 +116,7 @@ class Link:
         self._replacements = 0
         # While the count is being written, the number of forwarded messages that it covers.
         self._saving_count: int | None = None
+        self._has_declared_source = False
         self._needs_source_update = False
         self._needs_clean_up = False
         self._is_patient = False
@@ -248,6 +249,7 @@ class Link:
             offset=None if position is None else position.offset,
             offset_checksum="" if position is None else position.checksum,
             is_yielding=self.driver.is_yielding(),
+            own_queue=self.driver.own_queue(),
             is_refused=self._is_refused or window.unreadable is not None,
         )
 
@@ -310,13 +312,18 @@ class Link:
         end, connection = self._source, self._source.connection
         destination = self._destination.connection if self._destination.is_ready else None
         if connection is None:
-            if destination and self._window.count() == 0 and self._broker.now >= end.retry_at:
+            is_needed = destination or self.driver.collects_early
+            if is_needed and self._window.count() == 0 and self._broker.now >= end.retry_at:
+                self._has_declared_source = False
                 end.connect()
         elif not connection.is_idle:
             return
         elif not end.is_ready:
             if destination is not None:
                 connection.run(self._prepare_source(connection.peer, destination.peer))
+            elif self.driver.collects_early and not self._has_declared_source:
+                self._has_declared_source = True
+                connection.run(self.driver.declare_source(connection.peer))
         elif (script := self._next_source_script(connection)) is not None:
             connection.run(script)
 

@@ -29,6 +29,8 @@ DEFAULT_PREFETCH_COUNT: Final = 1000
 DEFAULT_RECONNECT_DELAY_S: Final = 5.0
 # The interval at which a link binds again, in case its source exchange has been recreated.
 REBIND_INTERVAL_S: Final = 5.0
+# The argument that marks the exchanges and queues that links declare for their own use.
+INTERNAL_PURPOSE: Final = "x-internal-purpose"
 
 
 class LinkId(Struct, frozen=True, order=True):
@@ -102,6 +104,13 @@ class LinkSpec(Struct, frozen=True, kw_only=True):
     def is_continued_by(self, successor: LinkSpec) -> bool:
         """Return whether changed settings take over the objects that the link has declared."""
         return True
+
+    def clean_up_before(self, successor: LinkSpec | None) -> LinkSpec | None:
+        """Return a link that only runs `clean_up_source`, if a change or deletion needs one.
+
+        It runs between this link and its successor, even if they are paused.
+        """
+        return None
 
     def create_driver(self, broker: Broker) -> LinkDriver:
         """Return a driver for one run of the link. The driver outlives reconnections."""
@@ -177,6 +186,8 @@ class LinkDriver:
     follows_demand = False
     # Whether `update_source` is called after the topology of the link's virtual host has changed.
     follows_topology = False
+    # Whether `declare_source` is called while the destination is unavailable.
+    collects_early = False
     # Set if the source is a stream. The engine keeps it up to date and subscribes accordingly.
     stream_position: StreamPosition | None = None
     # Set if the settings leave open whether the source is a stream. It becomes `stream_position`
@@ -191,6 +202,10 @@ class LinkDriver:
         """Declare or check the target of the messages, after each connection to the destination."""
         raise NotImplementedError
 
+    def declare_source(self, source: Peer) -> Script[None]:
+        """Make the source collect messages. `prepare_source` may follow on the same connection."""
+        raise NotImplementedError
+
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         """Declare the queue to consume from, after each connection to the source."""
         raise NotImplementedError
@@ -202,6 +217,10 @@ class LinkDriver:
     def is_yielding(self) -> bool:
         """Return whether the link waits for the source's other consumers to leave."""
         return False
+
+    def own_queue(self) -> str:
+        """Return the name of the queue that a shovel from an exchange has declared, or ""."""
+        return ""
 
     def update_source(self) -> Script[None] | None:
         """Return a script that adapts the source to changed local bindings, if one is needed."""

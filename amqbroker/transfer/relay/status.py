@@ -49,6 +49,8 @@ class LinkStatus(Struct, frozen=True, kw_only=True):
     offset_checksum: str = ""
     # Whether a shovel with `src-yield` leaves its source to other consumers.
     is_yielding: bool = False
+    # The queue that a shovel from an exchange has declared at its source.
+    own_queue: str = ""
     # Whether the link has stopped at a message that it cannot forward.
     is_refused: bool = False
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from amqbroker.core.broker import Broker
 from amqbroker.core.definitions.cluster_name import cluster_name
@@ -24,7 +24,6 @@ from amqbroker.transfer.relay.scripts import (
     ensure_queue,
 )
 from amqbroker.transfer.relay.spec import (
-    REBIND_INTERVAL_S,
     EndSpec,
     InvalidLinkError,
     LinkDriver,
@@ -37,6 +36,7 @@ from amqbroker.transfer.relay.spec import (
 from amqbroker.transfer.relay.stream_position import STREAM_OFFSET, StreamPosition
 from amqbroker.transfer.relay.uris import Uri
 from amqbroker.transfer.shovels.migration import MigrationHooks
+from amqbroker.transfer.shovels.own_queue import SHOVEL, OwnQueue, OwnQueueKeeper, QueueCleanUp
 from amqbroker.transfer.shovels.rewriter import ShovelRewriter
 from amqbroker.transfer.shovels.settings import (
     NEVER,
@@ -45,12 +45,9 @@ from amqbroker.transfer.shovels.settings import (
     ShovelSettings,
     read_settings,
 )
-from amqbroker.wire import methods as m
 
 if TYPE_CHECKING:
     from pamqp.common import FieldTable
-
-SHOVEL: Final = "shovel"
 
 
 class ShovelProvider(LinkProvider):
@@ -91,6 +88,15 @@ def _parse(link_id: LinkId, parameter: Parameter) -> LinkSpec:
             is_paused=parameter.is_paused,
             error=str(error),
         )
+    source, own_queue = settings.source, None
+    if source.exchange is not None:
+        own_queue = OwnQueue(
+            link=link_id,
+            token=parameter.token,
+            arguments=source.queue_arguments,
+            binding=(source.exchange, source.routing_key or ""),
+            former_bindings=parameter.former_bindings,
+        )
     return ShovelSpec(
         id=link_id,
         parameter=(SHOVEL, link_id.name),
@@ -106,6 +112,7 @@ def _parse(link_id: LinkId, parameter: Parameter) -> LinkSpec:
         reconnect_delay_s=settings.reconnect_delay_s,
         details={key.replace("-", "_"): value for key, value in settings.addresses().items()},
         settings=settings,
+        own_queue=own_queue,
     )
 
 
@@ -113,6 +120,7 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
     """The specification of a valid shovel."""
 
     settings: ShovelSettings
+    own_queue: OwnQueue | None
 
     @property
     def progress_key(self) -> str:
@@ -132,21 +140,46 @@ class ShovelSpec(LinkSpec, frozen=True, kw_only=True):
     def has_stream_offset(self) -> bool:
         return STREAM_OFFSET in self.settings.consumer_arguments
 
+    def clean_up_before(self, successor: LinkSpec | None) -> LinkSpec | None:
+        spec, queue, is_kept = self, self.own_queue, False
+        if queue is None:
+            return None
+        if isinstance(successor, ShovelSpec) and (next_queue := successor.own_queue):
+            is_kept = bool(
+                queue.places(self.source.uris) & next_queue.places(successor.source.uris)
+            )
+            if is_kept:
+                # A successor that runs changes the binding itself.
+                if not successor.is_paused or next_queue.binding == queue.binding:
+                    return None
+                spec, queue = successor, next_queue
+        return QueueCleanUp(
+            id=spec.id,
+            parameter=spec.parameter,
+            source=spec.source,
+            destination=spec.destination,
+            author=spec.author,
+            is_paused=True,
+            connection_name=spec.connection_name,
+            queue=queue,
+            is_edited=successor is not None,
+            is_kept=is_kept,
+        )
+
     def create_driver(self, broker: Broker) -> LinkDriver:
-        return ShovelDriver(broker, self.id, self.settings)
+        return ShovelDriver(broker, self)
 
 
 class ShovelDriver(LinkDriver):
     """The declarations that a shovel makes at its two ends."""
 
-    def __init__(self, broker: Broker, link_id: LinkId, settings: ShovelSettings) -> None:
+    def __init__(self, broker: Broker, spec: ShovelSpec) -> None:
         self._broker = broker
-        self._id = link_id
-        self._settings = settings
+        self._id = spec.id
+        self._settings = settings = spec.settings
         self._migration = MigrationHooks(settings.migration, broker.context)
-        # For a source exchange, the exclusive queue and the time at which to bind it again.
-        self._bound_queue = ""
-        self._bind_at = 0.0
+        self._keeper = None if spec.own_queue is None else OwnQueueKeeper(broker, spec.own_queue)
+        self.collects_early = self._keeper is not None
         if (start := settings.consumer_arguments.get(STREAM_OFFSET)) is not None:
             self.stream_position = StreamPosition(
                 start, settings.resume_offset, settings.resume_checksum
@@ -162,18 +195,25 @@ class ShovelDriver(LinkDriver):
         elif end.exchange is not None:
             yield from check_exchange(end.exchange)
 
+    def declare_source(self, source: Peer) -> Script[None]:
+        assert self._keeper is not None
+        yield from self._keeper.declare(source)
+        yield from self._keeper.bind()
+
     def prepare_source(self, source: Peer, destination: Peer) -> Script[Subscription]:
         settings, end = self._settings, self._settings.source
-        queue, length = end.spec.queue, 0
-        if end.exchange is None:
+        self.problem = ""
+        queue, keeper = end.spec.queue, self._keeper
+        if keeper is None:
             yield from self._check_stream_position(source)
             defaults: FieldTable = {"x-queue-type": "stream"} if settings.reads_stream() else {}
             length = yield from _prepare_queue(end, defaults)
             yield from self._migration.look_for_consumers(has_subscribed=False)
         else:
-            queue = (yield m.QueueDeclare(exclusive=True, arguments=end.queue_arguments)).queue
-            self._bound_queue = queue
-            yield from self._bind()
+            length = yield from keeper.declare(source)
+            queue = keeper.name
+            # The waiting messages are forwarded even if their exchange is gone.
+            yield from self._bind(keeper) if length else keeper.bind()
         limit = length if settings.delete_after == QUEUE_LENGTH else settings.delete_after
         return Subscription(
             queue,
@@ -181,7 +221,7 @@ class ShovelDriver(LinkDriver):
             settings.consumer_arguments,
             settings.consumer_tag,
             limit if isinstance(limit, int) else None,
-            is_temporary=end.exchange is not None,
+            is_temporary=keeper is not None and keeper.is_temporary,
         )
 
     def wants_messages(self) -> bool:
@@ -190,22 +230,21 @@ class ShovelDriver(LinkDriver):
     def is_yielding(self) -> bool:
         return self._migration.is_yielding
 
-    def _bind(self) -> Script[None]:
-        end = self._settings.source
-        self._bind_at = self._broker.now + REBIND_INTERVAL_S
-        yield m.QueueBind(
-            queue=self._bound_queue, exchange=end.exchange or "", routing_key=end.routing_key or ""
-        )
-        self.problem = ""
+    def own_queue(self) -> str:
+        return "" if self._keeper is None else self._keeper.name
 
     def check_source(self) -> Script[None]:
         yield from self._migration.look_for_consumers(has_subscribed=self.is_consuming)
-        if self._bound_queue and self._broker.now >= self._bind_at:
-            try:
-                yield from self._bind()
-            except RefusedError as error:
-                # Reconnecting would delete the exclusive queue with its messages.
-                self.problem = f"source: {error}"
+        if self._keeper is not None and self._broker.now >= self._keeper.bind_at:
+            yield from self._bind(self._keeper)
+
+    def _bind(self, keeper: OwnQueueKeeper) -> Script[None]:
+        """Bind the queue. Report a refusal, but keep forwarding."""
+        try:
+            yield from keeper.bind()
+            self.problem = ""
+        except RefusedError as error:
+            self.problem = f"source: {error}"
 
     def _check_stream_position(self, source: Peer) -> Script[None]:
         """Discard an offset that may belong to a deleted stream with the same name."""

@@ -1,0 +1,276 @@
+"""The queue of a shovel from an exchange lasts exactly as long as the shovel's definition."""
+
+import pytest
+from pamqp.commands import Basic, Exchange
+
+from amqbroker.management import links, parameters
+from amqbroker.management.access import users, vhosts
+from amqbroker.management.policies import set_policy
+from tests.support.cluster.memory import MemoryCluster
+from tests.support.default_node import hash_of
+from tests.support.links.network import controller_of, nodes_of
+from tests.support.links.sites import FAR, LOCAL, Sites, imitate_rabbitmq, numbers, shovel_value
+from tests.support.transports import NodeBroker
+
+DAY_S = 24 * 3600
+PERSISTENT = Basic.Properties(delivery_mode=2)
+
+
+class Scene(Sites):
+    """A shovel on `here` from the exchange `news` of the site `origin`, to `sink` on `here`."""
+
+    def __init__(self, origin, here=None):
+        super().__init__(here)
+        self.origin = origin
+        self.keys = {
+            "src_uri": LOCAL if origin == "here" else FAR,
+            "src_queue": None,
+            "src_exchange": "news",
+            "src_exchange_key": "a",
+            "dest_uri": LOCAL,
+            "dest_queue": None,
+            "dest_exchange": "sink",
+        }
+        self.channel(origin).declare_exchange("news", "direct", durable=True)
+
+    @property
+    def broker(self):
+        return controller_of(self.sites["here"])
+
+    def define(self, author="", **keys):
+        self.keys |= keys
+        self.push(author, **self.keys)
+        self.advance(1)
+
+    def pause(self, is_paused=True):
+        parameters.set_paused(self.broker, "/", "shovel", "s", is_paused)
+        self.advance(1)
+
+    def delete(self):
+        parameters.clear_parameter(self.broker, "/", "shovel", "s")
+
+    def publish(self, bodies, key="a", exchange="news"):
+        self.send(self.channel(self.origin), bodies, key, exchange=exchange, properties=PERSISTENT)
+
+    def open_destination(self):
+        channel = self.channel("here")
+        channel.declare_queue("out", durable=True)
+        channel.declare_exchange("sink", "fanout", durable=True)
+        channel.bind("out", "sink")
+
+    def received(self):
+        self.advance(6)
+        return self.channel("here").get_bodies("out")
+
+    def own_queues(self):
+        queues = controller_of(self.sites[self.origin]).all_queues()
+        return [queue for queue in queues if queue.name.startswith("shovel.s.")]
+
+    def restrict(self, *patterns):
+        """Define the shovel with a source user who has these permissions."""
+        broker = controller_of(self.sites[self.origin])
+        users.add_user(broker, "u", hash_of("p"))
+        users.set_permissions(broker, "/", "u", *patterns)
+        self.define(src_uri="amqp://u:p@" + ("far" if self.origin == "far" else ""))
+
+
+@pytest.fixture(params=["here", "far", "rabbitmq"])
+def scene(request):
+    scene = Scene("here" if request.param == "here" else "far")
+    if request.param == "rabbitmq":
+        imitate_rabbitmq(scene.sites["far"])
+    return scene
+
+
+def restart_shovel(scene):
+    relay = scene.sites["here"].node.relay
+    links.restart(relay, *relay.specs())
+
+
+INTERRUPTIONS = {
+    "edit": lambda scene: scene.define(src_prefetch_count=3),
+    "pause": lambda scene: (scene.pause(), scene.pause(False)),
+    "restart": restart_shovel,
+    "connection": lambda scene: scene.cut(),
+    "stop": lambda scene: scene.sites["here"].restart(clean=True),
+    "crash": lambda scene: scene.sites["here"].restart(clean=False),
+    "source restart": lambda scene: scene.sites[scene.origin].restart(clean=True),
+}
+
+
+@pytest.mark.parametrize("interruption", INTERRUPTIONS)
+def test_waiting_messages_outlast_an_interruption(scene, interruption):
+    scene.define()
+    scene.publish(numbers(8))
+    INTERRUPTIONS[interruption](scene)
+    scene.open_destination()
+    assert scene.received() == numbers(8)
+
+
+def test_messages_that_a_full_destination_has_rejected_outlast_an_edit(scene):
+    scene.here.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    scene.define(dest_exchange=None, dest_queue="full")
+    scene.publish(numbers(8))
+    scene.define(dest_queue="out")
+    assert scene.received() == numbers(8)
+
+
+def test_a_paused_shovel_collects_messages(scene):
+    scene.open_destination()
+    scene.define()
+    scene.pause()
+    scene.publish(numbers(10))
+    assert scene.received() == []
+    scene.pause(False)
+    assert scene.received() == numbers(10)
+    assert scene.status.own_queue == scene.own_queues()[0].name
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+@pytest.mark.parametrize(("exchange", "key"), [("news", "b"), ("amq.direct", "a")])
+def test_a_new_binding_replaces_the_old_one_and_keeps_its_messages(scene, is_paused, exchange, key):
+    scene.define()
+    scene.publish([b"waiting"])
+    scene.pause(is_paused)
+    scene.define(src_exchange=exchange, src_exchange_key=key)
+    scene.publish([b"stale"])
+    scene.publish([b"new"], key, exchange)
+    scene.open_destination()
+    scene.pause(False)
+    assert scene.received() == [b"waiting", b"new"]
+
+
+def test_bindings_that_were_replaced_while_the_source_was_unreachable_are_removed():
+    scene = Scene("far")
+    scene.open_destination()
+    scene.define()
+    scene.unreachable.add("far")
+    scene.cut()
+    for key in "bac":
+        scene.define(src_exchange_key=key)
+    scene.sites["here"].restart(clean=True)
+    scene.unreachable.clear()
+    scene.advance(2)
+    for key in "abc":
+        scene.publish([key.encode()], key)
+    assert scene.received() == [b"c"]
+
+
+def test_waiting_messages_are_forwarded_after_their_exchange_is_deleted(scene):
+    scene.define()
+    scene.publish([b"m"])
+    scene.pause()
+    scene.channel(scene.origin).call(Exchange.Delete(exchange="news"), Exchange.DeleteOk)
+    scene.open_destination()
+    scene.pause(False)
+    assert scene.received() == [b"m"]
+    assert "no exchange 'news'" in scene.status.reason
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+def test_the_queue_ends_with_the_shovel(scene, is_paused):
+    scene.define()
+    scene.publish([b"m"])
+    scene.pause(is_paused)
+    scene.delete()
+    assert len(scene.own_queues()) == (scene.origin == "far")
+    scene.advance(2)
+    assert scene.own_queues() == []
+    assert not scene.sites["here"].node.relay.is_active
+
+
+def test_the_queue_ends_with_a_shovel_that_deletes_itself(scene):
+    scene.define(src_delete_after=2)
+    scene.publish(numbers(3))
+    scene.open_destination()
+    assert (scene.received(), scene.own_queues()) == (numbers(2), [])
+
+
+def test_the_queue_ends_with_the_shovels_virtual_host(scene):
+    vhosts.add_vhost(scene.broker, "other")
+    parameters.set_parameter(scene.broker, "other", "shovel", "s", shovel_value(**scene.keys))
+    scene.advance(1)
+    assert len(scene.own_queues()) == 1
+    vhosts.delete_vhost(scene.broker, "other")
+    assert len(scene.own_queues()) == (scene.origin == "far")
+    scene.advance(2)
+    assert scene.own_queues() == []
+
+
+@pytest.mark.parametrize("count", [0, 2])
+def test_another_source_ends_the_queue_unless_no_plan_could_count_its_messages(scene, count):
+    scene.define()
+    scene.publish(numbers(count))
+    scene.define(src_exchange=None, src_exchange_key=None, src_queue="in")
+    scene.publish([b"unbound"])
+    is_kept = count > 0 and scene.origin == "far"
+    assert [queue.ready_count() for queue in scene.own_queues()] == [count] * is_kept
+    assert ("keeps 2 messages until it expires" in scene.log()) == is_kept
+
+
+def test_another_address_of_the_same_broker_keeps_the_messages():
+    scene = Scene("far")
+    scene.define()
+    scene.publish([b"old"])
+    scene.define(src_uri=f"{FAR}:5673")
+    scene.publish([b"new"])
+    scene.open_destination()
+    assert scene.received() == [b"old", b"new"]
+
+
+def test_the_queue_expires_only_in_another_broker(scene):
+    scene.define()
+    scene.pause()
+    for days, count in ((6, 1), (2, scene.origin == "here")):
+        scene.sites[scene.origin].advance(days * DAY_S)
+        assert len(scene.own_queues()) == count
+
+
+def test_brokers_with_the_same_definitions_do_not_share_a_queue():
+    scene = Scene("far")
+    scene.sites["twin"] = NodeBroker()
+    scene.sites["twin"].broker.random.seed("twin")
+    scene.define(dest_exchange=None, dest_queue="out")
+    scene.set_parameter("twin", "shovel", "s", shovel_value(**scene.keys))
+    scene.publish(numbers(4))
+    assert scene.received() == scene.channel("twin").get_bodies("out") == numbers(4)
+
+
+@pytest.mark.parametrize("restricted", range(3))
+def test_a_user_who_may_use_only_generated_names_gets_an_exclusive_queue(scene, restricted):
+    scene.restrict(*[r"^(amq\.gen.*|news)$" if each == restricted else ".*" for each in range(3)])
+    scene.publish([b"early"])
+    scene.open_destination()
+    assert scene.received() == [b"early"]
+    assert scene.status.own_queue.startswith("amq.gen")
+    assert scene.own_queues() == []
+    assert scene.log().count("uses an exclusive queue") == 1
+
+
+def test_a_shovel_without_a_token_shares_no_queue_in_another_broker():
+    scene = Scene("far")
+    parameters.set_parameter(scene.broker, "/", "shovel", "s", shovel_value(**scene.keys))
+    scene.broker.vhosts["/"].parameters["shovel", "s"].token = ""
+    scene.advance(1)
+    assert scene.own_queues() == []
+    scene.pause()
+    scene.pause(False)
+    assert len(scene.own_queues()) == 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("origin", ["here", "far"])
+def test_waiting_messages_follow_the_link_to_another_node(origin):
+    cluster = MemoryCluster()
+    scene = Scene(origin, cluster)
+    set_policy(scene.broker, "/", "ha", "", {"ha-mode": "all"})
+    scene.define()
+    scene.publish(numbers(8))
+    [runner] = [node for node in nodes_of(cluster) if node.node.relay.has_links()]
+    runner.stop()
+    scene.advance(10)
+    scene.open_destination()
+    assert scene.received() == numbers(8)
+    scene.delete()
+    scene.advance(2)
+    assert scene.own_queues() == []
