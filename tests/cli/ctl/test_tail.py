@@ -80,6 +80,16 @@ def test_skipped_and_cut_messages_are_reported(running, channel, monkeypatch):
     assert "bodies are cut at 1,048,576 bytes" in done.stderr
     assert "skipped 3 messages" in done.stderr
     assert done.stderr.endswith("4 messages shown, 3 skipped\n")
+    assert done.exit_code == 69
+    refused = invoke(running, "import_messages", "q", stdin=done.stdout)
+    assert (refused.exit_code, "line 1: the body is truncated" in refused.stderr) == (65, True)
+
+
+def test_the_output_can_be_imported(running, channel):
+    done = tail(running, publishing(channel, b"a", b"\xff", headers={"n": 1}), "q", "--json")
+    assert invoke(running, "import_messages", "q", stdin=done.stdout).exit_code == 0
+    saved = invoke(running, "export_messages", "q").stdout.splitlines()
+    assert saved[:2] == saved[2:]
 
 
 @pytest.mark.parametrize(
